@@ -44,6 +44,14 @@ class Applied(NamedTuple):
         return 1
 
     @property
+    def format(self) -> int:
+        """The library format in which the command is applied. The kit, replicated classes and SQL
+        use it to replay old commands with their original results. A log entry raises it once every
+        member supports the new format, so it is the same on every node and in every replay. It is
+        always 1 for a store that implements `apply` itself."""
+        return 1
+
+    @property
     def replayed(self) -> bool:
         """Whether the log of this node reached this index before the node was started, so that it
         may have applied the command then.
@@ -66,10 +74,12 @@ class Replayed(Applied):
 
 
 @functools.cache
-def placed(version: int, replayed: bool) -> type[Applied]:
-    """Returns the kind of `Applied` for commands of that version."""
+def placed(version: int, replayed: bool, format: int = 1) -> type[Applied]:
+    """Returns the subclass of `Applied` for commands of that store version and library format.
+    Both are class attributes, so they cost nothing per command."""
     kind = Replayed if replayed else Applied
-    return kind if version <= 1 else type(kind.__name__, (kind,), {"__slots__": (), "version": version})
+    attributes = {name: number for name, number in (("version", version), ("format", format)) if number > 1}
+    return type(kind.__name__, (kind,), {"__slots__": (), **attributes}) if attributes else kind
 
 
 @runtime_checkable
@@ -147,6 +157,11 @@ class StoreMethods(NamedTuple):
     query_on_thread: bool = False
     #: The queries that callers watch. None if the store cannot say which of their answers a command changes.
     watched: Watched | None = None
+    #: The newest library format that the store supports. It must support all older ones too.
+    format: int = 1
+    #: The node rejects commands from clients that start with these bytes, so that only members can
+    #: propose them. Empty if no commands are reserved.
+    reserved_prefix: bytes = b""
 
     # These are for stores of the library that keep their state on disk.
     #: Applies a whole batch, given as pairs of a command and its `Applied`. Returns a function that is
