@@ -100,7 +100,7 @@ plots: $(TOOLS) ## curves of what bench-scale and bench-stress measured, in docs
 	@$(BIN)/python benches/plots.py $(BENCH)
 
 clean: ## remove what the other commands made
-	rm -rf $(VENV) target build dist benches/out *.egg-info .mypy_cache .ruff_cache .pytest_cache
+	rm -rf $(VENV) target build dist benches/out *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find raftify_ffi tests examples benches -name __pycache__ -type d -prune -exec rm -rf {} +
 
 tools: $(TOOLS)
