@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from processes import free_ports
+from skips import need
 from turns import in_turns
 
 BENCHES = Path(__file__).resolve().parent.parent / "benches"
@@ -43,7 +44,6 @@ def run(arguments: list[str], data: Path, **environment: str) -> subprocess.Comp
         pytest.param(
             ["hraft-wal", "hraft-boltdb", "etcd"],
             marks=[
-                pytest.mark.skipif(shutil.which("go") is None, reason="they are built with Go"),
                 # These run in the process of the Go example, because they share its cache of
                 # compiled packages.
                 pytest.mark.xdist_group("go"),
@@ -53,6 +53,8 @@ def run(arguments: list[str], data: Path, **environment: str) -> subprocess.Comp
     ],
 )
 def test_each_library_is_measured_and_ends_with_the_same_state_on_all_nodes(drivers: list[str], tmp_path: Path) -> None:
+    if "etcd" in drivers:
+        need("go")
     done = run(["run.py", "--only", "128x16,16384x4", "--windows", "1", *drivers], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     for cell in done.stdout.split(" B, ")[1:]:

@@ -147,7 +147,6 @@ def test_seconds_become_ticks_and_never_fewer_than_asked_for() -> None:
 
 
 def test_a_file_says_the_same_as_keywords(tmp_path: Path) -> None:
-    pytest.importorskip("tomllib")
     path = tmp_path / "node.toml"
     path.write_text(
         'log_dir = "data"\nrequest_timeout = 3\n[raft]\nelection_tick = 20\n[initial_peers]\n1 = "127.0.0.1:60061"\n'
@@ -171,7 +170,6 @@ def test_a_file_says_the_same_as_keywords(tmp_path: Path) -> None:
     "text", ["nonsense = 1", "[raft]\nnonsense = 1", "not toml", "log_dir = 5", "log_dir = '\xff'"]
 )
 def test_a_file_that_cannot_work_is_an_invalid_config(tmp_path: Path, text: str) -> None:
-    pytest.importorskip("tomllib")
     path = tmp_path / "node.toml"
     path.write_bytes(text.encode("latin-1"))
     with pytest.raises(InvalidConfig):
@@ -224,14 +222,12 @@ def test_the_settings_are_documented_with_their_defaults() -> None:
     ],
 )
 def test_a_setting_in_the_wrong_table_is_sent_to_the_right_one(tmp_path: Path, text: str, said: str) -> None:
-    pytest.importorskip("tomllib")
     (tmp_path / "node.toml").write_text(text)
     with pytest.raises(InvalidConfig, match=said):
         Config.from_toml(tmp_path / "node.toml")
 
 
 def test_a_file_means_the_same_however_an_editor_has_saved_it(tmp_path: Path) -> None:
-    pytest.importorskip("tomllib")
     path, text = tmp_path / "node.toml", 'log_dir = "Ablage für Köln"\n[raft]\nelection_tick = 20\n'
     path.write_bytes(text.encode())
     clean = Config.from_toml(path)

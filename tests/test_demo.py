@@ -7,7 +7,6 @@ import http.client
 import json
 import os
 import re
-import shutil
 import signal
 import socket
 import sys
@@ -20,6 +19,7 @@ from typing import Any
 import aiohttp
 import pytest
 from processes import Process, free_ports, run_command
+from skips import need
 
 import raftify_ffi.demo as demo_package
 from raftify_ffi.demo._chaos import Chaos
@@ -279,8 +279,8 @@ class Browser:
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.skipif(shutil.which("chromium") is None, reason="there is no Chromium")
 async def test_the_page_shows_the_next_leader_and_the_data(demo: Demo, tmp_path: Path) -> None:
+    need("chromium")
     options = ["headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking"]
     options += [
         "disable-component-update",

@@ -18,8 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from installed import ROOT, TARGET, example, need
+from installed import ROOT, TARGET, example
 from processes import free_ports, run_command
+from skips import need, not_applicable
 from test_examples import Cluster, Program, is_answer, is_ok
 from test_packaging import installed, new_environment, smoke
 
@@ -44,7 +45,7 @@ class Target:
     def _made(self, name: str) -> Path:
         made = sorted(RELEASE.glob(name))
         if not made:
-            pytest.skip(f"make dist has made nothing for {self}")
+            not_applicable(f"make dist has made nothing for {self}")
         return made[-1]
 
     def compiler(self) -> list[str]:

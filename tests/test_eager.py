@@ -7,11 +7,12 @@ import sys
 from collections.abc import Awaitable, Callable
 
 import pytest
+from skips import not_applicable
 
 from raftify_ffi._eager import EagerStep
 
 if sys.version_info < (3, 11):
-    pytest.skip("tasks cannot share a context before Python 3.11", allow_module_level=True)
+    not_applicable("tasks cannot share a context before Python 3.11")
 
 
 class Worker:

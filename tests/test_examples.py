@@ -19,8 +19,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from installed import install, need
+from installed import install
 from processes import Process, free_ports, run_command
+from skips import need
 from turns import in_turns
 
 from raftify_ffi._library import library_path

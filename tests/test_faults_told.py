@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
 from members import CALM, PATIENCE, Died, Member, cluster_of
+from skips import not_applicable
 from stores import Journal, KeyValue
 
 from raftify_ffi import (
@@ -200,7 +201,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         ["mount", "-t", "tmpfs", "-o", "size=24m", "tmpfs", str(place)], capture_output=True, text=True, check=False
     )
     if done.returncode != 0:
-        pytest.skip(f"mounting is not permitted here: {done.stderr.strip()}")
+        not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
     try:
         yield place
     finally:

@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from installed import ROOT, example, install, need
+from installed import ROOT, example, install
 from processes import free_ports, run_command
+from skips import need
 from turns import in_turns
 
 # The static library is built once, by the process that also builds the example in C with it.

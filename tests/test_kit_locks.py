@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from typing import Any
 import pytest
 from processes import Process
 from programs.locked_writer import Ledger
+from skips import need
 
 from raftify_ffi import InvalidArgument, NoLeader, RaftServiceClient, RaftTimeout, connect_blocking, kit
 from raftify_ffi._queue import Answer
@@ -258,8 +258,9 @@ def _in_child(held: Any, shared: Any) -> int:
         return 0 if held.lost else 2
 
 
-@pytest.mark.skipif(sys.platform != "linux" or shutil.which("cc") is None, reason="its clock is set with a C program")
+@pytest.mark.skipif(sys.platform != "linux", reason="its clock is set with a C program")
 async def test_a_clock_that_is_set_an_hour_ahead_and_back_takes_nobody_s_lock(tmp_path: Path) -> None:
+    need("cc")
     shim, ahead, addr = tmp_path / "clock.so", tmp_path / "ahead", f"127.0.0.1:{free_ports(1)[0]}"
     subprocess.run(["cc", "-shared", "-fPIC", "-o", shim, PROGRAMS / "clock.c", "-ldl"], check=True)
     ahead.write_bytes(bytes(8))

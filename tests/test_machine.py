@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
+from skips import not_applicable
 from stores import KeyValue, Scripted
 
 from raftify_ffi import (
@@ -251,7 +252,7 @@ async def test_an_apply_that_does_not_suspend_takes_no_turn_of_the_loop(
     async with one_node(tmp_path, store) as raft:
         await raft.propose(b"a=0")
         if sys.version_info < (3, 11):
-            pytest.skip("a task's context cannot be shared before Python 3.11")
+            not_applicable("a task's context cannot be shared before Python 3.11")
         monkeypatch.setattr(Bridge, "_dispatch", dispatched)
         for number in range(20):
             await raft.propose(b"a=%d" % number)
@@ -591,7 +592,7 @@ async def test_the_next_of_one_who_proposes_one_after_the_other_goes_down_before
     """The library's thread is woken once for both, and begins with the proposal, for which a caller
     waits."""
     if sys.version_info < (3, 11):
-        pytest.skip("a task's context cannot be shared before Python 3.11")
+        not_applicable("a task's context cannot be shared before Python 3.11")
     names = {lib.raftify_propose: "propose", lib.raftify_apply_told_packed: "answer"}
     said: list[str] = []
     call = Pointer.call

@@ -5,20 +5,20 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from skips import need
 
 BENCHES = Path(__file__).resolve().parent.parent / "benches"
 MEASURE = "import json; from stress.clients import measure; print(json.dumps(measure(40, 16, 10, 3)))"
 
 
 @pytest.mark.hangs_after(300)
-@pytest.mark.skipif(shutil.which("cc") is None, reason="the clients are a C program")
 def test_clients_that_stand_still_hold_up_no_others(tmp_path: Path) -> None:
+    need("cc")
     ours = {"BENCH_DATA": str(tmp_path), "BENCH_PYTHON": sys.executable}
     done = subprocess.run(
         [sys.executable, "-c", MEASURE], cwd=BENCHES, env={**os.environ, **ours}, capture_output=True, text=True

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from cluster import free_addrs
 from processes import Process
+from skips import not_applicable
 from test_seed_program import environment
 
 from raftify_ffi import InvalidArgument, connect_blocking
@@ -27,7 +28,7 @@ def older() -> dict[str, str]:
     """The environment in which a program uses the older release."""
     place = os.environ.get("RAFTIFY_OLDER")
     if not place:
-        pytest.skip("make test-older builds the older release")
+        not_applicable("make test-older builds the older release")
     (library,) = (Path(place) / "target" / "debug").glob("libraftify_capi.[sd][oy]*")
     return {**os.environ, "PYTHONPATH": str(Path(place) / "source"), PATH_VARIABLE: str(library)}
 

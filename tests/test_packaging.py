@@ -21,6 +21,7 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 from processes import free_ports, run_command
+from skips import need, not_applicable
 from turns import in_turns
 
 import raftify_ffi
@@ -169,8 +170,9 @@ def library(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
         return Path(archive.extract(name, directory))
 
 
-@pytest.mark.skipif(shutil.which("nm") is None or sys.platform != "linux", reason="reads ELF symbols with nm")
+@pytest.mark.skipif(sys.platform != "linux", reason="reads ELF symbols with nm")
 def test_the_library_exports_the_functions_of_the_header_and_no_others(library: Path) -> None:
+    need("nm")
     listed = run(["nm", "-D", "--defined-only", "--format=posix", str(library)], ROOT)
     exported = {line.split()[0] for line in listed.splitlines()}
     header = re.sub(r"/\*.*?\*/", "", (ROOT / "include" / "raftify.h").read_text(), flags=re.DOTALL)
@@ -305,7 +307,7 @@ def test_pip_install_builds_from_source_with_rust_cc_and_python_alone(from_sourc
 @in_turns(2)
 def test_pip_install_takes_the_address_of_a_git_repository(tmp_path: Path) -> None:
     if run_command(["git", "rev-parse", "HEAD"], ROOT).returncode:
-        pytest.skip("these sources lie in no git repository")
+        not_applicable("these sources lie in no git repository")
     # pip clones it below the directory for temporary files.
     build_quickly(tmp_path)
     python = new_environment(sys.executable, tmp_path / "venv")

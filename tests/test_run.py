@@ -8,7 +8,6 @@ import json
 import logging
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -19,6 +18,7 @@ from typing import Any
 import pytest
 from cluster import free_addrs, quick_config
 from processes import Process
+from skips import need, not_applicable
 from stores import KeyValue
 from test_seed_program import environment
 
@@ -159,10 +159,10 @@ def test_a_leader_that_is_told_to_end_hands_over_first(tmp_path: Path, number: s
 
 
 def test_process_1_of_a_container_ends_in_order_on_sigterm(tmp_path: Path) -> None:
-    unshare = shutil.which("unshare")
-    if unshare is None or subprocess.run([unshare, "--pid", "--fork", "true"], capture_output=True).returncode != 0:
-        pytest.skip("unshare cannot make a PID namespace here")
-    with start(tmp_path, 1, {1: free_addrs(1)[0]}, unshare, "--pid", "--fork", "--kill-child") as outside:
+    need("unshare")
+    if subprocess.run(["unshare", "--pid", "--fork", "true"], capture_output=True).returncode != 0:
+        not_applicable("creating a PID namespace is not permitted here")
+    with start(tmp_path, 1, {1: free_addrs(1)[0]}, "unshare", "--pid", "--fork", "--kill-child") as outside:
         outside.wait_for_line("counted to 1", PATIENCE)
         (inside,) = Path(f"/proc/{outside.pid}/task/{outside.pid}/children").read_text().split()
         assert Path(f"/proc/{inside}/status").read_text().split("NSpid:")[1].split()[1] == "1"

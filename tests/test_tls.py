@@ -147,7 +147,6 @@ async def test_a_file_that_cannot_be_used_is_named_before_anything_is_made(tmp_p
 
 
 def test_tls_in_a_file_is_as_in_the_program(tmp_path: Path) -> None:
-    pytest.importorskip("tomllib")
     path = tmp_path / "node.toml"
     path.write_text('[tls]\ncert = "c.pem"\nkey = "k.pem"\nca = "ca.pem"\n')
     assert Config.from_toml(path) == Config(tls=TlsConfig("c.pem", "k.pem", "ca.pem"))

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from cluster import nodes_in_one_loop, quick_config
+from skips import not_applicable
 from stores import Rows
 
 from raftify_ffi import MachineFailed, Raft
@@ -47,7 +48,7 @@ def raised(call: Callable[[], object]) -> BaseException:
 def grouped(*errors: Exception) -> BaseException:
     group = getattr(builtins, "ExceptionGroup", None)
     if group is None:
-        pytest.skip("there are no groups before Python 3.11")
+        not_applicable("there are no groups before Python 3.11")
     error = group("unhandled errors in a TaskGroup", errors)
     assert isinstance(error, Exception)
     return error
