@@ -41,6 +41,7 @@ from ._peers import checked_peers, learners_of
 from ._queue import Answer, query_arguments
 from ._read import Read, run_reader
 from ._running import RunningNode
+from ._scope import within_seconds
 from ._settings import checked
 from ._status import Role, SnapshotInfo, Status
 from ._store import Buffer, command_bytes, inspect_store
@@ -204,7 +205,7 @@ class Raft(Generic[S]):
         proposing = ("propose", "propose_many", "_propose_once")
         node.spans = trace_proposals(self, proposing, {"raftify.node_id": self._node_id}, applies=True)
         try:
-            await asyncio.wait_for(node.start(), limit)
+            await (node.start() if limit is None else within_seconds(limit, node.start()))
         except GeneratorExit:
             raise  # the event loop is gone, so that nothing can be awaited
         except BaseException as error:
@@ -235,7 +236,7 @@ class Raft(Generic[S]):
         self._running.bridge.refuse_in_child()
         self._running.bridge.watch(asyncio.get_running_loop())
         try:
-            error = await asyncio.wait_for(self._running.ended.wait(), seconds(timeout, None))
+            error = await self._running.ended.wait(seconds(timeout, None))
         except asyncio.TimeoutError:
             raise RaftTimeout(f"node {self._node_id} still runs after {timeout} s") from None
         if error is not None:

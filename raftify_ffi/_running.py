@@ -208,7 +208,7 @@ class RunningNode(NodeCalls):
             self._closing = True
             self.begin_close(0)
             try:
-                await asyncio.wait_for(self.ended.wait(), self.request_timeout)
+                await self.ended.wait(self.request_timeout)
             except asyncio.TimeoutError:
                 pass  # the disk may be slow: the node goes on closing
 

@@ -5,6 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Awaitable
+from typing import TypeVar
+
+T = TypeVar("T")
 
 
 class CancelScope:
@@ -37,3 +41,22 @@ class CancelScope:
         if sys.version_info >= (3, 11) and task is not None and task.uncancel() > self._cancelling:
             return False
         return kind is None or issubclass(kind, asyncio.CancelledError)
+
+
+async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
+    """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
+
+    Use this instead of `asyncio.wait_for`. Before Python 3.12, that function swallows a cancellation that arrives
+    just as the work finishes.
+    """
+    task = asyncio.ensure_future(work)
+    try:
+        await asyncio.wait([task], timeout=limit)
+    finally:
+        if task.cancel():
+            await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()  # asyncio would log it if the caller was cancelled
+    if task.cancelled():
+        raise asyncio.TimeoutError
+    return task.result()
