@@ -9,7 +9,8 @@ from typing import Any, Literal
 import msgspec
 from msgspec import msgpack
 
-from ._layout import Part
+from ._formats import NEWEST_FORMAT
+from ._layout import Layout, Part
 from ._methods import Query
 from ._replicated import Interface, signature_of
 from ._signature import Signature
@@ -64,13 +65,21 @@ def _queries_in(cls: type[Any]) -> dict[str, Signature]:
 def description_of(interface: Interface) -> Description:
     """Returns the description of one version. It is also what a node answers to whoever asks it for the
     interface of its class."""
-    return Description(interface.name, interface.version, _methods(interface.commands, queries_of(interface)))
+    commands = _public_commands(interface.layout, interface)
+    return Description(interface.name, interface.version, _methods(commands, queries_of(interface)))
 
 
 def description_of_part(interface: Interface, part: Part) -> Description:
     """Returns the description of a part. It has the version of the whole."""
-    commands = part.layout.commands_in(interface.version)
+    commands = _public_commands(part.layout, interface)
     return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls)))
+
+
+def _public_commands(layout: Layout, interface: Interface) -> dict[str, Signature]:
+    """Returns the commands of the active library format, without the internal ones."""
+    public = layout.commands_in(interface.version, NEWEST_FORMAT)
+    active = layout.commands_in(interface.version, interface.format)
+    return {name: one for name, one in active.items() if name in public}
 
 
 def _methods(commands: dict[str, Signature], queries: dict[str, Signature]) -> list[MethodDescription]:

@@ -15,8 +15,9 @@ if TYPE_CHECKING:
 class Filling:
     """The attributes of the object that will be the state."""
 
-    def __init__(self, moment: Moment) -> None:
-        self.attributes: dict[str, Any] = {}
+    def __init__(self, moment: Moment, interface: Interface) -> None:
+        self.attributes = interface.layout.defaults(interface.format)
+        self._format = interface.format
         self._moment = moment
         #: The number of objects that have got a field, and of objects made for a part, by name.
         self._set: Counter[str] = Counter()
@@ -46,7 +47,10 @@ class Filling:
 
     def _new(self, part: Part) -> Any:
         self._made[part.name] += 1
-        return part.blank(self._moment)
+        one = part.blank(self._moment)
+        if part.layout.added:
+            one.__dict__.update(part.layout.defaults(self._format))
+        return one
 
     def _set_value(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
         name = field.attribute

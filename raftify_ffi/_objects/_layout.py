@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from ._codec import Codec
+from ._formats import Added
 from ._moment import OURS, RUNNING, Moment
 from ._shape import check_shape
 from ._signature import Signature, look_at
@@ -27,10 +28,16 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class Layout:
     """The facts about a class itself, whatever its versions are."""
 
-    __slots__ = ("attributes", "commands", "fields", "parts", "since")
+    __slots__ = ("added", "attributes", "commands", "fields", "formats", "parts", "since")
 
     def __init__(
-        self, fields: dict[str, Kind], parts: dict[str, Part], commands: dict[str, Signature], since: dict[str, int]
+        self,
+        fields: dict[str, Kind],
+        parts: dict[str, Part],
+        commands: dict[str, Signature],
+        since: dict[str, int],
+        added: dict[str, Added],
+        formats: dict[str, range],
     ) -> None:
         #: The fields that are plain values, and those that are parts.
         self.fields, self.parts = fields, parts
@@ -38,11 +45,21 @@ class Layout:
         self.commands = commands
         #: The versions that brought commands, for those that were not there from the beginning.
         self.since = since
+        #: The fields and the commands that exist only in some library formats.
+        self.added, self.formats = added, formats
         self.attributes = frozenset((*fields, *parts))
 
-    def commands_in(self, version: int) -> dict[str, Signature]:
-        """Returns the commands that a version of the whole has."""
-        return {name: one for name, one in self.commands.items() if self.since.get(name, 0) <= version}
+    def commands_in(self, version: int, format: int | None) -> dict[str, Signature]:
+        """Returns the commands of a class version in one library format, or in any if `format` is None."""
+        return {
+            name: one
+            for name, one in self.commands.items()
+            if self.since.get(name, 0) <= version and (format is None or format in self.formats.get(name, (format,)))
+        }
+
+    def defaults(self, format: int) -> dict[str, Any]:
+        """Returns the default values of the fields that are newer than this library format."""
+        return {name: added.default() for name, added in self.added.items() if added.format > format}
 
 
 class Part:
@@ -171,12 +188,14 @@ class Field:
         self.fixed_parts = kind.container is not None and fixed_parts(kind.annotation)
 
 
-def rows(whole: str, layout: Layout, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:
-    """Yields all fields of a state and all its parts. `whole` is the name of its class in the log."""
+def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:
+    """Yields all fields of a state in that library format, and all its parts. `whole` is the name of its class in
+    the log."""
     prefix = f"{above[-1].name}." if above else ""
     for name, kind in layout.fields.items():
-        yield Field(f"{prefix}{name}", kind, above)
+        if name not in layout.added or layout.added[name].format <= format:
+            yield Field(f"{prefix}{name}", kind, above)
     for part in layout.parts.values():
         placed = part.within(whole, prefix)
         yield placed
-        yield from rows(whole, part.layout, (*above, placed))
+        yield from rows(whole, part.layout, format, (*above, placed))

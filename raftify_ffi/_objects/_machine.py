@@ -26,12 +26,13 @@ from .._faults import has_memory
 from .._latch import Latch
 from .._store import Applied, StoreMethods
 from ._encoded_call import EncodedCall, read_call
+from ._formats import INTERNAL_PREFIX, NEWEST_FORMAT
 from ._methods import Method
 from ._moment import OURS, RUNNING, Moment, share
 from ._pieces import ROW
 from ._places import PartMethod, Place, Recent
 from ._queries import answer_query, run_query
-from ._replicated import Interface, Replicated, check_fields, interface_of, versions_of
+from ._replicated import Interface, Replicated, check_fields, in_format, versions_of
 from ._signature import Signature
 from ._state import Reading, captured, head_of, whole
 from ._timed import timed_parts
@@ -50,9 +51,11 @@ class Machine:
     another version comes into force: a restore sets its fields."""
 
     def __init__(self, state: Replicated) -> None:
-        self.interfaces = versions_of(type(state))
+        #: The interfaces of all versions, for callers and in the library format of the last command.
+        self._declared = versions_of(type(state))
+        self.interfaces = in_format(self._declared, 1)
         #: The interface of the version in force. The newest one before there is a state.
-        self.interface = interface_of(type(state))
+        self.interface = self.interfaces[max(self.interfaces)]
         check_fields(state, self.interface)
         try:
             #: The log's first entry, if this node founds the cluster.
@@ -66,6 +69,7 @@ class Machine:
         self.state = state
         self.versions = Versions.first(self.interfaces)
         self._moment = Moment()
+        self._moment._format = 1
         state.__dict__[OURS] = self._moment
         share(self._moment, state)
         self._attributes = len(state.__dict__)
@@ -117,11 +121,15 @@ class Machine:
             query=partial(answer_query, self),
             query_on_thread=True,
             watched=self._watched,
+            format=NEWEST_FORMAT,
+            reserved_prefix=INTERNAL_PREFIX,
         )
 
     # ---- commands ----------------------------------------------------------------------------------------------------------------------
 
     def apply(self, entry: bytes, applied: Applied) -> bytes:
+        if applied.format > self._moment._format and self.has_begun:
+            self._enter(self._declared[self.interface.version].in_format(applied.format), self.state)
         name_at = self._name_at
         if len(entry) > name_at:
             # A short name ends there. The calls of Python programs all begin like this; others may
@@ -133,10 +141,13 @@ class Machine:
                 return self._run(signature, arguments, entry, applied)
         if not self.has_begun or entry.startswith(ROW):
             return self._begin(entry, applied)
+        is_internal = applied.format > 1 and entry.startswith(INTERNAL_PREFIX)
         try:
-            call = read_call(entry)
+            call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise self._wrong(f"a command is [class, version, command, arguments]: {error}") from None
+        if is_internal:
+            return self._run(self._internal(call), call.arguments, entry, applied)
         if path := bytes(call.path):
             part = path, call.name, call.cls, call.version
             return self._run(self.part_methods.get(part) or self._of_part(*part), call.arguments, entry, applied)
@@ -146,6 +157,16 @@ class Machine:
         if signature is None or call.cls != self.interface.name:
             raise self._unknown(call)
         return self._run(signature, call.arguments, entry, applied)
+
+    def _internal(self, call: EncodedCall) -> Signature | PartMethod:
+        """Returns the command of a call that a node has made on its own behalf."""
+        try:
+            if not bytes(call.path):
+                return self.interface.layout.commands[call.name]
+            place = Place(self.interface, call.path)
+            return self.of_part(place, place.part.layout.commands[call.name], b"")
+        except (KeyError, ValueError) as error:
+            raise self._wrong(f"there is no internal command {call.name!r}: {error}") from None
 
     def _of_part(self, path: bytes, name: str, cls: str, version: int) -> PartMethod:
         """Returns the command of a part that a call names."""
@@ -297,6 +318,8 @@ class Machine:
             attributes.update({name: getattr(old, name) for name in new.attributes})
             for name in new.attributes & new.parts.keys():
                 attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
+        for name, default in new.layout.defaults(1).items():
+            attributes.setdefault(name, getattr(old, name, default))  # `upgrade` cannot know the library's fields
         if wrong := sorted((attributes.keys() - {OURS}) ^ new.attributes):
             what = "sets no" if wrong[0] in new.attributes else "sets an undeclared"
             raise AttributeError(
@@ -325,8 +348,9 @@ class Machine:
         return state
 
     def _enter(self, interface: Interface, state: Any) -> None:
-        """Goes on with this version and this state."""
+        """Goes on with this version, its library format and this state."""
         self.interface, self.state = interface, state
+        self.interfaces, self._moment._format = in_format(self._declared, interface.format), interface.format
         self.alarmed.set()  # it may have alarms that no command has set here
         self._attributes = len(state.__dict__)
         self._name_at = len(interface.beginning("")) - 1
@@ -384,13 +408,13 @@ class Machine:
 
     def restore(self, data: bytes) -> None:
         """Restores a state in one go."""
-        reading = Reading(self.interfaces, self._moment)
+        reading = Reading(self._declared, self._moment)
         for _ in reading.take(data):
             pass
         self._take(reading)
 
     async def restore_chunks(self, chunks: Any) -> None:
-        reading = Reading(self.interfaces, self._moment)
+        reading = Reading(self._declared, self._moment)
         self._rested = time.monotonic()
         async for chunk in chunks:
             for _ in reading.take(chunk):

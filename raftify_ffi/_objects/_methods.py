@@ -85,6 +85,8 @@ class Command(Method[S_contra, P, R_co]):
         #: The version of the class that brought the command. None if the class has had it from the
         #: beginning.
         self.since = since
+        #: The library formats in which callers may use the command, or None for all (`_formats.py`).
+        self.formats: range | None = None
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> Command[S_contra, P, R_co]: ...

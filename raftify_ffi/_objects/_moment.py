@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import InvalidArgument
+from ._formats import NEWEST_FORMAT
 from ._random import EntryRandom
 
 #: The library's name in a user's class; everything of ours stands under it.
@@ -19,7 +20,7 @@ class Moment:
     """The facts about the command that runs, or ran last. They are the same on every node, and at
     each replay."""
 
-    __slots__ = ("_alarmed", "_changed", "_entry", "_random", "_term", "index", "now")
+    __slots__ = ("_alarmed", "_changed", "_entry", "_format", "_random", "_term", "index", "now")
 
     def __init__(self) -> None:
         #: The index of the command. It grows with every command.
@@ -33,6 +34,8 @@ class Moment:
         self._random: tuple[int, EntryRandom] | None = None
         #: The leader's term in which the command that runs was written.
         self._term = 0
+        #: The library format of the command (`_formats.py`).
+        self._format = NEWEST_FORMAT
         #: Set on this node when a command sets an alarm, or a state comes that may have some (`_timed.py`).
         self._alarmed = asyncio.Event()
         #: The queries that the command has named as changed, each with its arguments. None on a node where nobody
@@ -66,7 +69,7 @@ class Moment:
         if RUNNING.moment is not None:
             return RUNNING.moment
         twin = type(self)()
-        twin.index, twin.now = self.index, self.now
+        twin.index, twin.now, twin._format = self.index, self.now, self._format
         return twin
 
     def _bound(self, function: Callable[..., Any], state: object) -> Callable[..., Any]:

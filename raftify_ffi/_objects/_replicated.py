@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 from msgspec import msgpack
 
 from .._errors import InvalidConfig
+from ._formats import NEWEST_FORMAT, Added, without_marker
 from ._generics import filled, home_of, open_parameters, types_given
 from ._layout import Field, Layout, Part, rows
 from ._methods import Command, Method
@@ -32,30 +33,43 @@ class Interface:
 
     A class whose newest versions only added commands (`@command(since=…)`) has one interface for
     each of them. They share their fields and signatures.
+
+    An interface without a `format` is the caller's view: it has the commands of all library formats. A node
+    uses `in_format`.
     """
 
-    def __init__(
-        self, cls: type[Any], name: str, version: int, layout: Layout, places: dict[str, Field | Part]
-    ) -> None:
+    def __init__(self, cls: type[Any], name: str, version: int, layout: Layout, format: int | None = None) -> None:
         self.cls = cls
         self.name = name
         self.version = version
+        self.layout = layout
+        self.format = format or NEWEST_FORMAT
         #: The names of the object's attributes.
         self.attributes = layout.attributes
+        places = {one.name: one for one in rows(name, layout, self.format)}
         #: The fields of the object and of all its parts, and the parts, by their names in the state.
         self.fields = {name: one for name, one in places.items() if isinstance(one, Field)}
         self.parts = {name: one for name, one in places.items() if isinstance(one, Part)}
         #: The signatures of the commands, by their names in the log.
-        self.commands = layout.commands_in(version)
+        self.commands = layout.commands_in(version, format)
         #: The same of the parts: `locks.acquire`.
         self.part_commands = {
             f"{part.name}.{name}": signature
             for part in self.parts.values()
-            for name, signature in part.layout.commands_in(version).items()
+            for name, signature in part.layout.commands_in(version, format).items()
         }
-        #: A hash of `described()`. Members tell each other these, so that no version comes into
-        #: force of which they have different ideas.
-        self.digest = hashlib.sha256(msgpack.encode(self.described())).digest()[:16]
+        self._in_format: dict[int, Interface] = {} if format is None else {format: self}
+
+    def in_format(self, format: int) -> Interface:
+        """Returns this version with the fields and commands of one library format."""
+        if format not in self._in_format:
+            self._in_format[format] = Interface(self.cls, self.name, self.version, self.layout, format)
+        return self._in_format[format]
+
+    @property
+    def digest(self) -> bytes:
+        """A hash of the version. Members compare it, so that no version is activated on which they disagree."""
+        return hashlib.sha256(msgpack.encode(self.in_format(1).described())).digest()[:16]
 
     def beginning(self, command: str, version: int | None = None) -> bytes:
         """Returns the first bytes of each call of the command: those of an array of four, up to the
@@ -128,6 +142,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         raise _ours(cls)
     fields: dict[str, Kind] = {}
     parts: dict[str, Part] = {}
+    added: dict[str, Added] = {}
     for field, annotation in hints.items():
         where = f"{cls.__name__}.{field}"
         if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
@@ -136,6 +151,9 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             raise TypeError(
                 f"{where}: Final does not say whether it is state; for a constant write `{field}: ClassVar[…] = …`"
             )
+        annotation, marker = without_marker(annotation)
+        if marker is not None:
+            added[field] = marker
         annotation = filled(annotation, given[home_of(cls, field)])
         if (part := _part(where, field, annotation)) is not None:
             parts[field] = part
@@ -143,6 +161,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             fields[field] = look_at(where, annotation)
     commands: dict[str, Signature] = {}
     since: dict[str, int] = {}
+    formats: dict[str, range] = {}
     for attribute, method in _methods_of(cls).items():
         where = f"{cls.__name__}.{attribute}"
         if attribute in hints:
@@ -158,7 +177,9 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             commands[method.name] = method.signature
             if method.since is not None:
                 since[method.name] = method.since
-    return Layout(fields, parts, commands, since)
+            if method.formats is not None:
+                formats[method.name] = method.formats
+    return Layout(fields, parts, commands, since, added, formats)
 
 
 def _part(where: str, field: str, annotation: Any) -> Part | None:
@@ -202,12 +223,11 @@ def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
     """Returns the interfaces of all versions that the class covers, oldest first."""
     name, version, before = declared.name, declared.version, declared.before
     layout = _layout_of(cls)
-    places = {one.name: one for one in rows(name, layout)}
-    marks = {mark for one in places.values() if isinstance(one, Part) for mark in one.layout.since.values()}
+    marks = {mark for one in rows(name, layout, 1) if isinstance(one, Part) for mark in one.layout.since.values()}
     older = {} if before is None else dict(versions_of(before))
     lowest = lowest_version(cls, version, max(older, default=0), set(layout.since.values()), marks)
     for number in range(lowest, version + 1):
-        older[number] = Interface(cls, name, number, layout, places)
+        older[number] = Interface(cls, name, number, layout)
     return older
 
 
@@ -318,6 +338,11 @@ def versions_of(cls: type[Any]) -> dict[int, Interface]:
     """Returns the interfaces of all versions that the class covers, oldest first. Raises `TypeError`
     for a class that cannot work."""
     return _named(cls, _versions_of)
+
+
+def in_format(interfaces: dict[int, Interface], format: int) -> dict[int, Interface]:
+    """Returns the same versions with the fields and commands of one library format."""
+    return {version: one.in_format(format) for version, one in interfaces.items()}
 
 
 def layout_of(cls: type[Any]) -> Layout:

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import msgpack
 
 from ._encoded_call import read_call
+from ._formats import INTERNAL_PREFIX
 from ._pieces import ROW
 from ._state import head_of
 
@@ -18,7 +19,7 @@ def shown(entry: bytes) -> dict[str, Any] | None:
         if entry.startswith(ROW):
             head = head_of(entry)
             return {"state": head["class"], "version": head["version"]}
-        call = read_call(entry)
+        call = read_call(entry.removeprefix(INTERNAL_PREFIX))
         arguments = msgpack.decode(call.arguments)
         path = {"at": msgpack.decode(call.path)} if bytes(call.path) else {}
     except (ValueError, LookupError, TypeError, RecursionError, msgspec.MsgspecError):

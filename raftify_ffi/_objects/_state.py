@@ -19,14 +19,14 @@ from msgspec import msgpack
 
 from .._errors import FormatTooNew, WrongDirectory
 from ._filling import Filling
+from ._formats import NEWEST_FORMAT
 from ._layout import Field
 from ._moment import Moment
 from ._pieces import ROW, Leaf, Pace, cut, leaves, pieces, pieces_of_parts, row, value_of, written
-from ._replicated import Interface, versions_of
+from ._replicated import Interface, in_format, versions_of
 from ._versions import Versions
 
 _MAGIC: Final = "raftify"
-_FORMAT: Final = 1
 #: The keys that the head of a state always has.
 _KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
 #: The number of references that are copied in one go, which takes about a millisecond.
@@ -40,33 +40,30 @@ _END: Final = row(msgpack.encode(None))
 
 def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
     place = {"index": index, "time": round(now * 1e6)}
-    return row(msgpack.encode([_MAGIC, _FORMAT, {**interface.described(), **place, **versions.head()}]))
+    return row(msgpack.encode([_MAGIC, interface.format, {**interface.described(), **place, **versions.head()}]))
 
 
 def head_of(state: bytes) -> dict[str, Any]:
-    """Returns the head of the state that begins there. Raises `ValueError` if none does, and
-    `FormatTooNew` for a state of a later release."""
+    """Returns the head of the state that begins there, with its library format under `format`. Raises
+    `ValueError` if there is no state, and `FormatTooNew` for a state of a later release."""
     read = msgpack.decode(state[5 : 5 + int.from_bytes(state[1:5], "big")])
     if not (isinstance(read, list) and len(read) >= 2 and read[0] == _MAGIC and isinstance(read[1], int)):
         raise ValueError("it does not begin like one")
-    if read[1] > _FORMAT:
+    if read[1] > NEWEST_FORMAT:
         raise FormatTooNew(
-            f"the state was written by a later release of raftify_ffi (format {read[1]}, and this one knows {_FORMAT}); install that release"
+            f"the state was written by a later release of raftify_ffi (format {read[1]}, and this one knows {NEWEST_FORMAT}); install that release"
         )
     if len(read) != 3 or not isinstance(read[2], dict) or not read[2].keys() >= _KEYS:
         raise ValueError("its head is not whole")
-    head: dict[str, Any] = read[2]
-    return head
+    return {**read[2], "format": max(read[1], 1)}
 
 
 def whole(interface: Interface, state: Any) -> bytes:
-    """Returns a first state as bytes, in one go."""
+    """Returns a first state as bytes, in one go. It is in library format 1, which every member can read."""
+    interface = interface.in_format(1)
+    versions = Versions.first(in_format(versions_of(interface.cls), 1))
     fields = (_now(interface, field, state) for field in interface.fields.values())
-    return (
-        head(interface, 0, 0.0, Versions.first(versions_of(interface.cls)))
-        + b"".join(chain.from_iterable(fields))
-        + _END
-    )
+    return head(interface, 0, 0.0, versions) + b"".join(chain.from_iterable(fields)) + _END
 
 
 def _now(interface: Interface, field: Field, state: Any) -> Iterator[bytes]:
@@ -177,7 +174,8 @@ class Reading:
         self._data = bytearray()
         self.head: dict[str, Any] | None = None
         self._ended = False
-        self._filling = Filling(moment)
+        self._moment = moment
+        self._filling = Filling(moment, self.interface)
 
     def take(self, chunk: bytes) -> Iterator[None]:
         """Reads the pieces that are complete, and yields after each of them."""
@@ -203,6 +201,7 @@ class Reading:
     def _row(self, row: bytes) -> None:
         if self.head is None:
             self.head = self._checked_head(row)
+            self._filling = Filling(self._moment, self.interface)
             return
         if self._ended:
             raise ValueError("it goes on after its end")
@@ -234,6 +233,7 @@ class Reading:
                     "says that it may go"
                 )
             self.interface = self._interfaces[version]
+        self.interface = self.interface.in_format(theirs["format"])
         mine = self.interface.described()
         if found := _difference(mine, theirs):
             cure = _cure(kind, mine, theirs, self.interface.version + 1)

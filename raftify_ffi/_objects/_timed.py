@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 from msgspec import Meta
 
 from .._faults import is_of_this_node
+from ._formats import internal_from
 from ._methods import command
 from ._replicated import Interface, Replicated
 
@@ -147,9 +148,10 @@ class Timed(Replicated):
         does."""
         raise NotImplementedError(f"{type(self).__name__} sets alarms and has no on_alarm(self, name)")
 
+    @internal_from(2)
     @command
     def pass_time(self, term: int, at: Annotated[float, Meta(ge=0)], seen: int) -> None:
-        """Is called by the library alone, on the node that leads."""
+        """Advances the clock of the alarms. Only the leader proposes this command."""
         self.alarms.pass_time(term, at, seen)
         failure: Exception | None = None
         for _ in range(_TOGETHER):

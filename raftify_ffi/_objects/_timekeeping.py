@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import ApplyError, Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
 from .._log import raft_log
+from .._scope import within_seconds
+from .._timeouts import DEFAULT
+from ._formats import prefix_for
 from ._machine import Machine
+from ._part_calls import Path, beginning_of
+from ._replicated import signature_of
 from ._timed import Timed, alarms_at
 
 if TYPE_CHECKING:
@@ -59,21 +64,33 @@ async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> N
             when = _when(machine, names, term, now, noticed)
             if when is not None and when <= now:
                 noticed.pop(names, None)
-                place = raft.at(*names) if names else raft
-                try:
-                    # No await stands between the look at the clock and the one at the index.
-                    await place.call(Timed.pass_time, term, now, machine.index)
-                except ApplyError as error:
-                    text = "node %d: an alarm has failed, and does not ring again: %s"
-                    raft_log.error(text, raft.node_id, error, extra={"node_id": raft.node_id, "term": term})
+                await _pass_time(raft, machine, names, term, now)
             if when is not None:
                 looks.append(when)
         wait = max(_REST, min(looks) - (time.monotonic() - begun)) if looks else None
         try:
-            await asyncio.wait_for(machine.alarmed.wait(), wait)
+            await within_seconds(wait, machine.alarmed.wait())
         except asyncio.TimeoutError:
             continue
         await asyncio.sleep(_REST)  # many alarms may be set at once
+
+
+async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], term: int, now: float) -> None:
+    """Advances the clock of one part. The index is read in the same turn of the event loop as `now`."""
+    interface, method = machine.interface, Timed.pass_time
+    arguments = signature_of(method).write((term, now, machine.index), {})
+    if names:
+        beginning = beginning_of(interface.parts[".".join(names)].kind, interface.version, method.name)
+        entry = beginning + arguments + Path(names).data
+    else:
+        entry = interface.beginning(method.name) + arguments
+    try:
+        await raft._propose_once(prefix_for(method.formats, interface.format) + entry, DEFAULT)
+    except ApplyError as error:
+        # A call that was overtaken by a new version or library format was not applied, and is repeated.
+        if error.committed:
+            text = "node %d: an alarm has failed, and does not ring again: %s"
+            raft_log.error(text, raft.node_id, error, extra={"node_id": raft.node_id, "term": term})
 
 
 def _when(

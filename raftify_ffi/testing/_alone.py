@@ -27,12 +27,14 @@ class Alone:
         self._store = store
         self.machine = machine_of(store)
         self.methods = inspect_store(store) if self.machine is None else self.machine.methods()
+        #: The active library format. It starts as that of a new cluster.
+        self.format = self.methods.format
         self._version = version or (1 if self.machine is None else self.machine.interface.version)
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:
         """Applies a command. Raises what the store raises."""
         apply = self.methods.apply
-        applied = placed(self._version, False)(*applied)
+        applied = placed(self._version, False, self.format)(*applied)
         answer = apply(command, applied) if self.methods.wants_applied else apply(command)
         if inspect.isawaitable(answer):
             answer = await answer

@@ -9,7 +9,8 @@ import msgspec
 
 from .._errors import InvalidArgument
 from .._objects import Query, Replicated
-from .._objects._methods import Method, P, R, S
+from .._objects._formats import NEWEST_FORMAT, prefix_for
+from .._objects._methods import Command, Method, P, R, S
 from .._objects._part_calls import Path, beginning_of
 from .._objects._replicated import Interface, interface_of, signature_of
 from .._store import contiguous_bytes
@@ -179,7 +180,7 @@ def _of_object(store: Replicated) -> Callable[[Any], Step]:
         text = f"{kind.__name__.lower()}.{method.__name__}{called}"
         if isinstance(method, Query):
             return Step(data, text, method.__name__)
-        return Step(interface_of(kind).beginning(method.name) + data, text)
+        return Step(_prefix(method) + interface_of(kind).beginning(method.name) + data, text)
 
     return step
 
@@ -193,4 +194,10 @@ def _of_part(interface: Interface, command: Call[Any], path: Path, called: str) 
     data = signature.write(command.arguments, command.named)
     if isinstance(command.method, Query):
         return Step(data, text, name, path.data)
-    return Step(beginning_of(place.part.kind, interface.version, name) + data + path.data, text)
+    beginning = _prefix(command.method) + beginning_of(place.part.kind, interface.version, name)
+    return Step(beginning + data + path.data, text)
+
+
+def _prefix(method: Method[Any, Any, Any]) -> bytes:
+    """Lets a check call `Timed.pass_time` as the leader does."""
+    return prefix_for(method.formats if isinstance(method, Command) else None, NEWEST_FORMAT)
