@@ -9,79 +9,21 @@ import sqlite3
 import subprocess
 import threading
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from sqlite_store import TIME, Alone, applied, copied, opened
 
-from raftify_ffi import Applied, DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
+from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
 from raftify_ffi._faults import is_of_this_node
 from raftify_ffi._sql import Rows, SqliteStore, _commands, _copies, _queries
-from raftify_ffi._sql._format import read_answers, read_command, read_rows, write_command, write_query
+from raftify_ffi._sql._format import read_command, read_rows, write_command, write_query
 from raftify_ffi._sql._scripts import statements_of
 from raftify_ffi._sql._statements import Statements
-from raftify_ffi._store import placed
 
 LAST = 2**63 - 1
-#: Some day in 2033.
-TIME = 2_000_000_000.25
-
-
-def applied(index: int, time: float = TIME) -> Applied:
-    return placed(2, False)(index, 1, time)
-
-
-class Alone:
-    """The store of a node, called as a node calls it."""
-
-    def __init__(self, path: Path, **options: Any) -> None:
-        self.path = path
-        self.store = SqliteStore(path, **options)
-        self.methods = self.store.__raftify_methods__()
-        self.index = 0
-
-    async def run(self, *commands: Any) -> list[Any]:
-        """Applies commands in one batch. Each is SQL, or a list of SQL or (SQL, parameters). Returns the rows of the last
-        statement of each, or its exception."""
-        batch = []
-        for command in commands:
-            self.index += 1
-            statements = [
-                (one, [()]) if isinstance(one, str) else (one[0], [one[1]])
-                for one in ([command] if isinstance(command, str) else command)
-            ]
-            batch.append((write_command(statements), applied(self.index, TIME + self.index)))
-        outcome = self.methods.apply_all(batch)
-        outcome = await outcome if inspect.isawaitable(outcome) else outcome
-        found: list[Any] = []
-        for command, _ in batch:
-            try:
-                found.append(list(read_answers(outcome(command))[-1]))
-            except Exception as error:
-                found.append(error)
-                if is_of_this_node(error):
-                    break
-        return found
-
-    async def ask(self, sql: str, *parameters: Any) -> list[Any]:
-        answer = self.methods.query(write_query(sql, parameters, 10.0))
-        return list(read_rows(await answer if inspect.isawaitable(answer) else answer))
-
-    def rows(self) -> list[str]:
-        """Returns what another program sees in the file, but for the library's own table."""
-        with closing(sqlite3.connect(self.path)) as db:
-            return [line for line in db.iterdump() if "_raftify" not in line]
-
-
-@asynccontextmanager
-async def opened(path: Path, **options: Any) -> AsyncIterator[Alone]:
-    alone = Alone(path, **options)
-    alone.index = await alone.methods.applied_index()
-    try:
-        yield alone
-    finally:
-        await alone.methods.closed()
 
 
 @pytest.fixture
@@ -199,15 +141,6 @@ async def test_a_snapshot_is_the_state_of_its_index_while_commands_go_on(db: Alo
     async with opened(tmp_path / "other.db") as other:
         assert other.index == index + 1, "a restart replays nothing"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["data.db", "data.db-shm", "data.db-wal", "other.db"]
-
-
-async def copied(db: Alone) -> list[bytes]:
-    """Returns the pieces of a snapshot."""
-    db.methods.reached(db.index)
-    copy = db.methods.snapshot()
-    pieces = [piece async for piece in copy]
-    await copy.aclose()
-    return pieces
 
 
 @pytest.mark.parametrize("has_read", [False, True], ids=["has only opened it", "has read it"])
@@ -501,14 +434,14 @@ async def test_rows_that_do_not_fit_a_search_index_stop_no_node(db: Alone) -> No
 
 
 async def test_a_locked_or_full_file_is_never_the_outcome_of_a_command(db: Alone) -> None:
-    await db.run("CREATE TABLE t (v)")
+    await db.run("CREATE TABLE t (v)", "SELECT 1")
     pages = db.store._opened.file.db.execute("PRAGMA page_count").fetchone()[0]
     db.store._opened.file.db.execute(f"PRAGMA max_page_count = {pages + 5}")
     outcomes = await db.run("INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (randomblob(100000))", "SELECT 1")
     assert outcomes[0] == [] and len(outcomes) == 2 and "full" in str(outcomes[1]) and is_of_this_node(outcomes[1])
     db.store._opened.file.db.execute("PRAGMA max_page_count = 1000000")
-    assert db.store._opened.file.applied == 2
-    db.index = 2
+    assert db.store._opened.file.applied == 3
+    db.index = 3
     assert await db.run("INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [[], [(2,)]]
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from cluster import one_node
 from msgspec import msgpack
-from test_sqlite_commands import Alone, applied, opened
+from sqlite_store import Alone, applied, opened
 from test_sqlite_nodes import rows_of, stores
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
@@ -142,7 +142,7 @@ async def test_nodes_that_run_the_first_statement_and_those_that_know_it_answer_
             async with opened(tmp_path / f"{len(tables)}-{knows}.db") as db:
                 await db.run(tables)
                 commands = db.store._opened.commands
-                commands.schema_changed()
+                commands.content_replaced()
                 commands._may_share = commands._may_share and knows
                 found.append((await answer_of(db), db.rows()))
         assert found[0] == found[1]

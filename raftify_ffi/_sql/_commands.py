@@ -9,7 +9,9 @@ program is busy. One that takes longer than a moment is rolled back, and runs on
 
 Invariants:
 - A fault of this node, such as a locked file or a full disk, is never the outcome of a command.
-- Each command begins with the same state of the connection.
+- Each command begins with the same state of the connection. A connection caches the schema, the planner's
+  statistics and prepared statements, and neither a rollback nor a `DROP` resets all of them. So from format 2 on,
+  commands run on a connection that was opened after the last attempt to change the schema, as after a restart.
 - A command that never ends is refused, after the same number of SQLite's steps on every node.
 """
 
@@ -31,8 +33,8 @@ from .._faults import has_memory, is_of_this_node
 from .._store import Applied
 from .._threads import in_thread
 from ._checkpoints import Checkpoints
-from ._file import DatabaseFile
-from ._format import NOTICING, SHARED, read_command, refusal_of
+from ._file import DatabaseFile, connect
+from ._format import NOTICING, OLD_NOTICING, OLD_SHARED, SHARED, read_command, refusal_of
 from ._functions import Functions
 from ._rules import CommandRules
 from ._statements import Answer, RunApart, Statements
@@ -63,6 +65,7 @@ _DAMAGED_INDEX: Final = 267
 
 #: The statement with which a command of several callers begins, and its answer where it does not fail.
 _SHARED: Final = [SHARED, []]
+_OLD_SHARED: Final = [OLD_SHARED, []]
 _NOTHING_FOUND: Final[Answer] = ["alone"], [], 0
 
 _CONNECTION: Final = re.compile("last_insert_rowid|changes", re.IGNORECASE)
@@ -80,11 +83,7 @@ class Commands:
 
     def __init__(self, file: DatabaseFile) -> None:
         self._file = file
-        self._db = db = file.db
         self._checkpoints = Checkpoints(file.path)
-        self._functions = Functions(db)
-        self._rules = CommandRules(db)
-        self._statements = Statements(db, self._rules)
         #: Held while a thread uses the connection.
         self._in_use = threading.Lock()
         self._closing = False
@@ -97,27 +96,67 @@ class Commands:
         self._was_long = False
         #: The steps that the command on a thread has taken, in `_STEPS`.
         self._steps = 0
-        #: Whether a foreign key may be violated until its transaction ends. Then commands have to be
-        #: transactions of their own.
+        #: Whether work may be left until a transaction ends: checking a foreign key, or writing a full-text index.
+        #: Then commands have to be transactions of their own.
         self._defers = False
         #: Whether a trigger or a default may ask for the last row id or the number of changes.
         self._schema_asks = False
         #: Whether commands of several callers may be one. Then their first statement need not run.
         self._may_share = False
+        #: The same for `OLD_SHARED` in format 1. It must miss a new index until the next start, restore or table
+        #: definition, because nodes of older releases do, and have acknowledged writes on that basis.
+        self._old_may_share = False
         #: Whether the last command has left these two as they are after an exception.
         self._has_traces = False
-        db.set_progress_handler(self._look_at_clock, _LOOK)
-        self.schema_changed()
+        #: Whether the connection may have cached something that a new one would not have.
+        self._is_stale = True
+        self._attach(Functions(file.db))
+        self.content_replaced()
 
-    def schema_changed(self) -> None:
-        """Looks anew at what the tables demand, after they have changed."""
-        self._rules.sql, self._rules.changes_schema = None, False
+    def _attach(self, functions: Functions) -> None:
+        """Prepares the file's connection for commands."""
+        self._db = db = self._file.db
+        self._functions = functions
+        self._rules = CommandRules(db)
+        self._statements = Statements(db, self._rules)
+        db.set_progress_handler(self._look_at_clock, _LOOK)
+
+    def _reconnect(self) -> None:
+        """Replaces the connection, and everything that is cached about it."""
+        db = connect(self._file.path)
+        try:
+            functions = Functions(db)  # SQLite needs them when it parses the schema
+            self._file.switch_to(db)
+        except BaseException:
+            db.close()
+            raise
+        self._functions.close()
+        apart = self._statements.apart
+        self._attach(functions)
+        self._statements.apart = apart
+        self._read_schema()
+        self._is_stale = False
+
+    def content_replaced(self) -> None:
+        """Drops what is cached about the schema, after the file was opened or restored."""
+        self._rules.defines = True
+        self._read_schema()
+
+    def _read_schema(self) -> None:
+        rules = self._rules
+        rules.sql, self._is_stale = None, True
         texts = [text for (text,) in self._db.execute("SELECT sql FROM sqlite_master") if text is not None]
-        self._defers = any("deferred" in text.lower() for text in texts)
+        self._defers = any("deferred" in text.lower() or text.startswith("CREATE VIRTUAL") for text in texts)
         self._schema_asks = any(map(_CONNECTION.search, texts))
         self._statements.schema_changed(texts)
-        (count,) = self._db.execute(f"SELECT count(*) FROM sqlite_master WHERE {NOTICING}").fetchone()
-        self._may_share = count == 0
+        self._may_share = not self._schema_has(NOTICING)
+        if rules.defines:
+            self._old_may_share = not self._schema_has(OLD_NOTICING)
+        rules.changes_schema = rules.defines = False
+
+    def _schema_has(self, condition: str) -> bool:
+        (count,) = self._db.execute(f"SELECT count(*) FROM sqlite_master WHERE {condition}").fetchone()
+        return bool(count)
 
     # ---- batches -------------------------------------------------------------------------------------------------------
 
@@ -181,8 +220,10 @@ class Commands:
         runs = True
         self._was_long = False
         try:
-            self._begin()
+            self._begin(commands[0][1])
             for command, applied in commands:
+                if applied.format != self._rules.format:
+                    break
                 now = time.monotonic()
                 if answers and (now > over[1] or (len(answers) % _FEW == 0 and _is_over(over))):
                     break
@@ -204,7 +245,6 @@ class Commands:
         with self._in_use:
             if self._closing:
                 return
-            self._db.set_progress_handler(self._count_steps, _STEPS)
             # SQLite goes on counting where it has run the same text before, which differs between nodes. So the
             # text is a new one each time.
             index = command[1].index
@@ -222,8 +262,10 @@ class Commands:
 
     def _outcome_of(self, command: Command, mark: str) -> bytes | Exception:
         self._steps, self._was_long = 0, False
+        self._is_stale = True  # the statements that virtual tables keep prepared count steps, too
         try:
-            self._begin()
+            self._begin(command[1])
+            self._db.set_progress_handler(self._count_steps, _STEPS)
             answer = self._run(*command, mark)
             self._commit(command[1])
         except Exception as error:
@@ -254,7 +296,7 @@ class Commands:
         self._rules.sql, self._rules.refused = None, ""
         self._functions.begin(command, applied)
         found: list[Answer] = []
-        if statements and statements[0] == _SHARED and self._may_share:
+        if statements and self._is_known_to_pass(statements[0]):
             del statements[0]
             found.append(_NOTHING_FOUND)
         is_special = any(map(_is_special, {one[0] for one in statements}))
@@ -266,17 +308,28 @@ class Commands:
             self._has_traces = False
         return msgpack.encode(found + self._statements.run(statements, mark))
 
+    def _is_known_to_pass(self, statement: list[Any]) -> bool:
+        """Returns whether this is the first statement of a shared command, and need not run."""
+        if statement == _OLD_SHARED:
+            return self._old_may_share and self._rules.format < 2
+        return statement == _SHARED and self._may_share
+
     def _frees_many_pages(self, statements: Sequence[Sequence[Any]]) -> bool:
         if not any(_FREES_ALL.match(one[0]) for one in statements):
             return False
         (pages,) = self._db.execute("PRAGMA page_count").fetchone()
         return bool(pages > _PAGES)
 
-    def _begin(self) -> None:
+    def _begin(self, first: Applied) -> None:
+        """Begins a transaction for commands in the format of the first."""
         self._rules.sql = None
+        self._rules.refused = self._functions.refused = ""  # a failure here is a fault of this node
+        if first.format >= 2 and (self._is_stale or self._rules.changes_schema):
+            self._reconnect()
         self._file.begin()
         if self._rules.changes_schema:
-            self.schema_changed()
+            self._read_schema()
+        self._rules.format = first.format
 
     def _commit(self, applied: Applied) -> None:
         self._rules.sql = None

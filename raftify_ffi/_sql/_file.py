@@ -36,6 +36,7 @@ _SETTINGS: Final = (
     "PRAGMA wal_autocheckpoint = 0",
     "PRAGMA journal_size_limit = 67108864",
 )
+_BUSY_TIMEOUT: Final = "PRAGMA busy_timeout = 1000"
 
 _PLACE: Final = f"REPLACE INTO {PLACE} VALUES (0, ?, ?, ?)"
 
@@ -83,7 +84,7 @@ class DatabaseFile:
             db.execute("BEGIN IMMEDIATE")
             self._find_place(sqlite)
             db.execute("COMMIT")
-            db.execute("PRAGMA busy_timeout = 1000")
+            db.execute(_BUSY_TIMEOUT)
             self._content = self._content_number()
             self.begin()
         except sqlite3.OperationalError as error:
@@ -138,6 +139,18 @@ class DatabaseFile:
             new.execute(f"CREATE TABLE {PLACE} (id INTEGER PRIMARY KEY, applied INTEGER, version INTEGER, sqlite TEXT)")
             new.backup(db)
         db.execute("BEGIN IMMEDIATE")
+
+    def switch_to(self, db: sqlite3.Connection) -> None:
+        """Replaces the connection with a new one to the same file. The open transaction must have changed
+        nothing."""
+        for setting in (_BUSY_TIMEOUT, *_SETTINGS):
+            db.execute(setting).fetchall()
+        # Read while the old connection holds the write lock, so that no write by another program goes unnoticed.
+        self.begin()
+        (content,) = db.execute("PRAGMA data_version").fetchone()
+        self.db.execute("ROLLBACK")  # close() keeps the lock for as long as a cursor is referenced
+        self.db.close()
+        self.db, self._content = db, content
 
     # ---- transactions --------------------------------------------------------------------------------------------------
 

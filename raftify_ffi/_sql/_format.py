@@ -31,16 +31,21 @@ _TYPES: Final = frozenset((type(None), int, float, str, bytes))
 _LEAST: Final = -(1 << 63)
 _MOST: Final = (1 << 63) - 1
 
-#: The condition for rows of `sqlite_master` that let one command notice another in the same transaction. Either a
-#: constraint is checked at the end of the transaction, or a trigger, a view or a default asks what the connection
-#: did before.
-NOTICING: Final = (
+#: `NOTICING` as older clients send it. It also matches indexes, such as one `ON price_changes (item)`.
+OLD_NOTICING: Final = (
     "sql LIKE '%deferred%' OR sql LIKE '%last_insert_rowid%'"
     " OR sql LIKE CASE type WHEN 'table' THEN '%(%changes%(%' ELSE '%changes%(%' END"
 )
+#: The condition for rows of `sqlite_master` that let one command notice another in the same transaction. Either a
+#: constraint is checked at the end of the transaction, or a trigger, a view or a default asks what the connection
+#: did before. An index can do neither.
+NOTICING: Final = f"type != 'index' AND ({OLD_NOTICING})"
 #: The first statement of a command that has those of several callers. It fails where there is such a row, because
 #: commands have no `sqlite_source_id()`.
 SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {NOTICING}"
+#: `SHARED` as older clients send it. Never send this text: older nodes answer it from a cache that can be stale,
+#: while they execute any other.
+OLD_SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {OLD_NOTICING}"
 
 #: The number of rows between two looks at the clock.
 _ROWS: Final = 256

@@ -24,11 +24,9 @@ class RowIds:
     def check(self, sql: str, cursor: sqlite3.Cursor, rowcount: int | None) -> None:
         """Raises `Refused` if this statement, which has just run, has written the largest row id. `rowcount` is None
         if it has run for many rows."""
-        known = self._rules.writes
-        writes = known.pop(sql, None)
+        writes = self._rules.writes.get(sql)
         if writes is None:
             return  # it writes no rows
-        known[sql] = writes
         if rowcount is not None and rowcount <= 1 and writes.is_plain_insert:
             # The connection's last row id says it all.
             if rowcount and cursor.lastrowid == LAST:

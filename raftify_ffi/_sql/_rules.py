@@ -15,9 +15,12 @@ PLACE: Final = "_raftify"
 # SQLite's codes of actions. Not every release of Python names all of them.
 _CREATE_VTABLE: Final = 29
 _DELETE, _INSERT, _UPDATE, _READ, _PRAGMA = 9, 18, 23, 20, 19
-#: Tables, also virtual ones, triggers and views are made or altered.
-_SCHEMA: Final = (2, 7, 8, 26, _CREATE_VTABLE)
+_SELECT, _FUNCTION, _RECURSIVE = 21, 31, 33
+#: The actions that create or alter a table, a trigger or a view.
+_DEFINES: Final = (2, 7, 8, 26, _CREATE_VTABLE)
 _CHANGES: Final = (_DELETE, _INSERT, _UPDATE)
+#: The actions that leave the schema and the planner's statistics alone. Any other counts as a schema change.
+_KEEPS_SCHEMA: Final = frozenset((*_CHANGES, _READ, _PRAGMA, _SELECT, _FUNCTION, _RECURSIVE))
 
 _TEMPORARY: Final = "temporary things are there for one connection alone; use an ordinary table, or WITH"
 _ATTACH: Final = "a file beside the database is there on one node alone"
@@ -89,19 +92,34 @@ class CommandRules:
         self.refused = ""
         #: What statements write, by their SQL. The one that ran last stands last.
         self.writes: dict[str, Writes] = {}
-        #: Whether a statement has made or altered something since the schema was last looked at.
+        #: The library format of the command that runs.
+        self.format = 1
+        #: Whether a statement may have changed the schema since it was last read, even if it was rolled back.
         self.changes_schema = False
+        #: Whether such a statement has created or altered a table, a trigger or a view.
+        self.defines = False
         db.set_authorizer(self._authorize)
 
+    def start(self, sql: str) -> None:
+        """Notes that a statement is about to run. Its writes are kept for as long as it may stay prepared."""
+        self.sql = sql
+        if (writes := self.writes.pop(sql, None)) is not None:
+            self.writes[sql] = writes
+
     def _authorize(
-        self, action: int, first: str | None, second: str | None, _database: str | None, inner: str | None
+        self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
     ) -> int:
         if self.sql is None:
             return sqlite3.SQLITE_OK
         if reason := self._reason(action, first or "", second or ""):
             self.refused = reason
             return sqlite3.SQLITE_DENY
-        if action in _SCHEMA:
+        if action in _DEFINES:
+            if database == "temp" and self.format >= 2:  # CREATE TABLE temp.x
+                self.refused = _TEMPORARY
+                return sqlite3.SQLITE_DENY
+            self.defines = True
+        if action not in _KEEPS_SCHEMA:
             self.changes_schema = True
         if action in (_INSERT, _UPDATE) and not (first or "").startswith("sqlite_"):
             writes = self.writes.get(self.sql)

@@ -27,7 +27,7 @@ _ONE_CHANGED: Final[Answer] = [], [], 1
 
 #: An insert of one row, with no clause for conflicts.
 _ONE_ROW: Final = re.compile(
-    r"""(?: /\* [^*]* \*/ )? \s* INSERT \s+ INTO \s+ [\w."]+ \s* (?:\( [\w\s,"]* \))? \s* VALUES \s* \( [^()'"`[]* \) [\s;]*""",
+    r"""\t? (?: /\* [^*]* \*/ )? \s* INSERT \s+ INTO \s+ [\w."]+ \s* (?:\( [\w\s,"]* \))? \s* VALUES \s* \( [^()'"`[]* \) [\s;]*""",
     re.IGNORECASE | re.VERBOSE,
 )
 
@@ -61,7 +61,10 @@ class Statements:
         answers: list[Answer] = []
         for text, same in groupby(statements, itemgetter(0)):
             first, *others = same
-            sql = mark + text
+            # A statement that was prepared before a schema change can fail with another error than a new one, so
+            # it gets a text that `sqlite3` has not cached.
+            is_after_change = self._rules.changes_schema and self._rules.format >= 2
+            sql = f"\t{mark}{text}" if is_after_change else mark + text
             answers.append(self._run(sql, first))
             if not others:
                 continue
@@ -80,7 +83,7 @@ class Statements:
         rows: EncodedRows | None = None
         count = 0
         for number in range(1, len(statement)):
-            rules.sql = sql
+            rules.start(sql)
             before = db.total_changes
             cursor = db.execute(sql, statement[number])
             changed = cursor.rowcount

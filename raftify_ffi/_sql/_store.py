@@ -29,6 +29,8 @@ _OLDEST: Final = (3, 31, 0)
 
 #: The number of the store's first version. The log says what a version means from the second one on.
 _FIRST: Final = 2
+#: The newest library format that commands can be applied in. It is independent of the version of SQLite.
+_FORMAT: Final = 2
 
 
 class SqliteStore:
@@ -139,6 +141,7 @@ class SqliteStore:
             applied_index=open_file,
             versions=versions,
             activates=True,
+            format=_FORMAT,
             query=self.query,
             apply_all=lambda commands: now().commands.run(commands),
             reached=lambda index: now().file.reached(index),
@@ -181,7 +184,7 @@ class OpenDatabase:
             self._is_filled.clear()
         try:
             await in_thread(lambda: restore(self.file, pieces))
-            self.commands.schema_changed()
+            self.commands.content_replaced()
         finally:
             self._is_filled.set()
 
