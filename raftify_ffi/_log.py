@@ -1,14 +1,16 @@
 """The log records of a node. They go to `logging` under `raftify.raft`, `raftify.storage` and
-`raftify.transport`, or to a logger that the program has given."""
+`raftify.transport`, or to a logger that the program has given. Control characters in them are escaped."""
 
 from __future__ import annotations
 
 import json
 import logging
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
+from ._escape import escape, escape_traceback
 from ._loggers import Slogger
 
 TRACE: Final = 5
@@ -29,7 +31,32 @@ _LEVELS: Final = {
     "critical": logging.CRITICAL,
     "crit": logging.CRITICAL,
 }
-_TARGETS: Final[Loggers] = {name: logging.getLogger(f"raftify.{name}") for name in ("raft", "storage", "transport")}
+_PACKAGE: Final = os.path.dirname(__file__) + os.sep
+
+
+def _escape_record(record: logging.LogRecord) -> bool:
+    """A logging filter that escapes control characters in the message and traceback of this package's records."""
+    if not record.pathname.startswith(_PACKAGE) or record.module == "_loggers":
+        return True  # the application's own record, on a logger that it shares with a node
+    try:
+        message = record.getMessage()
+    except Exception:
+        return True  # the handler reports an argument that cannot be formatted
+    if (escaped := escape(message)) != message:
+        record.msg, record.args = escaped, ()
+    if record.exc_info and (error := record.exc_info[1]) is not None:
+        record.exc_text = escape_traceback(error)  # formatters use this instead of formatting the exception
+    return True
+
+
+def _escaping(logger: logging.Logger) -> logging.Logger:
+    logger.addFilter(_escape_record)
+    return logger
+
+
+_TARGETS: Final[Loggers] = {
+    name: _escaping(logging.getLogger(f"raftify.{name}")) for name in ("raft", "storage", "transport")
+}
 raft_log: Final = _TARGETS["raft"]
 
 #: The methods of a program's logger: the level from which on each is called, and the methods to try
@@ -66,7 +93,7 @@ def loggers_of(given: Any) -> Loggers:
     if isinstance(given, Slogger):
         given = given.logger
     if isinstance(given, logging.Logger):
-        return _TARGETS if given.name == "raftify" else dict.fromkeys(_TARGETS, given)
+        return _TARGETS if given.name == "raftify" else dict.fromkeys(_TARGETS, _escaping(given))
     if not callable(getattr(given, "info", None)):
         if given is not None:
             raft_log.warning("%r has no method info(): it is no logger, and the log goes to `logging`", given)
@@ -75,7 +102,7 @@ def loggers_of(given: Any) -> Loggers:
     # with its own logger would appear twice.
     own = logging.Logger("raftify", min(logging.INFO, _lowest(_TARGETS)))
     own.addHandler(_ToProgram(given))
-    return dict.fromkeys(_TARGETS, own)
+    return dict.fromkeys(_TARGETS, _escaping(own))
 
 
 def _lowest(loggers: Loggers) -> int:

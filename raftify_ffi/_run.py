@@ -11,6 +11,7 @@ from ._address import checked_node_id
 from ._awaited import awaited
 from ._config import Config
 from ._errors import InvalidArgument, InvalidConfig, RaftError, Removed
+from ._escape import escape
 from ._events import RoleChanged
 from ._log import raft_log, shown_on_stderr
 from ._node import Raft
@@ -103,7 +104,7 @@ def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Conf
 def _last_words(node_id: int, what: str, error: RaftError) -> SystemExit:
     """Returns the exception that ends the program with this text and the exit status 1."""
     name = f"node {node_id}"
-    return SystemExit(f"{name} {what}: {str(error).removeprefix(f'{name}: ')}")
+    return SystemExit(escape(f"{name} {what}: {str(error).removeprefix(f'{name}: ')}"))
 
 
 def _tell(raft: Raft[Any], text: str, *, urgent: bool = False) -> None:
