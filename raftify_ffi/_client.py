@@ -30,6 +30,7 @@ from ._objects._methods import Method, P, Query, R, S
 from ._objects._part_calls import ClientAt, ClientWithin, Path, call_client_at
 from ._objects._questions import late_query, question_of
 from ._outbox import Outbox, outcomes_of
+from ._paths import expand_path
 from ._peers import checked_peers
 from ._queue import Answer, query_arguments
 from ._settings import checked
@@ -344,7 +345,7 @@ class RaftServiceClient:
         `WrongDirectory` if there is something of that name, `DiskFull`, or another `StorageError`.
         """
         limit = milliseconds(timeout)
-        text = os.fsencode(path)
+        text = os.fsencode(expand_path("path", path))
         return SnapshotInfo.from_json(
             await self._request("backup()", lib.raftify_client_backup, text, len(text), limit)
         )

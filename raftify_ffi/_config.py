@@ -74,7 +74,8 @@ class Config:
 
     Which cluster, and where:
 
-    - `log_dir`: the parent of the node's own directory, which is `<log_dir>/node-<id>`.
+    - `log_dir`: the parent of the node's own directory, which is `<log_dir>/node-<id>`. A leading `~`
+      is the home directory.
     - `cluster_id`: a name for the cluster. Initial members with different names refuse each other.
     - `initial_peers`: the initial members, if `Raft.build` is given no `peers`.
     - `listen_addr`: the address to listen at, if it is not the one that others dial.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import enum
 import logging
+import os
 
 
 class Severity(enum.IntEnum):
@@ -90,7 +91,7 @@ class Slogger(AbstractLogger):
         that is not a `Severity` counts as that, and has no effect.
         """
         lowest = level if isinstance(level, Severity) else Severity.INFO
-        handler = logging.FileHandler(log_path)
+        handler = logging.FileHandler(os.path.expanduser(log_path))
         handler.setLevel(lowest)
         logger = logging.getLogger("raftify")
         logger.setLevel(min(lowest, logger.getEffectiveLevel()))

@@ -9,6 +9,7 @@ from typing import Any
 
 from ._config import Config
 from ._library import call, ffi, lib
+from ._paths import expand_path
 from ._peers import learners_of
 from ._settings import NativeConfig
 from ._store import StoreMethods
@@ -74,6 +75,8 @@ class Opening:
             settings["versions"], settings["activate_versions"] = self._versions, self._activates
         if learners := learners_of(self._peers or {}):
             settings["initial_learners"] = ",".join(map(str, learners))
+        if "log_dir" in settings:
+            settings["log_dir"] = expand_path("log_dir", settings["log_dir"], holding=f"node-{self._node_id}")
         config = NativeConfig(settings)
         addr = self._addr.encode()
         pairs = [(node_id, str(peer).encode()) for node_id, peer in (self._peers or {}).items()]

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ._errors import InvalidConfig
+from ._paths import expand_path
 from ._settings import checked, invalid
 
 
@@ -46,8 +47,8 @@ class TlsConfig:
 
     def settings(self) -> dict[str, str]:
         """Returns the settings under the names that the library has for them."""
-        given = {"tls_cert": self.cert, "tls_key": self.key, "tls_ca": self.ca, "tls_server_name": self.server_name}
-        return {name: os.fspath(value) for name, value in given.items() if value is not None}
+        files = {f"tls_{name}": expand_path(f"tls.{name}", getattr(self, name)) for name in ("cert", "key", "ca")}
+        return files if self.server_name is None else {**files, "tls_server_name": self.server_name}
 
     @classmethod
     def from_dict(cls, settings: Mapping[str, Any]) -> TlsConfig:

@@ -15,6 +15,7 @@ from .._blocking import BlockingClient
 from .._client import RaftServiceClient
 from .._errors import Closed, InvalidArgument, InvalidConfig
 from .._node import Raft
+from .._paths import expand_path
 from .._store import Applied, StoreMethods
 from .._threads import in_thread
 from ._commands import Commands
@@ -65,7 +66,7 @@ class SqliteStore:
                 field="versions",
                 value=versions,
             )
-        self._path = Path(path)
+        self._path = Path(expand_path("path", path))
         self._sqlite = sqlite
         #: The versions of SQLite that this program stands for, by the number of the store's version. Those
         #: after its own are for newer programs.

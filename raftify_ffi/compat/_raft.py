@@ -81,7 +81,8 @@ class Raft(_node.Raft[S]):
         ticket = ticket_for(self.node_id, self._raft_addr)
         if ticket is not None:
             return Peers({node_id: addr for node_id, addr in ticket.peers.items() if node_id != self.node_id})
-        if self.node_id != 1 and not os.path.exists(os.path.join(self.config.log_dir, f"node-{self.node_id}")):
+        directory = os.path.join(self.config.log_dir, f"node-{self.node_id}")
+        if self.node_id != 1 and not (os.path.exists(directory) or os.path.exists(os.path.expanduser(directory))):
             loggers_of(self._logger)["raft"].warning(
                 "node %d begins a cluster of its own: it has neither initial_peers nor a ticket (Raft.request_id) of another one",
                 self.node_id,
