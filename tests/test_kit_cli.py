@@ -168,3 +168,13 @@ def test_what_cannot_work_is_said(arguments: tuple[str, ...], code: int, said: s
     nobody = f"127.0.0.1:{free_ports(1)[0]}"
     done = run_command([*CLI, *(one.replace("ADDR", nobody) for one in arguments)], tmp_path, ENVIRONMENT)
     assert (done.returncode, said in done.stderr) == (code, True), done.stderr
+
+
+@pytest.mark.parametrize("node_id", [1, 2])
+def test_serve_without_peers_does_not_start_on_the_data_of_a_member(node_id: int, tmp_path: Path) -> None:
+    peers = f"{node_id}=127.0.0.1:{free_ports(1)[0]}"
+    with started(tmp_path, "serve", "--id", str(node_id), "--peers", peers) as node:
+        node.wait_for_line("serves at", PATIENCE)
+    done = run_command([*CLI, "serve"], tmp_path, ENVIRONMENT)
+    assert (done.returncode, f"add --id {node_id} --peers {peers};" in done.stderr) == (2, True), done.stderr
+    assert os.listdir(tmp_path / "logs") == [f"node-{node_id}"]

@@ -4,24 +4,24 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 import signal
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from . import _cluster
+from .._errors import StorageError
+from .._paths import expand_path
+from . import _arguments, _cluster, _render
 from ._exit import CliError, ExitCode
 from ._import import parse_peers
-from ._programs import run_program, typed_program
+from ._program_signals import ProgramSignals
+from ._programs import typed_program
 
 if TYPE_CHECKING:
     from ..kit import Shared
 
-#: The signals that the program gets, too.
-_FORWARDED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 #: The name of the token in the program's environment.
 _TOKEN: Final = "RAFTIFY_TOKEN"
 #: The seconds within which a node has to accept the first connection.
@@ -46,15 +46,26 @@ def add_to(app: click.Group) -> None:
     metavar="ID=HOST:PORT,...",
     help=f"All nodes, this one too. They are the same on each machine.  [default: {_ALONE}]",
 )
-@click.option("--log-dir", type=click.Path(), help="Parent of the node's directory.  [default: ./logs]")
-@click.option("--config", "file", type=click.Path(), help="TOML file with settings, and the nodes in [initial_peers].")
+@click.option(
+    "--log-dir",
+    type=click.Path(),
+    callback=_arguments.not_a_stream,
+    help="Parent of the node's directory.  [default: ./logs]",
+)
+@click.option(
+    "--config",
+    "file",
+    type=click.Path(),
+    callback=_arguments.path,
+    help="TOML file with settings, and the nodes in [initial_peers].",
+)
 def _serve(node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str | None) -> None:
     """Run a node of a service for locks, elections, queues and other things that programs share:
 
         raftify_cli serve --id 1 --peers 1=ann:7001,2=bob:7001,3=eve:7001
 
     The same line with --id 2 and --id 3 starts the others. Programs use it by raftify_ffi.kit. Without --peers it is
-    a single node, to try things out.
+    a single node, to try things out, and does not start on the data of a node that has another address.
 
     Ctrl-C ends the node in order.
     """
@@ -67,8 +78,35 @@ def _serve(node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str 
     if log_dir is not None:
         config.log_dir = log_dir
     config.tls = _cluster.chosen_tls() or config.tls
-    nodes = parse_peers(peers or (() if config.initial_peers else (_ALONE,)))
-    run(kit.SharedState(), nodes=nodes or None, node_id=node_id, config=config)
+    if not peers and not config.initial_peers:
+        _check_default_peers(config.log_dir, node_id)
+        peers = (_ALONE,)
+    run(kit.SharedState(), nodes=parse_peers(peers) or None, node_id=node_id, config=config)
+
+
+def _check_default_peers(log_dir: str, node_id: int) -> None:
+    """Raises `CliError` if `log_dir` holds a cluster member that the default of --peers does not describe.
+
+    A node announces the address it was started with to its cluster, so a default must never replace a stored one.
+    """
+    from .._inspect import inspect
+
+    own = f"node-{node_id}"
+    parent = Path(expand_path("log_dir", log_dir, holding=own))
+    for directory in [parent / own] if (parent / own).exists() else sorted(parent.glob("node-*")):
+        try:
+            found = inspect(directory, limit=0)
+        except StorageError:
+            continue  # the node reports a damaged directory of its own when it starts
+        stored_id, members = found["identity"]["node_id"], found["membership"]["members"]
+        addr = members.get(str(stored_id))
+        if addr and f"{stored_id}={addr}" != _ALONE:
+            peers = ",".join(f"{member}={members[member]}" for member in sorted(members, key=int))
+            raise CliError(
+                f"{directory} holds node {stored_id} at {addr}, but --peers defaults to {_ALONE}; to start that node, "
+                f"add --id {stored_id} --peers {peers}; for a new cluster, use another --log-dir",
+                ExitCode.USAGE,
+            )
 
 
 # ---- a program that has something for a while ----------------------------------------------------------------------------------------
@@ -155,68 +193,31 @@ def _with_program(
     program = typed_program(program)
 
     async def connected() -> int:
-        await _cluster.first_alive(addrs, _CONNECT)
-        from .. import kit
+        task = asyncio.current_task()
+        assert task is not None
+        # While the program runs, it decides what a signal means. Otherwise the signal ends the wait.
+        signals = ProgramSignals(lambda: signals.is_running or task.cancel())
 
-        async with kit.connect(*addrs, tls=_cluster.chosen_tls()) as shared:
-            with _Signals() as signals:
-                try:
-                    return await work(shared, lambda token: _run(program, token, signals))
-                except asyncio.CancelledError:
-                    if signals.ended_by is None:
-                        raise
-                    return 128 + signals.ended_by
+        async def run(token: int) -> int:
+            try:
+                return await signals.run(program, {_TOKEN: str(token)})
+            except asyncio.CancelledError:
+                _render.line(f"{program[0]} was killed, because it may run elsewhere by now", err=True)
+                if {signal.SIGINT, signal.SIGTERM} & {*signals.received}:
+                    task.cancel()  # `elect` must not restart a program that was shutting down
+                raise
+
+        with signals:
+            try:
+                await _cluster.first_alive(addrs, _CONNECT)
+                from .. import kit
+
+                async with kit.connect(*addrs, tls=_cluster.chosen_tls()) as shared:
+                    return await work(shared, run)
+            except asyncio.CancelledError:
+                if not signals.received:
+                    raise
+                return 128 + signals.received[-1]
 
     with _cluster.on_service():
         return _cluster.run(connected())
-
-
-class _Signals:
-    """A context in which the program gets the signals that this process gets. Before it runs they end the
-    wait."""
-
-    def __init__(self) -> None:
-        #: The process group of the program while it runs.
-        self.group: int | None = None
-        #: The signal that has ended the wait.
-        self.ended_by: int | None = None
-        self._loop = asyncio.get_running_loop()
-        self._task = asyncio.current_task()
-
-    def __enter__(self) -> _Signals:
-        for number in _FORWARDED:
-            self._loop.add_signal_handler(number, self._handle, number)
-        # A lock must not be forgotten while the program runs on.
-        self._loop.add_signal_handler(signal.SIGTSTP, lambda: None)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for number in (*_FORWARDED, signal.SIGTSTP):
-            self._loop.remove_signal_handler(number)
-
-    def follow(self, group: int) -> None:
-        """Gives the signals to this process group from now on."""
-        self.group = group
-
-    def _handle(self, number: int) -> None:
-        if self.group is not None:
-            self.send(number)
-        elif self._task is not None:
-            self.ended_by = number
-            self._task.cancel()
-
-    def send(self, number: int) -> None:
-        """Sends a signal to the program and all that it has started."""
-        if self.group is not None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(self.group, number)
-
-
-async def _run(program: Sequence[str], token: int, signals: _Signals) -> int:
-    try:
-        return await run_program(program, {_TOKEN: str(token)}, begun=signals.follow)
-    except asyncio.CancelledError:
-        click.echo(f"{program[0]} was killed, because it may run elsewhere by now", err=True)
-        raise
-    finally:
-        signals.group = None

@@ -12,7 +12,8 @@ import click
 
 from . import _calls, _cluster, _render
 from ._exit import CliError, ExitCode
-from ._programs import run_program, typed_program
+from ._program_signals import ProgramSignals
+from ._programs import typed_program
 
 if TYPE_CHECKING:
     from ..kit import Shared
@@ -23,7 +24,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 #: The seconds within which a node has to accept the first connection.
 _CONNECT: Final = 5.0
 
-#: Options stand before the address, and everything behind it is taken as it was typed.
+#: Options come before ADDR, so that values such as `-5` need no quoting.
 _typed: Final[dict[str, Any]] = {"context_settings": {"allow_interspersed_args": False}}
 _addr = click.argument("addr", metavar="ADDR[,ADDR...]")
 _table_option = click.option(
@@ -90,7 +91,7 @@ def _get(addr: str, name: str | None, key: str | None, raw: bool) -> None:
         raise CliError(f"there is no key {key} in the dict {name}")
     value = _calls.plain(entry.value)
     if raw and isinstance(value, str):
-        click.echo(value)
+        _render.raw(value)
     else:
         _render.print_json(value)
 
@@ -168,26 +169,47 @@ def _work(addr: str, name: str, program: tuple[str, ...], lease: str) -> None:
 
     The program reads the job from its standard input: text as it is, everything else as JSON. A job is done when the
     program ends with 0. Otherwise it is tried again later. If the lease is lost, the program is killed.
+
+    Signals are forwarded to the program. After SIGTERM or Ctrl-C the worker takes no more jobs, and exits when the
+    program does. If the program then fails, the job is returned without counting an attempt. A second Ctrl-C kills
+    the program.
     """
     program = typed_program(program)
 
     async def work(shared: Shared) -> None:
-        task = asyncio.current_task()
+        task, stopping = asyncio.current_task(), asyncio.Event()
         assert task is not None
-        for number in (signal.SIGTERM, signal.SIGHUP):
-            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-        await shared.queue(name).work(lambda value: _run(program, value), lease=lease)
 
-    try:
-        _ask(addr, work)
-    except asyncio.CancelledError:
-        raise click.Abort from None
+        def stop() -> None:
+            if stopping.is_set() and signals.received[-1] == signal.SIGINT:
+                task.cancel()
+            stopping.set()
+
+        async def do(value: Any) -> None:
+            if not stopping.is_set():
+                code = await signals.run(program, data=_input_of(value))
+                if code == 0:
+                    return
+                if not stopping.is_set():
+                    raise CliError(f"{program[0]} has ended with {code}")
+            # The shutdown interrupted this job. Cancelling the worker returns it without counting an attempt.
+            task.cancel()
+            await asyncio.Future()
+
+        with ProgramSignals(stop) as signals:
+            try:
+                await shared.queue(name).work(do, lease=lease, until=stopping)
+            except asyncio.CancelledError:
+                if not signals.received:
+                    raise
+        if signal.SIGINT in signals.received:
+            raise click.Abort
+
+    _ask(addr, work)
 
 
-async def _run(program: tuple[str, ...], value: Any) -> None:
-    data = value if isinstance(value, bytes) else (value if isinstance(value, str) else json.dumps(value)).encode()
-    if code := await run_program(program, data=data):
-        raise CliError(f"{program[0]} has ended with {code}")
+def _input_of(value: Any) -> bytes:
+    return value if isinstance(value, bytes) else (value if isinstance(value, str) else json.dumps(value)).encode()
 
 
 @_queue.command("show", short_help="Show the number of jobs in each queue.")

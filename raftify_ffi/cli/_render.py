@@ -1,21 +1,23 @@
-"""Output: a table for people, JSON for programs. Everything here writes to stdout."""
+"""Output: a table for people, JSON for programs. Control characters are escaped here, so commands pass
+their text unchanged."""
 
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import sys
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import click
 from rich import box
-from rich.console import Console, ConsoleOptions, RenderResult
+from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
 from rich.measure import Measurement
+from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
+from .._escape import escape, escape_json
 from ._decode import TABLE_WIDTH
 
 #: A width that no table reaches.
@@ -38,11 +40,23 @@ def say(output: str, sentence: str, facts: Mapping[str, object]) -> None:
     if output == "json":
         print_json(facts)
     else:
-        click.echo(sentence)
+        line(sentence)
+
+
+def line(text: str, *, err: bool = False) -> None:
+    """Writes one line, without wrapping it."""
+    click.echo(printable(text), err=err)
+
+
+def raw(text: str) -> None:
+    """Writes a value: unchanged to a pipe or file, and to a terminal with only its line breaks and tabs unescaped."""
+    # Without `color`, click would remove escape sequences from the value.
+    click.echo(escape(text, keep="\n\t") if sys.stdout.isatty() else text, color=True)
 
 
 def paragraph(text: str, *, err: bool = False) -> None:
     """Writes prose. A terminal would break its lines in the middle of words."""
+    text = printable(text)
     if (sys.stderr if err else sys.stdout).isatty():
         width = shutil.get_terminal_size().columns
         text = textwrap.fill(text, width, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
@@ -56,19 +70,22 @@ def wants_json(output: str | None) -> bool:
 
 
 def printable(text: str) -> str:
-    """Returns the text with characters escaped that the output cannot show, so that one bad entry
-    does not hide all others."""
+    """Returns the text on one line, with control characters and those that stdout cannot encode escaped."""
     encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
-    return text.encode(encoding, "backslashreplace").decode(encoding)
+    return escape(text).encode(encoding, "backslashreplace").decode(encoding)
 
 
 def print_json(value: object) -> None:
-    text = json.dumps(value, indent=2, ensure_ascii=False)
-    # A lone surrogate cannot be encoded as text, but JSON has an escape for it.
-    click.echo(re.sub("[\ud800-\udfff]", lambda found: f"\\u{ord(found[0]):04x}", text))
+    click.echo(escape_json(json.dumps(value, indent=2, ensure_ascii=False)))
 
 
 class _Console(Console):
+    def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
+        """Escapes control characters in text that has not passed through `printable`."""
+        for segment in super().render(renderable, options):
+            is_safe = segment.control or segment.text.isprintable()
+            yield segment if is_safe else Segment(escape(segment.text, keep="\n"), segment.style)
+
     def on_broken_pipe(self) -> None:
         """Raises `BrokenPipeError`. rich itself would end the program with exit code 1, but it is
         no failure if the reader has closed the pipe."""
@@ -78,7 +95,7 @@ class _Console(Console):
 def console() -> Console:
     # A pipe has no width. If a user asks for a table there, it must not be cut to 80 columns.
     width = None if sys.stdout.isatty() else 200
-    return _Console(file=sys.stdout, width=width, highlight=False, soft_wrap=False)
+    return _Console(file=sys.stdout, width=width, markup=False, emoji=False, highlight=False, soft_wrap=False)
 
 
 def whole(value: object) -> str:
@@ -109,11 +126,13 @@ def table(
 ) -> Table:
     """Returns a table. With `narrow` it has no lines between the columns, which saves some width."""
     form = box.SIMPLE_HEAD if narrow else box.HEAVY_HEAD
-    made = Table(title=title, title_justify="left", header_style="bold", title_style="bold", box=form)
+    made = Table(
+        title=title and printable(title), title_justify="left", header_style="bold", title_style="bold", box=form
+    )
     if narrow:
         made.padding = (0, 1, 0, 0)
     for column in columns:
-        made.add_column(Text(column), overflow="fold")
+        made.add_column(Text(printable(column)), overflow="fold")
     for row in rows:
         made.add_row(*(value if isinstance(value, Text) else cell(value) for value in row))
     return made
