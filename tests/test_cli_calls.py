@@ -218,7 +218,7 @@ async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: Raf
         command = [sys.executable, "-m", "raftify_ffi.cli", what, "--timeout", "60"]
         return await asyncio.to_thread(run_command, [*command, *arguments], tmp_path, environment())
 
-    assert answer(await cli(addrs, "deposit", "--timeout")) == 1
+    assert answer(await cli("--", addrs, "deposit", "--timeout")) == 1
     assert answer(await cli("--json", '{"note": null}', addrs, "deposit", "ann", "10")) == 10
     assert await cluster.call(Bank.total) == 11
     given = ["2026-01-02T03:04:05Z", "1.10", "red", '[{"x": 1, "label": "ä"}]', "ä", "1", "null", '{"7": "YQ=="}']

@@ -6,9 +6,7 @@ from __future__ import annotations
 import json
 import math
 import os
-import re
 import sys
-import traceback
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
@@ -16,7 +14,9 @@ from typing import Any, TypeVar
 import click
 
 from .._errors import ApplyError, Refused
+from .._escape import escape, escape_traceback
 from . import (
+    _arguments,
     _backups,
     _calls,
     _certificates,
@@ -95,7 +95,7 @@ node_argument = click.argument("addr")
 #: commas, in case one is down.
 any_node = click.argument("addr", metavar="ADDR[,ADDR...]")
 offline = _combined(
-    click.argument("directory", metavar="DIR"),
+    click.argument("directory", metavar="DIR", callback=_arguments.path),
     click.option(
         "--from",
         "start",
@@ -124,6 +124,10 @@ class ReaderHasEnough(Exception):
 
 
 class Tree(click.Group):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        # Shell completion parses incomplete lines, and must not fail on them.
+        return super().parse_args(ctx, args if ctx.resilient_parsing else _arguments.checked(ctx, args))
+
     def invoke(self, ctx: click.Context) -> Any:
         try:
             return super().invoke(ctx)
@@ -245,7 +249,7 @@ def describe_logs(directory: str, start: int, limit: int, decode: str | None, ra
 
 
 @describe.command("metadata", short_help="Show all but the log entries in a node's directory.")
-@click.argument("directory", metavar="DIR")
+@click.argument("directory", metavar="DIR", callback=_arguments.path)
 @click.option("--raw", is_flag=True, help="Write JSON, also on a terminal.")
 @output_option
 def describe_metadata(directory: str, raw: bool, output: str | None) -> None:
@@ -419,7 +423,7 @@ def leader_transfer(addr: str, node_id: int | None, timeout: float, output: str)
     _render.say(output, f"leadership went to node {now}" if now else "leadership was handed over", {"leader_id": now})
 
 
-#: Everything behind ADDR is an argument, as it was typed.
+#: Options come before ADDR, so that values such as `-5` need no quoting.
 _typed: dict[str, Any] = {"context_settings": {"allow_interspersed_args": False}}
 named_option = click.option("--json", "named", metavar="JSON", help="Arguments by name, as a JSON object.")
 at_option = click.option("--at", metavar="JSON", help="Names and keys that lead to a part, as a JSON array.")
@@ -458,9 +462,9 @@ def call(addr: str, method: str, arguments: tuple[str, ...], at: str | None, nam
 
         raftify_cli call 127.0.0.1:7001 withdraw ann 10
 
-    Options stand before ADDR. Everything behind it is taken as it was typed: text where the method takes
-    text, otherwise JSON, or a date, a Decimal or the like. A command is applied once, however often it has
-    to be sent.
+    Options go before ADDR. An argument is text where the method takes text, otherwise JSON, or a date, a
+    Decimal or the like. If arguments may look like options, put -- before ADDR. A command is applied at most
+    once, even if it is retried.
     """
     _calls.call(_cluster.split_addrs([addr]), _calls.Typed(method, arguments, named, at), timeout)
 
@@ -524,7 +528,11 @@ def _typed_query(query: str | None, arguments: tuple[str, ...], named: str | Non
 @any_node
 @click.option("--data", help="Text of the command.")
 @click.option(
-    "--file", "path", type=click.Path(allow_dash=True), help="File with the bytes of the command (- is stdin)."
+    "--file",
+    "path",
+    type=click.Path(allow_dash=True),
+    callback=_arguments.path_or_stream,
+    help="File with the bytes of the command (- is stdin).",
 )
 @online
 def propose(addr: str, data: str | None, path: str | None, timeout: float, output: str | None) -> None:
@@ -581,7 +589,7 @@ def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
     if _render.wants_json(output):
         _render.print_json(_decode.jsonable(info))
     else:
-        click.echo(f"snapshot at index {info['index']}, term {info['term']}: {info['size']} bytes in {info['path']}")
+        _render.line(f"snapshot at index {info['index']}, term {info['term']}: {info['size']} bytes in {info['path']}")
 
 
 @app.group()
@@ -590,7 +598,7 @@ def tls() -> None:
 
 
 @tls.command("init", short_help="Make a CA, and certificates for the nodes and their clients.")
-@click.argument("directory", metavar="DIR")
+@click.argument("directory", metavar="DIR", callback=_arguments.path)
 @click.option(
     "--host",
     "hosts",
@@ -622,8 +630,8 @@ _kit_data.add_to(app)
 
 
 @app.command("import", short_help="Convert a data directory of raftify 0.1.x.")
-@click.argument("old", metavar="OLD")
-@click.argument("new", metavar="NEW")
+@click.argument("old", metavar="OLD", callback=_arguments.path)
+@click.argument("new", metavar="NEW", callback=_arguments.path)
 @click.option("--id", "node_id", type=node_id_type, required=True, help="Id of the node that continues with this data.")
 @click.option(
     "--peers",
@@ -651,7 +659,7 @@ def import_command(
 
 
 @app.command(short_help="Apply a real log with a program before it is deployed.")
-@click.argument("directory", metavar="DIR")
+@click.argument("directory", metavar="DIR", callback=_arguments.path)
 @click.option("--store", required=True, metavar="MODULE:CLASS", help="State machine that is about to be deployed.")
 @click.option("--against", metavar="MODULE:CLASS", help="State machine that runs now. Its results are compared.")
 @output_option
@@ -755,9 +763,9 @@ def execute(args: Sequence[str]) -> int:
         code = app.main(args=list(args), prog_name=PROGRAM, standalone_mode=False, obj=state)
         sys.stdout.flush()
         return code if isinstance(code, int) else ExitCode.OK
-    except click.exceptions.NoArgsIsHelpError as error:
-        click.echo(error.format_message(), err=True)
-        return ExitCode.USAGE
+    except _arguments.ShowHelp as error:
+        click.echo(error.context.get_help(), err=True)
+        return ExitCode.USAGE if error.reason is None else _fail(error.reason, ExitCode.USAGE)
     except click.UsageError as error:
         where = error.ctx.command_path if error.ctx else PROGRAM
         return _fail(f"{error.format_message().rstrip('.')}{_usage_hint(error)} (see: {where} --help)", ExitCode.USAGE)
@@ -771,7 +779,7 @@ def execute(args: Sequence[str]) -> int:
         return ExitCode.OK
     except Exception as error:
         if state.get("debug"):
-            traceback.print_exc()
+            click.echo(escape_traceback(error), err=True)
         if isinstance(error, CliError):
             return _fail(error.message, error.code)
         text = one_line(error)
@@ -793,15 +801,11 @@ def _usage_hint(error: click.UsageError) -> str:
     if isinstance(context.command, click.Group):
         known = context.command.commands
         return f"; it has {', '.join(known)}" if text.startswith("No such command") and context.parent else ""
-    # These commands take what stands behind ADDR as it was typed.
-    options = {name for one in context.command.params for name in one.opts if one.param_type_name == "option"}
-    if not context.allow_interspersed_args and "unexpected extra" in text and options & {*re.findall(r"[\w-]+", text)}:
-        return "; options stand before ADDR"
     return ""
 
 
 def _fail(message: str, code: ExitCode) -> int:
     # The library names its settings.
     message = message.replace("tls_cert, tls_key and tls_ca", "--tls-cert, --tls-key and --tls-ca")
-    click.echo(f"{PROGRAM}: {message}", err=True)
+    click.echo(f"{PROGRAM}: {escape(message)}", err=True)
     return code

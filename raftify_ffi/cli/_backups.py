@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Mapping
 from datetime import datetime, timezone
@@ -13,7 +14,8 @@ import click
 
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._objects._state import head_of
-from . import _cluster, _persisted, _render
+from .._status import SnapshotInfo
+from . import _arguments, _backup_streams, _cluster, _persisted, _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._import import parse_peers
 
@@ -50,7 +52,7 @@ _peers = click.option(
 
 @click.command("save", short_help="Write a backup of a running cluster to a file.")
 @click.argument("addr", metavar="ADDR[,ADDR...]")
-@click.argument("file", type=click.Path())
+@click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @click.option(
     "--timeout",
     type=click.FloatRange(min=0, min_open=True),
@@ -65,9 +67,18 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
 
     Any member can be asked, and the first one that answers gives it. FILE is there whole and checked, or not at
     all. It must not exist yet.
+
+    If FILE is -, the backup is verified in a temporary file (in TMPDIR) and then written to stdout.
     """
     addrs = _cluster.split_addrs([addr])
-    info = _cluster.change(addrs, timeout or _CONNECT, lambda client: client.backup(file, timeout=timeout))
+
+    def save(path: str) -> SnapshotInfo:
+        return _cluster.change(addrs, timeout or _CONNECT, lambda client: client.backup(path, timeout=timeout))
+
+    if file == "-":
+        _backup_streams.write_to_stdout(save)
+        return
+    info = save(file)
     if _render.wants_json(output):
         _render.print_json({"index": info.index, "term": info.term, "size": info.size, "path": info.path})
     else:
@@ -75,14 +86,16 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
 
 
 @click.command("inspect", short_help="Say what a backup is, and whether it is whole.")
-@click.argument("file", type=click.Path())
+@click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_output
 def _inspect(file: str, output: str | None) -> None:
     """Read all of the backup FILE, and say what it is and whether it is whole.
 
     The exit code is 0 if it is whole, and 6 if it is damaged. A snapshot in a node's directory can be read, too.
+    If FILE is -, the backup is read from stdin.
     """
-    found = look(file)
+    with _backup_streams.as_file(file) as path:
+        found = look(path)
     if found["kind"] != "backup":
         raise CliError(f"{file}: this is a node's directory; look at it with: raftify_cli check {file}", ExitCode.USAGE)
     state = class_of(found.pop("head", None))
@@ -112,9 +125,16 @@ def _damaged(found: Mapping[str, Any]) -> str:
 
 
 @click.command("restore", short_help="Make the directories of a new cluster from a backup.")
-@click.argument("file", type=click.Path())
+@click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_peers
-@click.option("--into", default="restored", show_default=True, metavar="DIR", help="New directory for them.")
+@click.option(
+    "--into",
+    default="restored",
+    show_default=True,
+    metavar="DIR",
+    callback=_arguments.path,
+    help="New directory for them.",
+)
 @click.option(
     "--id", "node_id", type=click.IntRange(min=1, max=2**64 - 1), help="Make only the directory of this node."
 )
@@ -129,9 +149,12 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
     With --id, the directory of one node is made on its own machine. The command then prints those for the other
     machines. They need a copy of the same FILE: directories from different files, or made without the token,
     belong to different clusters, and none of these has a majority.
+
+    If FILE is -, the backup is read from stdin.
     """
     members = parse_peers(peers)
-    report = rebuilt(file, into, members, node_id, token)
+    with _backup_streams.as_file(file) as path:
+        report = rebuilt(path, into, members, node_id, token)
     if _render.wants_json(output):
         _render.print_json(report)
         return
@@ -146,14 +169,15 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
     _render.paragraph("on the other machines, with a copy of the same file and within a day:")
     named = ",".join(f"{member}={addr}" for member, addr in members.items())
     for other in others:
-        click.echo(f"  raftify_cli snapshot restore {file} --id {other} --peers {named} --token {report['token']}")
+        words = ["snapshot", "restore", file, "--id", str(other), "--peers", named, "--token", report["token"]]
+        _render.line(f"  raftify_cli {shlex.join(words)}")
 
 
 # ---- a directory -----------------------------------------------------------------------------------------------------------------------------
 
 
 @click.command("check", short_help="Say whether a node's directory is whole.")
-@click.argument("directory", metavar="DIR")
+@click.argument("directory", metavar="DIR", callback=_arguments.path)
 @_output
 def _check(directory: str, output: str | None) -> None:
     """Read all of DIR, the directory of one node or a backup, and say whether it is whole, and where not.
@@ -180,9 +204,16 @@ def _check(directory: str, output: str | None) -> None:
 
 
 @click.command("recover", short_help="Begin a new cluster from what is left of a lost majority.")
-@click.argument("directories", metavar="DIR...", nargs=-1, required=True)
+@click.argument("directories", metavar="DIR...", nargs=-1, required=True, callback=_arguments.path)
 @_peers
-@click.option("--into", default="recovered", show_default=True, metavar="DIR", help="New directory for the nodes.")
+@click.option(
+    "--into",
+    default="recovered",
+    show_default=True,
+    metavar="DIR",
+    callback=_arguments.path,
+    help="New directory for the nodes.",
+)
 @click.option(
     "--skip",
     type=click.IntRange(min=1, max=2**64 - 1),

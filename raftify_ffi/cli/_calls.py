@@ -19,6 +19,7 @@ import msgspec
 from msgspec import inspect, json, msgpack
 
 from .._errors import ApplyError, InvalidArgument, Refused
+from .._escape import escape_json
 from .._objects._description import Description, MethodDescription, ParameterDescription
 from .._objects._type_text import type_of
 from . import _cluster, _decode, _render
@@ -94,7 +95,7 @@ def watch_bytes(addrs: Sequence[str], data: bytes, timeout: float) -> None:
 
 def _print_line(value: Any) -> None:
     # `click.echo` flushes, so that a program behind a pipe gets each line at once.
-    click.echo(json.encode(value))
+    click.echo(escape_json(json.encode(value).decode()).encode())
 
 
 # ---- the class of the cluster ----------------------------------------------------------------------------------------

@@ -1,0 +1,98 @@
+"""Control characters in names, values and errors do not reach a terminal or a log unescaped."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import sys
+from typing import Any
+
+import pytest
+from rich.text import Text
+
+from raftify_ffi import _log, kit
+from raftify_ffi.cli import _render
+from raftify_ffi.cli._app import execute
+from raftify_ffi.testing import RaftClusters
+
+TEXT = "a\x1b[2J\x9b\x7f\u202e\rb\nERROR forged"
+ESCAPED = r"a\x1b[2J\x9b\x7f\u202e\rb\nERROR forged"
+
+
+def assert_escaped(output: str) -> None:
+    assert output.replace("\n", "").isprintable(), ascii(output)
+    assert "\nERROR forged" not in output
+
+
+async def test_commands_escape_names_and_values(
+    raft_cluster: RaftClusters, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = await raft_cluster(kit.SharedState, nodes=1)
+    addr = cluster.addrs[1]
+
+    async def output(*words: str) -> str:
+        await asyncio.to_thread(execute, words)
+        return "".join(capsys.readouterr())
+
+    async with kit.on(cluster[1].raft) as shared, shared.lock(TEXT, ttl="1h"):
+        await shared.queue(TEXT).put(1)
+        await shared.dict("theme").set("key", TEXT)
+        for words in (
+            ("locks", "-o", "table", addr),
+            ("queue", "show", "-o", "table", addr),
+            ("delete", addr, "theme", TEXT),
+            ("get", addr, "theme", TEXT),
+            ("check", TEXT),
+        ):
+            shown = await output(*words)
+            assert ESCAPED in shown
+            assert_escaped(shown)
+    assert_escaped(await output("--debug", "check", TEXT))
+    as_json = await output("get", addr, "theme", "key")
+    assert_escaped(as_json)
+    assert json.loads(as_json) == TEXT
+    assert await output("get", "--raw", addr, "theme", "key") == f"{TEXT}\n"
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert await output("get", "--raw", addr, "theme", "key") == ESCAPED.replace(r"\n", "\n") + "\n"
+
+
+def test_titles_columns_and_styled_text_are_escaped_and_never_markup(capsys: pytest.CaptureFixture[str]) -> None:
+    console = _render.console()
+    console.print(_render.table(f"[/b] :smile: {TEXT}", [TEXT, "b" * 30], [["größe 👩‍💻", None]]))
+    console.print(Text("c\x1b[2J", style="bold"), "[/b]")
+    _render.paragraph(TEXT)
+    shown = capsys.readouterr().out
+    assert shown.count(ESCAPED) == 3
+    assert all(part in shown for part in ("[/b] :smile:", "größe 👩‍💻", r"c\x1b[2J"))
+
+
+async def test_a_failed_job_is_logged_with_its_message_and_traceback_escaped(
+    raft_cluster: RaftClusters, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = await raft_cluster(kit.SharedState, nodes=1)
+    stop = asyncio.Event()
+
+    async def fail(value: Any) -> None:
+        stop.set()
+        raise ValueError(value) from OSError(value)
+
+    async with kit.on(cluster[1].raft) as shared:
+        await shared.queue(TEXT).put(TEXT)
+        await shared.queue(TEXT).work(fail, until=stop)
+    assert_escaped(caplog.text)
+    assert {f"OSError: {ESCAPED}", f"ValueError: {ESCAPED}"} <= {*caplog.text.splitlines()}
+    assert ", in fail\n" in caplog.text
+
+
+def test_a_logger_of_the_application_escapes_only_the_records_of_the_node(caplog: pytest.LogCaptureFixture) -> None:
+    class Plain(list[str]):
+        info = list.append
+
+    record = json.dumps({"target": "storage", "level": "info", "message": TEXT}).encode()
+    plain, own = Plain(), logging.getLogger("test_escaping")
+    with caplog.at_level(logging.INFO):
+        for logger in (None, own, plain):
+            _log.hand_over(record, _log.loggers_of(logger))
+        own.info("two\nlines")
+    assert [*plain, *caplog.messages] == [ESCAPED, ESCAPED, ESCAPED, "two\nlines"]
