@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import inspect
 import os
 import sqlite3
@@ -545,13 +546,70 @@ def test_wrong_values_are_refused_before_anything_is_sent(given: Any) -> None:
         write_command([("SELECT ?", [given])])
 
 
-def test_rows_are_dicts_by_the_names_of_their_columns() -> None:
-    rows = Rows([(1, "a", 2), (3, None, 4)], ("id", "name", "id"))
-    assert rows.dicts() == [{"id": 1, "name": "a"}, {"id": 3, "name": None}]
-    with closing(sqlite3.connect(":memory:")) as other:
-        other.row_factory = sqlite3.Row
-        row = other.execute("SELECT 1 AS id, 'a' AS name, 2 AS id").fetchone()
-        assert {name: row[name] for name in row.keys()} == rows.dicts()[0]  # noqa: SIM118
+def disguised(base: type, value: Any) -> Any:
+    """Returns the value as an instance of a subclass whose conversions give other values."""
+    wrong = {"__str__": "wrong", "__int__": -1, "__index__": -1, "__float__": -1.0, "__bytes__": b"wrong"}
+    return type("Disguised", (base,), {name: lambda _, one=one: one for name, one in wrong.items()})(value)
+
+
+@pytest.mark.parametrize("value", ["paid", 7, 1.5, b"x", bytearray(b"x")])
+async def test_enum_members_and_other_subclasses_are_stored_by_value(db: Alone, value: Any) -> None:
+    given = [disguised(type(value), value)]
+    if not isinstance(value, bytearray):
+        given.append(enum.Enum("Status", {"PAID": value}, type=type(value)).PAID)
+    with closing(sqlite3.connect(":memory:")) as plain:
+        for one in given:
+            assert plain.execute("SELECT ?", [one]).fetchall() == [(value,)]
+            assert await db.run([("SELECT ?", [one])], [("SELECT :a", {"a": one})]) == [[(value,)]] * 2
+            assert await db.ask("SELECT ?", one) == [(value,)]
+
+
+async def test_sql_and_parameter_names_may_be_subclasses_of_str(db: Alone) -> None:
+    name = enum.Enum("Column", {"STATUS": "status"}, type=str).STATUS
+    assert await db.run([(disguised(str, "SELECT :status"), {name: 5})]) == [[(5,)]]
+
+
+@pytest.mark.parametrize(
+    ("columns", "keys"),
+    [
+        (["id", "name", "ID"], ["id", "name", "ID"]),
+        (["id", "name", "id", "name", "id"], ["id", "name", "id:1", "name:1", "id:2"]),
+        (["id", "id", "id:1", "id:1"], ["id", "id:2", "id:1", "id:1:1"]),
+    ],
+)
+def test_dicts_keep_columns_that_share_a_name(columns: list[str], keys: list[str]) -> None:
+    (row,) = Rows([tuple(range(len(columns)))], columns).dicts()
+    assert list(row.items()) == [(key, number) for number, key in enumerate(keys)]
+
+
+@pytest.mark.parametrize(
+    "question",
+    [
+        "PRAGMA index_list(t)",
+        "PRAGMA index_info(by_v)",
+        "PRAGMA index_xinfo(by_v)",
+        "PRAGMA table_info(t)",
+        "PRAGMA foreign_key_list(t)",
+        "SELECT name FROM pragma_index_list('t')",
+        "EXPLAIN QUERY PLAN SELECT v FROM t WHERE v = 1",
+    ],
+)
+async def test_a_query_about_the_schema_sees_every_acknowledged_change(db: Alone, question: str) -> None:
+    def on_a_new_connection() -> list[Any]:
+        with closing(sqlite3.connect(db.path)) as new:
+            return new.execute(question).fetchall()
+
+    await db.run("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+    snapshot = await copied(db)
+    answers = [await db.ask(question)]
+    for change in ("CREATE INDEX by_v ON t (v)", "DROP INDEX by_v", "ALTER TABLE t ADD COLUMN up REFERENCES t"):
+        db.store._opened.queries._long.clear()  # a slow machine would send it to a thread, with a new connection
+        assert await db.run(change) == [[]]
+        answers.append(await db.ask(question))
+        assert answers[-1] == on_a_new_connection(), change
+    assert any(answer != answers[0] for answer in answers)
+    await db.methods.restore_chunks(snapshot)
+    assert await db.ask(question) == answers[0]
 
 
 def test_a_script_is_split_where_its_statements_end() -> None:

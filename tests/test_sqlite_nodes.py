@@ -216,7 +216,11 @@ async def test_the_command_line_runs_sql(tmp_path: Path) -> None:
         (tmp_path / "several.sql").write_text(f"-- so\n{several};\n")
         command = ["sh", "-c", '"$0" -m raftify_ffi.cli sql "$1" - < several.sql', sys.executable, raft.addr]
         done = await asyncio.to_thread(run_command, command, tmp_path, environment(), PATIENCE)
-        assert json.loads(done.stdout) == [{"changed": 1}, [{"number": 5, "text": "a;b"}], {"changed": 1}]
+        assert json.loads(done.stdout) == [
+            {"changed": 1},
+            [{"number": 5, "text": "a;b", "number:1": 7}],
+            {"changed": 1},
+        ]
         # A row that is too wide has a table of its own.
         wide = await run("-o", "table", "SELECT " + ", ".join(f"'{'x' * 20}' AS column{n}" for n in range(20)))
         assert "row 1" in wide.stdout and "column19" in wide.stdout and wide.stdout.count("x" * 20) == 20
@@ -237,11 +241,35 @@ async def test_a_node_with_another_store_has_no_database(tmp_path: Path) -> None
         await SqliteStore.on(raft).query("SELECT 1", level="stale")
 
 
+async def run_block(text: str, db: Any, names: dict[str, Any]) -> None:
+    exec(f"async def shown(db):\n{textwrap.indent(text, '    ')}", names)
+    await names["shown"](db)
+
+
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL", "RESTRICT", "NO ACTION"])
+async def test_the_table_rebuild_of_the_page_keeps_child_rows(tmp_path: Path, action: str) -> None:
+    (rebuild,) = (block for block in blocks(ROOT / "docs" / "sqlite.md") if "DROP TABLE" in block.text)
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
+        db = SqliteStore.on(raft)
+        await db.executescript(f"""
+            CREATE TABLE users (name TEXT PRIMARY KEY);
+            CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT, name REFERENCES users ON DELETE {action});
+            INSERT INTO users VALUES ('ann'), ('bob');
+            INSERT INTO orders VALUES (5, 'chair', 'ann'), (7, 'table', 'bob');
+        """)
+        await run_block(rebuild.text, db, {})
+        assert await db.query("SELECT * FROM orders") == [(5, "chair", "ann"), (7, "table", "bob")]
+        assert await db.query("SELECT * FROM users") == [("ann",), ("bob",)]
+        for wrong, reason in (("users VALUES ('')", "CHECK"), ("orders VALUES (8, 'desk', 'eve')", "FOREIGN KEY")):
+            with pytest.raises(Refused, match=reason):
+                await db.execute(f"INSERT INTO {wrong}")
+
+
 async def test_the_blocks_of_the_page_work(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program, *in_a_node = (block for block in blocks(ROOT / "docs" / "sqlite.md") if block.directive)
-    assert [program.directive, *(one.directive for one in in_a_node)] == ["save stock.py", "in a node", "in a node"]
+    assert [program.directive, *(one.directive for one in in_a_node)] == ["save stock.py", *["in a node"] * 3]
     (tmp_path / "stock.py").write_text(program.text.replace(":7001", f":{free_ports(1)[0]}"))
     for _ in range(2):
         done = await asyncio.to_thread(run_command, [sys.executable, "stock.py"], tmp_path, environment(), PATIENCE)
@@ -259,9 +287,9 @@ async def test_the_blocks_of_the_page_work(
     names: dict[str, Any] = {"Refused": Refused, "Path": Path, "closing": closing, "sqlite3": sqlite3}
     async with one_node(tmp_path / "other", SqliteStore(tmp_path / "other.db")) as raft:
         db = SqliteStore.on(raft)
-        for block in reversed(in_a_node):
-            exec(f"async def shown(db):\n{textwrap.indent(block.text, '    ')}", names)
-            await names["shown"](db)
+        insert, load, _ = in_a_node
+        for block in (load, insert):
+            await run_block(block.text, db, names)
         assert await db.query("SELECT id, name FROM orders") == [(5, "ann"), (7, "ann"), (8, None)]
     said = "1 row has the id 8\nsqlite3.IntegrityError UNIQUE constraint failed: orders.id\n"
     assert capsys.readouterr().out == said

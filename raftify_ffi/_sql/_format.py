@@ -70,10 +70,16 @@ class Rows(list[tuple[Any, ...]]):
         self.rowcount = rowcount
 
     def dicts(self) -> list[dict[str, Any]]:
-        """Returns the rows as dicts, by the names of the columns. Where several have one name, the first counts, as
-        in `sqlite3.Row`."""
-        places = {name: self.columns.index(name) for name in self.columns}
-        return [{name: row[place] for name, place in places.items()} for row in self]
+        """Returns the rows as dicts, keyed by column name. If several columns share a name, the first keeps it and
+        the others are numbered, as in an SQLite subquery: `id`, `id:1`, `id:2`."""
+        keys: list[str] = []
+        for name in self.columns:
+            key, number = name, 0
+            while key in keys or (number and key in self.columns):
+                number += 1
+                key = f"{name}:{number}"
+            keys.append(key)
+        return [dict(zip(keys, row)) for row in self]
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Rows, (list(self), self.columns, self.rowcount)
@@ -87,14 +93,15 @@ def _value(value: Any, name: object) -> Value:
         if type(value) is int and not _LEAST <= value <= _MOST:
             raise InvalidArgument(f"parameter {name}: {value} has more than the 64 bits of a whole number in SQLite")
         return value  # type: ignore[no-any-return]
-    for kind in (bool, int):
-        if isinstance(value, kind):
-            return _value(int(value), name)
-    if isinstance(value, (bytearray, memoryview)):
-        return bytes(value)
-    for plain in (str, float, bytes):
-        if isinstance(value, plain):
-            return plain(value)  # type: ignore[arg-type]
+    # A subclass is stored by its value, as in `sqlite3`. `str(value)` and the like would call its overrides.
+    if isinstance(value, int):
+        return _value(int.__int__(value), name)
+    if isinstance(value, float):
+        return float.__float__(value)
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return memoryview(value).tobytes()
     raise InvalidArgument(
         f"parameter {name} is a {type(value).__name__}; SQLite has None, int, float, str and bytes, so give one of these: str(…) of a date, "
         "a Decimal or a UUID, and json.dumps(…) of a list or a dict"
@@ -109,16 +116,20 @@ def _parameters(given: Any) -> Sequence[Value] | dict[str, Value]:
         ):
             return given  # type: ignore[no-any-return]
     if isinstance(given, Mapping):
-        return {str(name): _value(value, name) for name, value in given.items()}
+        return {_key(name): _value(value, name) for name, value in given.items()}
     if isinstance(given, (str, bytes, bytearray)) or not isinstance(given, Iterable):
         raise InvalidArgument(f"parameters are a list or a dict, and not {given!r}: execute(sql, [{given!r}])")
     return [_value(value, number) for number, value in enumerate(given, start=1)]
 
 
+def _key(name: object) -> str:
+    return str.__str__(name) if isinstance(name, str) else str(name)
+
+
 def _sql(text: Any) -> str:
     if not isinstance(text, str):
         raise InvalidArgument(f"SQL is text, and not {text!r}")
-    return text
+    return str.__str__(text)
 
 
 def _encoded(value: object) -> bytes:

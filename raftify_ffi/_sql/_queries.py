@@ -54,6 +54,20 @@ class Reader:
         self._ends = 0.0
         self.closing = False
         self._db.set_progress_handler(self._is_late, _LOOK)
+        #: Not read before the first query, because a connection that has read slows down the first restore.
+        self._schema_version: int | None = None
+
+    def has_stale_schema(self) -> bool:
+        """Returns whether the schema has changed since the first call.
+
+        SQLite notices that only when a statement reads a table. Until then, pragmas and `EXPLAIN` describe the
+        schema that the connection has cached.
+        """
+        self._ends = float("inf")
+        version: int = self._db.execute("PRAGMA schema_version").fetchone()[0]
+        if self._schema_version is None:
+            self._schema_version = version
+        return version != self._schema_version
 
     def _is_late(self) -> bool:
         return self.closing or time.monotonic() > self._ends
@@ -103,6 +117,9 @@ class Queries:
     def answer(self, data: bytes) -> bytes | Awaitable[bytes]:
         sql, parameters, seconds = read_query(data)
         if sql not in self._long:
+            while self._quick.has_stale_schema():
+                stale, self._quick = self._quick, Reader(self._path)
+                stale.close()
             begun = time.monotonic()
             try:
                 return self._quick.answer(sql, parameters, begun + _QUICK)
