@@ -18,7 +18,7 @@ import sys
 import tarfile
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -82,12 +82,12 @@ def members(directory: Path) -> dict[int, Raft[Numbered]]:
 
 
 @contextmanager
-def addresses(patience: float = 100.0) -> Iterator[None]:
+def addresses(patience: float = 100.0, ports: Iterable[int] = _MEMBERS) -> Iterator[None]:
     """Reserves the members' addresses for one program of this machine at a time. Other programs
     wait here for their turn."""
     until = time.monotonic() + patience
     with _listen(_TURN, until):
-        for port in _MEMBERS:
+        for port in ports:
             _listen(port, until).close()
         yield
 
@@ -105,13 +105,13 @@ def _listen(port: int, until: float) -> socket.socket:
             time.sleep(0.1)
 
 
-def unpack(archive: Path, end: str, directory: Path) -> Path:
-    """Unpacks the directories that ended in this way, and returns their folder."""
+def unpack(archive: Path, name: str, directory: Path) -> Path:
+    """Unpacks one cluster of an archive, and returns its folder."""
     with tarfile.open(archive) as packed:
         # The first versions of Python 3.10 and 3.11 have no filters.
         packed.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
-        packed.extractall(directory, [one for one in packed if one.name.startswith(f"released/{end}")])
-    return directory / "released" / end
+        packed.extractall(directory, [one for one in packed if one.name.startswith(f"released/{name}")])
+    return directory / "released" / name
 
 
 # ---- recording -------------------------------------------------------------------------------------------------------------------------

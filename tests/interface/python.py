@@ -34,6 +34,10 @@ INTERNAL: Final = frozenset(
         "Config.to_native",
         *(f"Raft.events().{name}" for name in ("CAPACITY", "begin", "end", "limit", "loop", "put")),
         *(f"RaftServiceClient.{name}" for name in ("close_hard", "completed_with", "forked", "on_record")),
+        # Applications get these handles from `kit.Shared`. Their constructors take private types.
+        *(f"kit.{name}.__init__" for name in ("Barrier", "Group", "Lease", "Partition", "ReadWriteLock")),
+        *(f"kit.{name}.__init__" for name in ("Counter", "Dict", "Limiter", "Set", "Transaction")),
+        *(f"kit.{name}.__init__" for name in ("Job", "Queue", "Timers")),
     )
 )
 
