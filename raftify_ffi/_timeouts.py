@@ -38,7 +38,7 @@ def milliseconds(timeout: Timeout) -> int:
         return _NONE_MS
     if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not timeout >= 0:
         raise InvalidArgument(f"timeout={timeout!r}: use a number of seconds of 0 or more, or None for no deadline")
-    return min(math.ceil(timeout * 1000), 2**62) if timeout < math.inf else _NONE_MS
+    return math.ceil(min(timeout * 1000, 2**62)) if timeout < math.inf else _NONE_MS
 
 
 def seconds(timeout: Timeout, default: float | None) -> float | None:

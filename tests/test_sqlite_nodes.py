@@ -208,6 +208,7 @@ async def test_the_command_line_runs_sql(tmp_path: Path) -> None:
         await db.execute("INSERT INTO stock VALUES (?, 4)", ["chair"])
         assert json.loads((await run("SELECT * FROM stock")).stdout) == [{"item": "chair", "number": 4}]
         assert "chair" in (await run("-o", "table", "SELECT * FROM stock")).stdout
+        assert json.loads((await run("\ufeffSELECT 1 AS one;;")).stdout) == [{"one": 1}]
         wrong = await run("SELECT * FROM missing")
         assert wrong.returncode == 4 and "no such table: missing" in wrong.stderr
 

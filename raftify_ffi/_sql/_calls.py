@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 _CHANGES: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
 #: Text with which a statement may return rows, or ask for the last row id or the number of changes. A comment
 #: could hide that.
-_NOTICES: Final = re.compile(r"\bRETURNING\b|(?:last_insert_rowid|changes)\W*\(\W*\)|--|/\*", re.IGNORECASE)
+_NOTICES: Final = re.compile(r"\bRETURNING\b|(?:last_insert_rowid|changes)[^\w(]*\(\W*\)|--|/\*", re.IGNORECASE)
 
 #: The least and the most commands that go by themselves after some that went together have failed.
 _FEW: Final = 64

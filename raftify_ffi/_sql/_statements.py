@@ -27,7 +27,7 @@ _ONE_CHANGED: Final[Answer] = [], [], 1
 
 #: An insert of one row, with no clause for conflicts.
 _ONE_ROW: Final = re.compile(
-    r"""\t? (?: /\* [^*]* \*/ )? \s* INSERT \s+ INTO \s+ [\w."]+ \s* (?:\( [\w\s,"]* \))? \s* VALUES \s* \( [^()'"`[]* \) [\s;]*""",
+    r"""\t? (?: /\* [^*]* \*/ )? \s* INSERT \s+ INTO \s+ [\w."]+ \s* (?:\( [\w\s,"]* \) \s*)? VALUES \s* \( [^()'"`[]* \) [\s;]*""",
     re.IGNORECASE | re.VERBOSE,
 )
 

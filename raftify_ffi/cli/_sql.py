@@ -34,6 +34,9 @@ def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: floa
             "parameters are for one statement, and these are several; write the values there", ExitCode.USAGE
         )
 
+    if len(statements) == 1:
+        (sql,) = statements
+
     async def work(client: RaftServiceClient) -> list[Rows]:
         db = SqliteStore.on(client)
         if len(statements) > 1:

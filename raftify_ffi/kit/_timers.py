@@ -79,7 +79,7 @@ class Timers(Timed):
     def cron(self, name: str, times: Times, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
         """Sets a timer with the times of cron."""
         times = in_order(times)
-        date = next_time(times, self.raft.now)
+        date = next_time(times, self.raft.now, self.raft._format)
         if date is None:
             raise Refused(f"the timer {name!r} would never fire: there is no such day", code="never")
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
@@ -131,7 +131,8 @@ class Timers(Timed):
         if timer.times is None and timer.job:
             del self.timers[name]  # it has fired a day ago
             return
-        after = self.raft.now + _DAY if timer.times is None else next_time(timer.times, self.raft.now)
+        now = self.raft.now
+        after = now + _DAY if timer.times is None else next_time(timer.times, now, self.raft._format)
         job = self.on_timer(timer)
         if after is None:
             del self.timers[name]

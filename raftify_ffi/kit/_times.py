@@ -13,8 +13,10 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-#: The days on which `next_time` looks. 29 February may be 8 years away.
-_DAYS: Final = 3000
+#: How many days `next_time` searches. 29 February on a given weekday can be 40 years away.
+_SEARCH_DAYS: Final = 15_000
+#: The same in library format 1, which misses such dates.
+_SEARCH_DAYS_FORMAT_1: Final = 3000
 
 Minute = Annotated[int, Meta(ge=0, le=59)]
 Hour = Annotated[int, Meta(ge=0, le=23)]
@@ -42,10 +44,11 @@ def in_order(times: Times) -> Times:
     return Times(minutes, hours, days, months, weekdays, times.either)
 
 
-def next_time(times: Times, after: float) -> float | None:
-    """Returns the first moment after that one, in seconds since 1970. None if there is none."""
+def next_time(times: Times, after: float, format: int = 2) -> float | None:
+    """Returns the first moment after that one, in seconds since 1970. None if there is none. A command must pass
+    its library format."""
     start = datetime.fromtimestamp((int(after) // 60 + 1) * 60, timezone.utc)
-    for more in range(_DAYS):
+    for more in range(_SEARCH_DAYS if format >= 2 else _SEARCH_DAYS_FORMAT_1):
         day = start.date() + timedelta(days=more)
         if day.month not in times.months or not _has_day(times, day.day, day.isoweekday() % 7):
             continue

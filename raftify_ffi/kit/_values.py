@@ -100,7 +100,10 @@ def seconds_of(where: str, span: object) -> float:
     if isinstance(span, timedelta):
         return span.total_seconds()
     if isinstance(span, (int, float)) and not isinstance(span, bool):
-        return float(span)
+        try:
+            return float(span)
+        except OverflowError:
+            raise InvalidArgument(f"{where}: a time must be between 0 and {LONGEST:,.0f} seconds") from None
     try:
         if not isinstance(span, str) or not span.split():
             raise ValueError
