@@ -4,6 +4,7 @@ if it leaves something behind."""
 from __future__ import annotations
 
 import asyncio
+import compileall
 import faulthandler
 import functools
 import gc
@@ -34,6 +35,8 @@ _header = ROOT / "include" / "raftify.h"
 _native = ROOT / "raftify_ffi" / "_native.py"
 if _header.exists() and (not _native.exists() or _native.stat().st_mtime < _header.stat().st_mtime):
     runpy.run_path(str(ROOT / "raftify_ffi" / "_build_ffi.py"), run_name="__main__")
+# Tests start many processes. With PYTHONDONTWRITEBYTECODE set, each would compile the source tree again.
+compileall.compile_dir(ROOT / "raftify_ffi", quiet=2)
 
 #: The seconds after which a test that hangs is ended, and the same for the fixtures before it, some
 #: of which compile. No assertion depends on them.
