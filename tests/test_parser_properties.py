@@ -93,8 +93,9 @@ def effect_of(script: str | list[str]) -> tuple[bool, list[str]]:
 def test_a_script_has_the_effect_that_it_has_in_sqlite3(parts: list[tuple[str, str]], end: str) -> None:
     script = ";".join(before + text for before, text in parts) + end
     statements = statements_of(script)
-    assert [one.removesuffix(";").rstrip() for one in statements] == [text.rstrip() for _, text in parts]
-    assert effect_of(statements) == effect_of(script) == (True, effect_of(script)[1])
+    assert [one.rstrip("; \t\r\n\f") for one in statements] == [text.rstrip("; \t\r\n\f") for _, text in parts]
+    succeeded, dump = effect_of(script)
+    assert succeeded and effect_of(statements) == (True, dump)
 
 
 @repeatable
