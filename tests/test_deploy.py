@@ -43,7 +43,7 @@ def save(place: Place, *names: str) -> None:
 def test_every_recipe_is_one_that_these_tests_check() -> None:
     served = {"serve web.py", "serve wsgi.py"}
     saved = {"web.py", "wsgi.py", "server.py", "kv@.service", "Dockerfile", "pod.py", "kv.yaml"}
-    assert {block.directive for block in PAGE} == served | {f"save {name}" for name in saved}
+    assert {block.directive for block in PAGE} == served | {"replace a pod"} | {f"save {name}" for name in saved}
 
 
 # ---- web servers
@@ -121,6 +121,7 @@ def test_systemd_takes_the_unit(tmp_path: Path) -> None:
     checked = run_command([analyze, "verify", "--man=no", str(tmp_path / "kv@1.service")], tmp_path)
     assert checked.returncode == 0, checked.stderr
     assert "kv@" not in checked.stderr
+    assert "\nStartLimitIntervalSec=0\n" in text.partition("[Service]")[0]
     # It does look at the lines.
     unit.write_text(unit.read_text().replace("RestartSec=1", "RestartSec=soon"))
     assert "soon" in run_command([analyze, "verify", "--man=no", str(tmp_path / "kv@1.service")], tmp_path).stderr
@@ -133,7 +134,6 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> No
     """The image's directories are below `root`, and its Python is a new environment."""
     if not list((ROOT / "dist").glob("raftify_ffi-*.whl")):
         pytest.skip("there is no wheel in dist/; make setup builds one")
-    save(place, "pod.py")
     root = place.directory / "root"
     made = run_command([sys.executable, "-m", "venv", str(root / "python")], place.directory, timeout=PATIENCE * 5)
     assert made.returncode == 0, made.stderr
@@ -153,7 +153,7 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> No
                 *sources, into = rest.split()
                 Path(inside(into)).mkdir(parents=True)
                 for source in sources:
-                    found = [*ROOT.glob(source), *place.directory.glob(source)]
+                    found = [*(ROOT if source.startswith("dist/") else place.directory).glob(source)]
                     assert found, source
                     shutil.copy(found[0], inside(into))
             case "RUN":
@@ -182,59 +182,78 @@ def pods(place: Place) -> Iterator[ExitStack]:
         yield running
 
 
-def start_pods(place: Place, running: ExitStack) -> tuple[list[str], list[Process]]:
-    """Starts three pods at new addresses, and waits until their probe succeeds."""
-    addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
+def start_pod(place: Place, running: ExitStack, addrs: list[str], number: int, ids: str = "1,2,3") -> Process:
+    """Starts a pod, whose volume is the directory `kv-<number>`."""
     program = place.adapt(SAVED["pod.py"])
     named = place.adapt('f"kv-{number}.kv:7001"')
     assert named in program and "/tmp/ready" in program
-    processes = []
-    for number in range(3):
-        ready = place.directory / f"ready-{number}"
-        ready.unlink(missing_ok=True)
-        path = place.directory / f"pod-{number}.py"
-        path.write_text(program.replace(named, f"{addrs}[number]").replace("/tmp/ready", str(ready)))
-        environment = {**place.environment(), "HOSTNAME": f"kv-{number}"}
-        processes.append(running.enter_context(Process([sys.executable, str(path)], place.directory, environment)))
-    for number in range(3):
-        eventually(f"pod {number} is ready", (place.directory / f"ready-{number}").exists)
-    return addrs, processes
+    volume = place.directory / f"kv-{number}"
+    volume.mkdir(exist_ok=True)
+    (volume / "ready").unlink(missing_ok=True)
+    path = place.directory / f"pod-{number}.py"
+    path.write_text(program.replace(named, f"{addrs}[number]").replace("/tmp/ready", "ready"))
+    environment = {**place.environment(), "HOSTNAME": f"kv-{number}", "NODE_IDS": ids}
+    return running.enter_context(Process([sys.executable, str(path)], volume, environment))
 
 
-def test_pods_that_come_back_at_new_addresses_have_their_data(place: Place, pods: ExitStack) -> None:
+def wait_until_ready(place: Place, *numbers: int) -> None:
+    for number in numbers:
+        eventually(f"pod {number} is ready", (place.directory / f"kv-{number}" / "ready").exists)
+
+
+def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume(place: Place, pods: ExitStack) -> None:
     store = module_of(place.directory / "kv.py", (place.directory / "kv.py").read_text()).Store
 
     async def put(addrs: list[str], value: str) -> object:
         async with RaftServiceClient.connect(*addrs) as client:
             return await client.within(PATIENCE).call(store.put, "colour", value)
 
+    processes: list[Process] = []
     for old, new in ((None, "blue"), ("blue", "red")):
-        addrs, processes = start_pods(place, pods)
-        assert asyncio.run(put(addrs, new)) == old
         for process in processes:
             process.interrupt(signal.SIGTERM)
         for process in processes:
             assert process.wait(PATIENCE) == 0
+        addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
+        processes = [start_pod(place, pods, addrs, number) for number in range(3)]
+        wait_until_ready(place, 0, 1, 2)
+        assert asyncio.run(put(addrs, new)) == old
+
+    processes[2].kill()
+    shutil.rmtree(place.directory / "kv-2")
+    with start_pod(place, pods, addrs, 2) as rejected:
+        rejected.wait_for_line("another directory", PATIENCE)
+    (ids,) = re.findall(r'`NODE_IDS: "(.+?)"`', (ROOT / "docs" / "deploy.md").read_text())
+    start_pod(place, pods, addrs, 2, ids)
+    (command,) = [block.text.partition(" -- ")[2] for block in PAGE if block.directive == "replace a pod"]
+    command = re.sub(r"kv-(\d)\.kv:7001", lambda found: addrs[int(found[1])], command)
+    replaced = run_command([*shlex.split(command), "--timeout", str(PATIENCE)], place.directory, place.environment())
+    assert replaced.returncode == 0, replaced.stderr
+    wait_until_ready(place, 2)
+    # The new member is a voter: it forms a majority with one of the others.
+    processes[0].kill()
+    assert asyncio.run(put(addrs[1:], "green")) == "red"
 
 
 def test_the_parts_of_the_statefulset_fit_together() -> None:
     yaml = pytest.importorskip("yaml", reason="make setup installs it")
-    service, pods, budget = yaml.safe_load_all(SAVED["kv.yaml"])
+    settings, service, pods, budget = yaml.safe_load_all(SAVED["kv.yaml"])
     assert [part["kind"] for part in (service, pods, budget)] == ["Service", "StatefulSet", "PodDisruptionBudget"]
     template = pods["spec"]["template"]
     labels = template["metadata"]["labels"]
     assert labels == service["spec"]["selector"] == pods["spec"]["selector"]["matchLabels"]
     assert labels == budget["spec"]["selector"]["matchLabels"]
     assert pods["spec"]["serviceName"] == service["metadata"]["name"]
-    # The program has the names of the pods, their port and their number.
+    # The program has the names of the pods and their port.
     ((name, of, port),) = re.findall(r"(\w+)-\{number\}\.(\w+):(\d+)", SAVED["pod.py"])
-    (number,) = re.findall(r"range\((\d+)\)", SAVED["pod.py"])
     assert (name, of) == (pods["metadata"]["name"], service["metadata"]["name"])
     assert [{"port": int(port)}] == service["spec"]["ports"]
-    assert int(number) == pods["spec"]["replicas"]
+    assert len(settings["data"]["NODE_IDS"].split(",")) == pods["spec"]["replicas"]
     (container,) = template["spec"]["containers"]
     directory = container["command"][1].removesuffix("pod.py")
-    assert re.search(rf"^COPY .*\bpod\.py {directory}$", SAVED["Dockerfile"], re.MULTILINE)
+    assert f"\nCOPY *.py {directory}\n" in SAVED["Dockerfile"]
+    assert container["envFrom"] == [{"configMapRef": settings["metadata"]}]
+    assert container["imagePullPolicy"] == "IfNotPresent"
     assert container["readinessProbe"]["exec"]["command"][-1] in SAVED["pod.py"]
     (claim,), (mount,) = pods["spec"]["volumeClaimTemplates"], container["volumeMounts"]
     assert claim["metadata"]["name"] == mount["name"]
