@@ -14,6 +14,7 @@ import pytest
 from processes import Process, free_ports, run_command
 
 from raftify_ffi import connect_blocking
+from raftify_ffi.cli import _kit
 from raftify_ffi.kit import Leases
 from raftify_ffi.kit._leases import ANY
 
@@ -171,10 +172,15 @@ def test_what_cannot_work_is_said(arguments: tuple[str, ...], code: int, said: s
 
 
 @pytest.mark.parametrize("node_id", [1, 2])
-def test_serve_without_peers_does_not_start_on_the_data_of_a_member(node_id: int, tmp_path: Path) -> None:
+def test_serve_without_peers_does_not_start_on_the_data_of_a_member(
+    node_id: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     peers = f"{node_id}=127.0.0.1:{free_ports(1)[0]}"
     with started(tmp_path, "serve", "--id", str(node_id), "--peers", peers) as node:
         node.wait_for_line("serves at", PATIENCE)
     done = run_command([*CLI, "serve"], tmp_path, ENVIRONMENT)
     assert (done.returncode, f"add --id {node_id} --peers {peers};" in done.stderr) == (2, True), done.stderr
     assert os.listdir(tmp_path / "logs") == [f"node-{node_id}"]
+    # A node that already has the default address passes. Tests cannot rely on the real default port being free.
+    monkeypatch.setattr(_kit, "_ALONE", peers)
+    _kit._check_default_peers(str(tmp_path / "logs"), node_id)
