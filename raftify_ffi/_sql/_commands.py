@@ -23,6 +23,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack, closing
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -123,13 +124,11 @@ class Commands:
 
     def _reconnect(self) -> None:
         """Replaces the connection, and everything that is cached about it."""
-        db = connect(self._file.path)
-        try:
-            functions = Functions(db)  # SQLite needs them when it parses the schema
+        with ExitStack() as on_failure:
+            db = on_failure.enter_context(closing(connect(self._file.path)))
+            functions = on_failure.enter_context(closing(Functions(db)))  # SQLite needs them to parse the schema
             self._file.switch_to(db)
-        except BaseException:
-            db.close()
-            raise
+            on_failure.pop_all()
         self._functions.close()
         apart = self._statements.apart
         self._attach(functions)
