@@ -64,7 +64,7 @@ def test_a_worker_lets_its_job_finish_after_sigterm_and_takes_no_other(addr: str
         with supervise(tmp_path, "queue", "work", addr, f"exit-{code}", code=code) as worker:
             forward(worker, signal.SIGUSR1, signal.SIGTERM, signal.SIGTERM)
             (tmp_path / "finish").touch()
-            assert worker.wait(PATIENCE) == 0
+            assert worker.wait(PATIENCE) == 130
         assert queue.counts()[:4] == (1 + code, 0, 0, 0)
         job = queue.take(timeout=PATIENCE)
         assert (job.value, job.attempt) == ("first" if code else "second", 1)
@@ -94,7 +94,7 @@ def test_an_idle_worker_outlives_user_signals_and_a_hangup_under_nohup(addr: str
             queue.put("second\n")
             worker.wait_for_line("second", PATIENCE)
             worker.interrupt(signal.SIGTERM)
-            assert worker.wait(PATIENCE) == 0
+            assert worker.wait(PATIENCE) == 130
 
 
 def test_elect_does_not_restart_a_program_that_was_shutting_down(tmp_path: Path) -> None:

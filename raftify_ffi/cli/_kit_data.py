@@ -202,10 +202,9 @@ def _work(addr: str, name: str, program: tuple[str, ...], lease: str) -> None:
             except asyncio.CancelledError:
                 if not signals.received:
                     raise
-        if signal.SIGINT in signals.received:
-            raise click.Abort
 
     _ask(addr, work)
+    raise click.Abort  # only a signal ends the worker
 
 
 def _input_of(value: Any) -> bytes:
