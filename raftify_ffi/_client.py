@@ -25,9 +25,10 @@ from ._eraftpb import checked_message, encode_message
 from ._errors import Closed, ConnectionFailed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout
 from ._library import lib
 from ._members import Change, MemberChanges, changes_of, native_changes
-from ._objects._calls import call_client
+from ._objects._inherited import call_command
 from ._objects._methods import Method, P, Query, R, S
-from ._objects._part_calls import ClientAt, ClientWithin, Path, call_client_at
+from ._objects._part_calls import ClientAt, ClientWithin, Path
+from ._objects._places import Recent
 from ._objects._questions import late_query, question_of
 from ._outbox import Outbox, outcomes_of
 from ._paths import expand_path
@@ -81,6 +82,8 @@ class RaftServiceClient:
         self._close_was_called = False
         #: The versions of `Replicated` classes that the cluster was seen to have in force, by name.
         self._versions: dict[str, int] = {}
+        #: The start of each command that is called through a base class, by method and path.
+        self._inherited = Recent()
         #: The arguments that were prepared for a later call, by task: one task never sends what
         #: another has prepared. None if nothing ever was.
         self._prepared: weakref.WeakKeyDictionary[asyncio.Task[Any], dict[str, Any]] | None = None
@@ -206,10 +209,7 @@ class RaftServiceClient:
             except RaftTimeout as error:
                 raise late_query(error, method) from None
             return question.read(answer.data)
-        limit = seconds(timeout, _DEFAULT_TIMEOUT)
-        if path is not None:
-            return await call_client_at(self, path, method, args, kwargs, limit)
-        return await call_client(self, method, args, kwargs, limit)
+        return await call_command(self, path, method, args, kwargs, seconds(timeout, _DEFAULT_TIMEOUT))
 
     async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
         """Proposes a command that is applied once, however often it is sent."""

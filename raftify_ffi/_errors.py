@@ -32,11 +32,13 @@ import json
 import pickle
 import sys
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from ._ordered import ordered
+
+E = TypeVar("E", bound="RaftError")
 
 __all__ = [
     "ApplyError",
@@ -142,8 +144,10 @@ def _picklable(value: object) -> object:
     return value
 
 
-def _unpickle(kind: type[RaftError], message: str, state: dict[str, Any]) -> RaftError:
-    error = kind(message)
+def _unpickle(kind: type[E], message: str, state: dict[str, Any]) -> E:
+    """Builds an error without calling `__init__`, whose parameters a subclass may have changed."""
+    error = kind.__new__(kind)
+    error.args = (message,)
     error.__dict__.update(state)
     return error
 
@@ -224,7 +228,10 @@ _FACTS_LIMIT: Final = 3000
 class Refused(ApplyError):
     """Raised by a command as its answer. It is no fault: it stops no node and is not logged.
 
-    The caller gets it as it was raised, with `code` and `data`. `data` comes as JSON makes it.
+    The caller gets it as it was raised, with `code` and `data`. `data` is converted to JSON and back.
+
+    A subclass that a `Replicated` class raises arrives as that subclass if the caller has imported it, with
+    the attributes that are JSON-serializable. Its `__init__` is not called there.
     """
 
     # A subclass whose `__init__` calls no other has these.
@@ -272,13 +279,72 @@ class Refused(ApplyError):
         """Returns a copy for the caller, without the place where it was raised."""
         copy = Refused(self._said(), committed=True, index=index)
         copy.code, copy.data, copy._line = self.code, self.data, self._line
+        if type(self) is not Refused:
+            copy = _as_subclass(copy, self._line)
         return copy.of_the_library()
+
+    def _include_subclass(self) -> None:
+        """Adds the subclass and its attributes to the text that is sent."""
+        if type(self) is Refused:
+            return
+        facts = msgspec.json.decode(self._line)
+        # A subclass may declare its code as a class attribute, or set it after `__init__`.
+        if isinstance(code := self.code or type(self).code, str):
+            self.code = facts["code"] = code
+        subclasses = [kind for kind in type(self).__mro__ if issubclass(kind, Refused) and kind is not Refused]
+        facts["classes"] = [[kind.__module__, kind.__qualname__] for kind in subclasses]
+        attributes = facts["attributes"] = {}
+        self._set_line_if_it_fits(facts)
+        for name, value in vars(self).copy().items():
+            if name not in _NOT_SENT and not name.startswith("__") and not (value is None and name in _FACTS):
+                attributes[name] = value
+                if not self._set_line_if_it_fits(facts):
+                    del attributes[name]
+
+    def _set_line_if_it_fits(self, facts: dict[str, Any]) -> bool:
+        try:
+            line = msgspec.json.encode(ordered(facts)).decode()
+        except (TypeError, ValueError, OverflowError, RecursionError):
+            return False
+        if len(line) > _FACTS_LIMIT:
+            return False
+        self._line = line
+        return True
 
     def of_the_library(self) -> Refused:
         """Marks the library's own refusals as certainly not done, and returns this refusal."""
         if self.code is not None and self.code.startswith("raftify."):
             self.committed, self.retryable = False, self.code == "raftify.no_state"
         return self
+
+
+#: The attributes of a `Refused` that are sent another way, or that the receiving side sets.
+_NOT_SENT: Final = frozenset(("committed", "retryable", "index", "type_name", "text", "code", "data", "_line"))
+_FACTS: Final = frozenset(vars(RaftError()))
+
+
+def _subclasses(kind: type[Refused]) -> list[type[Refused]]:
+    return [found for child in kind.__subclasses__() for found in (child, *_subclasses(child))]
+
+
+def _as_subclass(refused: Refused, line: str) -> Refused:
+    """Returns the refusal as the most specific of the classes named in `line` that this process has defined."""
+    facts = msgspec.json.decode(line)
+    for module, name in facts.get("classes", ()):
+        same_name = [kind for kind in _subclasses(Refused) if kind.__qualname__ == name]
+        # A script is `__main__` in its own process, and has another name where it is imported.
+        matches = [kind for kind in same_name if kind.__module__ == module] or [
+            kind for kind in same_name if {kind.__module__, module} & {"__main__", "__mp_main__"}
+        ]
+        if matches:
+            try:
+                error = _unpickle(matches[-1], refused.message, {**vars(refused), **facts["attributes"]})
+                str(error)  # it may need an attribute that could not be sent
+            except Exception:
+                continue
+            error._line = line
+            return error
+    return refused
 
 
 def apply_error(text: str, **facts: Any) -> ApplyError:
@@ -289,7 +355,7 @@ def apply_error(text: str, **facts: Any) -> ApplyError:
         try:
             told = msgspec.json.decode(line)
             refused = Refused(head[len("Refused: ") :], code=told.get("code"), data=told.get("data"), **facts)
-            return refused.of_the_library()
+            return (_as_subclass(refused, line) if "classes" in told else refused).of_the_library()
         except (AttributeError, TypeError, ValueError, RecursionError, msgspec.MsgspecError):
             pass  # the exception was of another class with the same name
     return ApplyError(text, **facts)

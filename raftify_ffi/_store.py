@@ -8,6 +8,7 @@ import inspect
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
 
+from . import _introspect
 from ._errors import InvalidArgument, InvalidConfig
 
 if TYPE_CHECKING:
@@ -208,7 +209,7 @@ def _query_of(store: object) -> Callable[..., Any] | None:
     if not callable(method):
         return None
     try:
-        signature = inspect.signature(method)
+        signature = _introspect.signature(method)
         signature.bind(b"")
     except TypeError:
         return None
@@ -239,7 +240,7 @@ def takes_applied(apply: Callable[..., Any]) -> bool:
     """Returns whether `apply` has a second positional parameter. `*args` does not count: a wrapper
     with `*args` would be given an argument that the wrapped function does not expect."""
     try:
-        parameters = inspect.signature(apply).parameters.values()
+        parameters = _introspect.signature(apply).parameters.values()
     except (TypeError, ValueError):
         return False
     positional = [p for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
@@ -253,7 +254,7 @@ def _check_call(store: object, name: str, method: Callable[..., Any] | None, arg
     if method is None:
         return
     try:
-        signature = inspect.signature(method)
+        signature = _introspect.signature(method)
     except (TypeError, ValueError):
         return  # a function written in C may have no signature to check
     try:

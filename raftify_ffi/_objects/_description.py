@@ -43,12 +43,19 @@ class MethodDescription(msgspec.Struct, omit_defaults=True):
         return f"{self.name}({', '.join(shown)}) -> {self.result}"
 
 
-class Description(msgspec.Struct):
+class Description(msgspec.Struct, omit_defaults=True):
     """One version of a class."""
 
     cls: str = msgspec.field(name="class")
     version: int
     methods: list[MethodDescription]
+    #: The names of the classes that it derives from.
+    bases: list[str] = []
+
+
+def base_names(cls: type[Any]) -> list[str]:
+    """Returns the names in the log of the `Replicated` classes that this one derives from."""
+    return [vars(base)["__raftify__"].name for base in cls.__mro__[1:] if "__raftify__" in vars(base)]
 
 
 @functools.cache
@@ -66,13 +73,15 @@ def description_of(interface: Interface) -> Description:
     """Returns the description of one version. It is also what a node answers to whoever asks it for the
     interface of its class."""
     commands = _public_commands(interface.layout, interface)
-    return Description(interface.name, interface.version, _methods(commands, queries_of(interface)))
+    return Description(
+        interface.name, interface.version, _methods(commands, queries_of(interface)), base_names(interface.cls)
+    )
 
 
 def description_of_part(interface: Interface, part: Part) -> Description:
     """Returns the description of a part. It has the version of the whole."""
     commands = _public_commands(part.layout, interface)
-    return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls)))
+    return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls)), base_names(part.cls))
 
 
 def _public_commands(layout: Layout, interface: Interface) -> dict[str, Signature]:
@@ -83,11 +92,11 @@ def _public_commands(layout: Layout, interface: Interface) -> dict[str, Signatur
 
 
 def _methods(commands: dict[str, Signature], queries: dict[str, Signature]) -> list[MethodDescription]:
-    methods = [_described(name, "command", signature) for name, signature in commands.items()]
-    return methods + [_described(name, "query", signature) for name, signature in queries.items()]
+    methods = [describe_method(name, "command", signature) for name, signature in commands.items()]
+    return methods + [describe_method(name, "query", signature) for name, signature in queries.items()]
 
 
-def _described(name: str, kind: Literal["command", "query"], signature: Signature) -> MethodDescription:
+def describe_method(name: str, kind: Literal["command", "query"], signature: Signature) -> MethodDescription:
     parameters = [
         ParameterDescription(
             name,

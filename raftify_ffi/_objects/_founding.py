@@ -13,6 +13,7 @@ from .._errors import (
     Closed,
     Forked,
     FormatTooNew,
+    InvalidConfig,
     LeadershipLost,
     MachineFailed,
     ProposalTooLarge,
@@ -65,6 +66,8 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
                 # A command of an unknown peer in this term keeps nobody from beginning. A log of
                 # earlier terms was written by another program.
                 elif machine.foreign is None or machine.foreign.term >= term:
+                    if machine.problems:
+                        raise _rejection(machine)
                     await raft.propose(machine.first)
                     return
                 else:
@@ -76,6 +79,9 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
             return
         except LeadershipLost:
             continue
+        except InvalidConfig as error:
+            said = str(error)
+            machine.rejected.set(error)
         except ProposalTooLarge as error:
             said = (
                 f"the first state of {machine.interface.cls.__name__} is one entry of the log: {error}; begin with a smaller one, and let "
@@ -89,6 +95,11 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
         await asyncio.sleep(_AGAIN)
 
 
+def _rejection(machine: Machine) -> InvalidConfig:
+    text = f"store: cannot bootstrap a cluster with {machine.interface.cls.__name__}: {machine.problems[0]}"
+    return InvalidConfig(text, field="store", value=machine.state)
+
+
 async def first_state(node: RunningNode, machine: Machine, timeout: Timeout, status: Callable[[], Status]) -> Timeout:
     """Waits until calls have a state to work on, and returns what is left of the timeout. Raises if
     the node ends before that, or if its program is too old for the cluster."""
@@ -97,24 +108,29 @@ async def first_state(node: RunningNode, machine: Machine, timeout: Timeout, sta
     limit = seconds(timeout, node.request_timeout)
     since = time.monotonic()
     begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
+    rejected = asyncio.ensure_future(machine.rejected.wait())
     # The library answers this at once if the program is too old.
     serves = asyncio.ensure_future(node.request(lib.raftify_read, timeout=limit, default=node.request_timeout))
     try:
-        await asyncio.wait([begun, ended, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
         if serves.done() and isinstance(error := serves.exception(), FormatTooNew):
             raise error
         left = None if limit is None else max(0.0, since + limit - time.monotonic())
-        await asyncio.wait([begun, ended], timeout=left, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([begun, ended, rejected], timeout=left, return_when=asyncio.FIRST_COMPLETED)
         if ended.done():
             raise plain_copy(ended.result() or Closed(f"{node.name} is closed"))
         if not begun.done():
+            if rejected.done():
+                raise plain_copy(rejected.result())
             name = machine.interface.cls.__name__
             reason = machine.obstacle or f"no leader has written the first state of {name} yet"
             if not machine.obstacle and (now := status()).leader_id is None:
                 reason += f": {awaited(now, {})}"
+            elif not machine.obstacle and machine.problems:
+                reason += f": {machine.problems[0]}"
             raise RaftTimeout(f"{node.name}: not within {limit:g} s: {reason}", retryable=True)
     finally:
-        for waiting in (begun, ended, serves):
+        for waiting in (begun, ended, rejected, serves):
             waiting.cancel()
         await asyncio.gather(serves, return_exceptions=True)
     return None if limit is None else max(0.0, since + limit - time.monotonic())

@@ -8,13 +8,13 @@ written in pieces. A dot in a name leads into a part: `locks.owner`.
 from __future__ import annotations
 
 import copy
-import inspect
 import types
 from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
 
+from .._introspect import signature
 from ._codec import Codec
 from ._formats import Added
 from ._moment import OURS, RUNNING, Moment
@@ -138,6 +138,19 @@ class Part:
             raise AttributeError(f"{self.kind}.{missing[0]} is declared, and __init__ does not set it")
         return one
 
+    def keeps_data(self, one: Any, moment: Moment) -> bool:
+        """Returns whether a part that is false must stay. `__bool__` is an explicit request to delete it. A
+        `__len__` of 0 is not, so the part stays unless it equals a new one."""
+        return not hasattr(self.cls, "__bool__") and self._contents(one) != self._contents(self.first(moment))
+
+    def _contents(self, one: Any) -> list[Any]:
+        contents = [one.__dict__.get(name) for name in self.layout.fields]
+        for part in self.layout.parts.values():
+            inner = part.of(one.__dict__)
+            parts = {None: inner} if part.key is None else inner
+            contents.append({key: part._contents(value) for key, value in parts.items()})
+        return contents
+
     def renewed(self, value: Any, moment: Moment) -> Any:
         """Returns the part, or the dict of parts, as objects of this class. The value is one of another
         class with the same fields."""
@@ -160,7 +173,7 @@ def _needs_nothing(cls: type[Any]) -> bool:
     """Returns whether `cls()` makes an object."""
     if cls.__init__ is object.__init__:
         return True
-    _, *parameters = inspect.signature(cls.__init__).parameters.values()
+    _, *parameters = signature(cls.__init__).parameters.values()
     return all(one.default is not one.empty or one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in parameters)
 
 

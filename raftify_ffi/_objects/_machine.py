@@ -21,10 +21,12 @@ from typing import Any, Final
 import msgspec
 
 from .._answers import text_of
-from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory
+from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_error
 from .._faults import has_memory
 from .._latch import Latch
+from .._log import raft_log
 from .._store import Applied, StoreMethods
+from ._class_checks import enums_of, problems_of, problems_of_upgrade
 from ._encoded_call import EncodedCall, read_call
 from ._formats import INTERNAL_PREFIX, NEWEST_FORMAT
 from ._methods import Method
@@ -32,6 +34,7 @@ from ._moment import OURS, RUNNING, Moment, share
 from ._pieces import ROW
 from ._places import PartMethod, Place, Recent
 from ._queries import answer_query, run_query
+from ._read_back import ReadBack
 from ._replicated import Interface, Replicated, check_fields, in_format, versions_of
 from ._signature import Signature
 from ._state import Reading, captured, head_of, whole
@@ -57,13 +60,20 @@ class Machine:
         #: The interface of the version in force. The newest one before there is a state.
         self.interface = self.interfaces[max(self.interfaces)]
         check_fields(state, self.interface)
+        lost: dict[str, str] = {}
         try:
             #: The log's first entry, if this node founds the cluster.
-            self.first = whole(self.interface, state)
+            self.first = whole(self.interface, state, lost)
             #: The names that lead to the parts that set alarms, by version.
             self.timed = {version: timed_parts(one) for version, one in self.interfaces.items()}
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
+        #: The reasons why this node refuses to bootstrap a new cluster.
+        self.problems = [*problems_of(self.interface), *(f"after __init__, {text}" for text in lost.values())]
+        #: Set when this node leads a new cluster and has refused to bootstrap it.
+        self.rejected: Latch[InvalidConfig] = Latch()
+        #: The warnings that were logged.
+        self._warned: set[str] = set()
         #: The object that the node was given. It is the state of the newest version.
         self._own = state
         self.state = state
@@ -93,7 +103,8 @@ class Machine:
         #: The reason why there is no state yet, where that is known.
         self.obstacle = ""
         #: Set when a snapshot has to replace the entry at which an upgrade has failed. A mended program
-        #: would not fail there in a replay, and have another state than the others.
+        #: would not fail there in a replay, and have another state than the others. Also set when only a
+        #: snapshot would record the names of the enums.
         self.snapshot_is_due = asyncio.Event()
         self._rested = 0.0
 
@@ -128,8 +139,8 @@ class Machine:
     # ---- commands ----------------------------------------------------------------------------------------------------------------------
 
     def apply(self, entry: bytes, applied: Applied) -> bytes:
-        if applied.format > self._moment._format and self.has_begun:
-            self._enter(self._declared[self.interface.version].in_format(applied.format), self.state)
+        if applied.format > self._moment._format:
+            self._raise_format(applied.format)
         name_at = self._name_at
         if len(entry) > name_at:
             # A short name ends there. The calls of Python programs all begin like this; others may
@@ -157,6 +168,10 @@ class Machine:
         if signature is None or call.cls != self.interface.name:
             raise self._unknown(call)
         return self._run(signature, call.arguments, entry, applied)
+
+    def _raise_format(self, format: int) -> None:
+        if format > self._moment._format and self.has_begun:
+            self._enter(self._declared[self.interface.version].in_format(format), self.state)
 
     def _internal(self, call: EncodedCall) -> Signature | PartMethod:
         """Returns the command of a call that a node has made on its own behalf."""
@@ -208,8 +223,11 @@ class Machine:
         except BaseException as error:
             # The exception is the outcome of the command, or tells of a fault of this node.
             self._tidy()
-            if moment._changed is not None and isinstance(error, Refused):
-                self._watched.ran(signature)
+            if isinstance(error, Refused):
+                if moment._format >= 2:
+                    error._include_subclass()
+                if moment._changed is not None:
+                    self._watched.ran(signature)
             if isinstance(error, MemoryError) and has_memory():
                 raise ValueError(f"{signature.where} wants more memory than this node has") from None
             raise
@@ -274,16 +292,17 @@ class Machine:
         try:
             return run_query(self, signature, arguments, ended)
         except Refused as error:
-            raise Refused(error.text, code=error.code, data=error.data, committed=False) from None
+            raise apply_error(error.to_text(), committed=False) from None
         except Exception as error:
             raise ApplyError(text_of(error), committed=False) from error
 
     # ---- versions ----------------------------------------------------------------------------------------------------------------------
 
-    async def upgrade(self, version: int, index: int) -> None:
+    async def upgrade(self, version: int, index: int, format: int = 1) -> None:
         """Goes over to a version that is in force from this index on. If that fails, the exception is
         the same on every node, and the state stays as it was."""
         self._moment.index = index
+        self._raise_format(format)
         try:
             while self.has_begun and self.interface.version < version:
                 await self._upgrade_to(self.interfaces[self.interface.version + 1])
@@ -293,15 +312,20 @@ class Machine:
 
     async def _upgrade_to(self, new: Interface) -> None:
         old, old_state, moment = self.interface, self.state, self._moment
+        strict = new.format >= 2
+        if strict and (problems := problems_of_upgrade(old, new)):
+            raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
         moment._entry, RUNNING.moment = b"", moment
         try:
             state = self._upgraded(new)
         finally:
             moment._entry = RUNNING.moment = None
         if state is not old_state:
-            await self._check_upgraded(new, state)
-        self.versions.switch(old, new)
+            await self._check_upgraded(new, state, strict)
+        self.versions.switch(old, new, strict)
         self._enter(new, state)
+        if enums_of(new) != enums_of(old):
+            self.snapshot_is_due.set()
 
     def _upgraded(self, new: Interface) -> Any:
         """Returns the state of the new version. The old one stays in force if this raises."""
@@ -327,12 +351,13 @@ class Machine:
             )
         return state
 
-    async def _check_upgraded(self, new: Interface, state: Any) -> None:
+    async def _check_upgraded(self, new: Interface, state: Any, strict: bool) -> None:
         """Raises if no snapshot could hold the new state. There is no way back once it is in force, so
         the whole of it is looked at before."""
         self._rested = time.monotonic()
+        read_back = ReadBack(new, "strict" if strict else "lenient", {})
         try:
-            async for _ in await captured(new, state, 0, 0.0, self.versions, self._rest):
+            async for _ in await captured(read_back, state, 0, 0.0, self.versions, self._rest):
                 pass
         except TypeError as error:
             raise TypeError(f"version {self.interface.version} of {new.name} stays in force: {error}") from None
@@ -351,6 +376,7 @@ class Machine:
         """Goes on with this version, its library format and this state."""
         self.interface, self.state = interface, state
         self.interfaces, self._moment._format = in_format(self._declared, interface.format), interface.format
+        self._moment._strict = self.versions.strict
         self.alarmed.set()  # it may have alarms that no command has set here
         self._attributes = len(state.__dict__)
         self._name_at = len(interface.beginning("")) - 1
@@ -399,7 +425,23 @@ class Machine:
             return b""
         self._rested = time.monotonic()
         moment = self._moment
-        return await captured(self.interface, self.state, moment.index, moment.now, self.versions, self._rest)
+        changes: dict[str, str] = {}
+        read_back = ReadBack(self.interface, "strict" if self.versions.strict else "lenient", changes)
+        pieces = await captured(read_back, self.state, moment.index, moment.now, self.versions, self._rest)
+        return pieces if self.versions.strict else self._with_warnings(pieces, changes)
+
+    async def _with_warnings(self, pieces: AsyncIterator[bytes], changes: dict[str, str]) -> AsyncIterator[bytes]:
+        async for piece in pieces:
+            yield piece
+        for field, change in changes.items():
+            self._warn_once(
+                field, f"{change}. A restart changes this value, so nodes can diverge; correct it with a command"
+            )
+
+    def _warn_once(self, key: str, text: str) -> None:
+        if key not in self._warned:
+            self._warned.add(key)
+            raft_log.warning("%s", text, extra={"node_id": None, "term": None})
 
     async def _rest(self) -> None:
         if time.monotonic() - self._rested > _TURN:
@@ -433,6 +475,10 @@ class Machine:
         self.has_begun = True
         self._enter(interface, state)
         self.first = b""
+        if versions.enums is None and enums_of(interface):
+            self.snapshot_is_due.set()
+        for problem in (*problems_of(interface), *self.problems):
+            self._warn_once(problem, f"{problem}. A new cluster or class version would be rejected for this")
         self.begun.set(None)
 
 

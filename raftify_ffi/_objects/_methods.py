@@ -29,6 +29,8 @@ class Method(Generic[S_contra, P, R_co]):
         if not inspect.isfunction(function):
             raise TypeError(f"@{self.what} stands directly above a method, not above {function!r}")
         self.function: Callable[..., R_co] = function
+        # `help()` and `inspect.signature` follow this.
+        self.__wrapped__ = function
         self.__doc__ = function.__doc__
         self.__name__: str = function.__name__
         self._given = name

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import threading
 import time
 from collections.abc import Callable
@@ -20,7 +21,7 @@ class Moment:
     """The facts about the command that runs, or ran last. They are the same on every node, and at
     each replay."""
 
-    __slots__ = ("_alarmed", "_changed", "_entry", "_format", "_random", "_term", "index", "now")
+    __slots__ = ("_alarmed", "_changed", "_entry", "_format", "_random", "_strict", "_term", "index", "now")
 
     def __init__(self) -> None:
         #: The index of the command. It grows with every command.
@@ -36,6 +37,8 @@ class Moment:
         self._term = 0
         #: The library format of the command (`_formats.py`).
         self._format = NEWEST_FORMAT
+        #: Whether the class version rejects values that would lose data (`Versions.strict`).
+        self._strict = True
         #: Set on this node when a command sets an alarm, or a state comes that may have some (`_timed.py`).
         self._alarmed = asyncio.Event()
         #: The queries that the command has named as changed, each with its arguments. None on a node where nobody
@@ -78,6 +81,7 @@ class Moment:
         if self._entry is not None and not RUNNING.asks:
             return function.__get__(state)  # type: ignore[no-any-return]
 
+        @functools.wraps(function.__get__(state))
         def refused(*_: Any, **__: Any) -> Any:
             name = f"{type(state).__name__}.{function.__name__}"
             raise InvalidArgument(
@@ -85,7 +89,6 @@ class Moment:
                 "raft.at(…).call"
             )
 
-        refused.__name__ = function.__name__
         return refused
 
 
@@ -125,6 +128,7 @@ class MomentAlone(Moment):
         if self._entry is not None:
             return method  # type: ignore[no-any-return]
 
+        @functools.wraps(method)
         def command(*arguments: Any, **named: Any) -> Any:
             share(self, state)
             self.index, self.now, self._entry = self.index + 1, max(self.now, time.time()), b""
@@ -134,5 +138,4 @@ class MomentAlone(Moment):
             finally:
                 self._entry, RUNNING.moment = None, before
 
-        command.__name__ = function.__name__
         return command

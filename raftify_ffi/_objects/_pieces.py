@@ -8,11 +8,10 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
-import msgspec
 from msgspec import msgpack
 
-from ._codec import types_in
 from ._layout import Field, Part
+from ._read_back import ReadBack
 from ._replicated import Interface
 
 #: The first byte of each value of the row.
@@ -48,22 +47,9 @@ def row(value: bytes) -> bytes:
     return ROW + len(value).to_bytes(4, "big") + value
 
 
-def _piece(interface: Interface, field: Field, value: Any) -> bytes:
-    """Returns a field or a piece of one as bytes, after the class has read it back."""
-    where = f"{interface.cls.__name__}.{field.name}"
-    try:
-        data, back = field.codec.write(value)
-        strange = types_in(value) - types_in(back) - {int}
-    except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
-        raise TypeError(
-            f"{where} holds what {field.kind.text} does not: {error}; a command that sets it right mends it"
-        ) from None
-    if strange:
-        names = ", ".join(sorted(kind.__name__ for kind in strange))
-        raise TypeError(
-            f"{where} holds {names}, which would come back as something else than it is; it is declared as {field.kind.text}"
-        )
-    return row(b"\x92" + _encode(field.name) + data)
+def _piece(read_back: ReadBack, field: Field, value: Any) -> bytes:
+    """Returns a field or a piece of one as a verified row."""
+    return row(b"\x92" + _encode(field.name) + read_back.encode(field, value))
 
 
 def value_of(interface: Interface, field: Field, state: Any) -> Any:
@@ -90,26 +76,26 @@ def _parts(kind: type, items: Iterator[Any], pace: Pace) -> Iterator[Any]:
         yield part
 
 
-def pieces(interface: Interface, field: Field, kind: type, items: Iterator[Any]) -> Iterator[bytes]:
+def pieces(read_back: ReadBack, field: Field, kind: type, items: Iterator[Any]) -> Iterator[bytes]:
     """Yields the pieces of a field that is a container of that kind."""
     pace = Pace(_MOST)
     for part in _parts(kind, items, pace):
         if len(part) < pace.count:
-            yield _piece(interface, field, part)  # it is the last one
+            yield _piece(read_back, field, part)  # it is the last one
             continue
         begun = time.thread_time()
-        data = _piece(interface, field, part)
+        data = _piece(read_back, field, part)
         pace.took(time.thread_time() - begun)
         yield data
 
 
-def written(interface: Interface, field: Field, value: Any) -> Iterator[bytes]:
+def written(read_back: ReadBack, field: Field, value: Any) -> Iterator[bytes]:
     """Yields the pieces of a field. Its value must not change meanwhile."""
     kind = type(value)
     if kind is field.kind.container:
-        yield from pieces(interface, field, kind, iter(value.items() if kind is dict else value))
+        yield from pieces(read_back, field, kind, iter(value.items() if kind is dict else value))
     else:
-        yield _piece(interface, field, value)
+        yield _piece(read_back, field, value)
 
 
 # ---- parts that stand in a dict --------------------------------------------------------------------------------------------------------
@@ -157,7 +143,7 @@ def cut(field: Field, leaf: Leaf, pace: Pace) -> Iterator[tuple[Any, int]]:
         yield part, 1 + len(part)
 
 
-def pieces_of_parts(interface: Interface, field: Field, values: Iterable[Leaf]) -> Iterator[bytes]:
+def pieces_of_parts(read_back: ReadBack, field: Field, values: Iterable[Leaf]) -> Iterator[bytes]:
     """Yields the pieces of a field to which keys lead."""
     pace = Pace(_MOST_OF_PARTS)
     piece: dict[Any, Any] = {}
@@ -169,12 +155,12 @@ def pieces_of_parts(interface: Interface, field: Field, values: Iterable[Leaf]) 
             if size < pace.count:
                 continue
             begun = time.thread_time()
-            data = _piece(interface, field, piece)
+            data = _piece(read_back, field, piece)
             pace.took(time.thread_time() - begun)
             yield data
             piece, size, is_first = {}, 0, False
     if piece or is_first:
-        yield _piece(interface, field, piece)
+        yield _piece(read_back, field, piece)
 
 
 def _put(piece: dict[Any, Any], keys: tuple[Any, ...], value: Any) -> None:

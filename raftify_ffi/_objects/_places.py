@@ -99,7 +99,7 @@ class PartMethod(NamedTuple):
     def run(self, state: Any, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None) -> bytes:
         one = state
         #: The dicts on the way, each with its key and the part there.
-        passed: list[tuple[dict[Any, Any], Any, Any]] = []
+        passed: list[tuple[Part, dict[Any, Any], Any, Any]] = []
         for part, key in self.place.steps:
             there = part.of(one.__dict__)
             if part.key is None:
@@ -107,13 +107,13 @@ class PartMethod(NamedTuple):
                 continue
             one = part.checked(there[key]) if key in there else self._first(part)
             if part.begins:
-                passed.append((there, key, one))
+                passed.append((part, there, key, one))
         if self.path is None:
             return self.signature.ask(one, data, ended)
         answer = self.signature.run(one, data)
         # What a command raised before this line has made no part.
-        for there, key, one in reversed(passed):
-            if one:
+        for part, there, key, one in reversed(passed):
+            if one or (self.moment._format >= 2 and part.keeps_data(one, self.moment)):
                 there[key] = one
             else:
                 there.pop(key, None)

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import Refused
-from ._description import description_of, description_of_part, queries_of
+from ._description import base_names, description_of, description_of_part, queries_of
 from ._encoded_call import EncodedCall, read_call
 from ._methods import Query
 from ._moment import RUNNING
@@ -35,6 +35,9 @@ def run_query(
     RUNNING.asks = True
     try:
         answer = signature.ask(machine.state, arguments, ended)
+    except Refused as error:
+        error._include_subclass()
+        raise
     finally:
         RUNNING.asks = False
     machine.forget_strays()  # no command runs before the answer is there
@@ -58,7 +61,7 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
         return _encode(description_of(interface))
     if bytes(asked.path):
         return run_query(machine, _of_part(machine, asked), asked.arguments, ended)
-    if asked.cls != interface.name:
+    if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
         raise _wrong(f"the state machine of this cluster is {interface.name}, and the query is for {asked.cls}")
     return run_query(machine, _signature(machine, asked), asked.arguments, ended)
 
@@ -68,7 +71,7 @@ def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
     read, because parts have no versions of their own."""
     place = _place(machine, asked)
     part = place.part
-    if asked.cls != part.kind:
+    if asked.cls != part.kind and asked.cls not in base_names(part.cls):
         raise _wrong(f"{part.where} is {part.text}, and the query is for {asked.cls}")
     query = getattr(part.cls, asked.name, None)
     if not isinstance(query, Query):
@@ -92,6 +95,8 @@ def _signature(machine: Machine, asked: EncodedCall) -> Signature:
     one, as far as this program can know."""
     interface = machine.interface
     mine = queries_of(interface).get(asked.name)
+    if asked.cls != interface.name:
+        asked = msgspec.structs.replace(asked, version=interface.version)  # a base class has no version of the whole
     meant = machine.interfaces.get(asked.version)
     its = queries_of(meant).get(asked.name) if meant is not None else None
     where, in_force = f"{interface.name}.{asked.name}", interface.version

@@ -4,7 +4,6 @@ such a class that the log and the snapshots depend on."""
 from __future__ import annotations
 
 import hashlib
-import sys
 import types
 import typing
 from collections.abc import Callable, Iterator
@@ -15,10 +14,11 @@ from msgspec import msgpack
 from .._errors import InvalidConfig
 from ._formats import NEWEST_FORMAT, Added, without_marker
 from ._generics import filled, home_of, open_parameters, types_given
+from ._hints import enclosing_names, field_hints, method_hints
 from ._layout import Field, Layout, Part, rows
 from ._methods import Command, Method
 from ._moment import OURS, RUNNING, Moment, MomentAlone
-from ._signature import Signature, hints_of, look_at
+from ._signature import Signature, look_at
 from ._types import Kind
 from ._upgrades import check_upgrade, lowest_version
 
@@ -137,7 +137,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         raise TypeError(
             f"{cls.__name__} leaves {parameters[0]} open; derive a class that says what it is, as in `class Numbers({cls.__name__}[int])`"
         )
-    hints, given = typing.get_type_hints(cls, localns=names, include_extras=True), types_given(cls)
+    hints, given = field_hints(cls, names), types_given(cls)
     if OURS in hints:
         raise _ours(cls)
     fields: dict[str, Kind] = {}
@@ -167,9 +167,9 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         if attribute in hints:
             raise TypeError(f"{where} is a field and a {method.what}; choose another name for one of them")
         types_here = {} if method.home is None else given.get(method.home, {})
-        method_hints = hints_of(method.function, names)
+        annotations = method_hints(method.function, method.home or cls, names)
         method.signature = Signature(
-            where, method.function, {name: filled(one, types_here) for name, one in method_hints.items()}
+            where, method.function, {name: filled(one, types_here) for name, one in annotations.items()}
         )
         if isinstance(method, Command):
             if method.name in commands:
@@ -287,9 +287,7 @@ class Replicated:
             else:
                 setattr(cls, attribute, method.of(cls))
         # Types that are defined in the same function are known there alone.
-        frame = sys._getframe(1)
-        names = {} if frame.f_locals is frame.f_globals else dict(frame.f_locals)
-        cls.__raftify__ = Declared(name, version, before, activate, names, [], {})
+        cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {})
         if open_parameters(cls):
             return
         try:

@@ -18,6 +18,8 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
+from ._compare import field_names
+
 #: The containers whose contents Python tells without running code of theirs.
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
@@ -34,18 +36,12 @@ def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
             ones = level if len(kinds) == 1 else [one for one in level if type(one) is kind]
             yield kind, ones
             if issubclass(kind, _CONTAINERS):
-                # Of a dict these are keys and values.
+                # For a dict these are its values, and its keys unless it has only ever had str keys.
                 below += gc.get_referents(*ones)
-            elif names := _fields_of(kind):
+            elif names := field_names(kind):
                 values = map(attrgetter(*names), ones)
                 below += values if len(names) == 1 else chain.from_iterable(values)
         level = below
-
-
-def _fields_of(kind: type[Any]) -> list[str]:
-    if issubclass(kind, msgspec.Struct):
-        return list(kind.__struct_fields__)
-    return [field.name for field in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else []
 
 
 def _check_defaults(read: Any) -> None:

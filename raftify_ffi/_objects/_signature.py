@@ -4,9 +4,6 @@ arguments, each by its name."""
 from __future__ import annotations
 
 import inspect
-import sys
-import types
-import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -15,7 +12,9 @@ from msgspec import msgpack
 
 from .._errors import InvalidArgument, Refused
 from .._log import raft_log
-from ._codec import Codec, answering
+from .._ordered import ordered
+from ._codec import Codec, answering, has_offsets, is_exact
+from ._compare import identical, loss
 from ._shape import check_shape
 from ._types import look
 
@@ -62,6 +61,7 @@ class Signature:
             if one.default is not _Parameter.empty:
                 _check_default(f"{where}: {one}", one.default, hints[one.name])
         result = look_at(f"{where}: its result", hints["return"])
+        self.result_kind = result
         self.result_text = result.text
         #: The parameters as Python has them, by their names.
         self.parameters = {one.name: one for one in parameters}
@@ -75,19 +75,22 @@ class Signature:
         #: between others, msgspec's own call would take arguments that Python refuses.
         self._plain = all(one.kind is _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
         self._named = [one.name for one in parameters if one.kind is _Parameter.KEYWORD_ONLY]
-        arguments = msgspec.defstruct(
+        self._arguments = msgspec.defstruct(
             "Arguments", [(name, kind.annotation) for name, kind in kinds.items()], forbid_unknown_fields=True
         )
         if self._plain:
             self._call = msgspec.defstruct("Call", [_with_default(one, hints[one.name]) for one in parameters])
-        self._decode = msgpack.Decoder(arguments).decode
+        self._decode = msgpack.Decoder(self._arguments).decode
         #: Whether the codec may take arguments that are not written as a Python program does.
         self._exactly = any(kind.loose or kind.dates for kind in kinds.values())
         #: Whether they may be others although they are written like that.
         self._closely = any(kind.sparse or kind.dates for kind in kinds.values())
+        #: The positions of the arguments that decoding could change. All others are plain scalars.
+        self._compared = [number for number, kind in enumerate(kinds.values()) if not kind.scalar]
+        self._dates = any(kind.dates for kind in kinds.values())
         self._answer = answering(result)
         #: Reads a result.
-        self.result = Codec(result).read
+        self.result = Codec(result).read_result
         #: How often it is still looked at when it runs as a query.
         self._looks_left = _LOOKS
 
@@ -96,20 +99,42 @@ class Signature:
         anything is sent."""
         try:
             if self._plain:
-                data = _encode(self._call(*arguments, **named))
+                call = self._call(*arguments, **named)
             else:
                 bound = self._signature.bind(None, *arguments, **named)
                 bound.apply_defaults()
-                data = _encode(dict(list(bound.arguments.items())[1:]))
-            read = self._decode(data)
-            if self._exactly:
-                data = _encode(read)
+                call = self._arguments(*list(bound.arguments.values())[1:])
+            if self._compared:
+                return self._write_compared(call)
+            data = _encode(call)
+            self._decode(data)
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             hint = ""
             if "timeout" in named and "timeout" not in self.kinds:
                 hint = f"; a deadline stands before the call: within({named['timeout']!r}).call(…)"
             raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
         return data
+
+    def _write_compared(self, call: Any) -> bytes:
+        """Encodes the arguments, and raises if one of them would lose data on its way to the nodes."""
+        data = self._encode(call)
+        read = self._decode(data)
+        sent, received = _values_of(call), _values_of(read)
+        for number in self._compared:
+            if not identical(sent[number], received[number]):
+                break
+        else:
+            return data
+        for (name, kind), value, decoded in zip(self.kinds.items(), sent, received):
+            if lost := loss(value, decoded):
+                hint = (
+                    "; __post_init__ runs again on each node and must leave the fields unchanged" if kind.hooks else ""
+                )
+                raise TypeError(f"{name} contains {lost}{hint}")
+        return self._encode(read) if self._exactly else data
+
+    def _encode(self, call: Any) -> bytes:
+        return _encode(ordered(call, offsets=True) if self._dates and has_offsets(call) else call)
 
     def values(self, data: msgspec.Raw) -> tuple[Any, ...]:
         """Returns the arguments of a call. Raises `ValueError` if the codec may take them in several forms."""
@@ -125,12 +150,11 @@ class Signature:
         try:
             read = self._decode(data)
             if self._exactly:
-                again = _encode(read)
+                again = self._encode(read) if self._dates and is_exact(state) else _encode(read)
                 if self._closely or bytes(data) != again:
                     check_shape(data, read, again)
-                    # Other languages may send a time with the offset of its zone. After a restart it would
-                    # be in UTC on this node.
-                    read = self._decode(again)
+                    if not is_exact(state):
+                        read = self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise Refused(f"{self._shown}: {error}", code="raftify.wrong_call") from None
         arguments = _values_of(read)
@@ -142,7 +166,7 @@ class Signature:
         if ended is not None:
             ended()
         try:
-            return self._answer(value)
+            return self._answer(value, state)
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             raise TypeError(
                 f"{self.where} was carried out, and what it returned, {type(value).__name__}, is not what it declares: {error}"
@@ -181,16 +205,6 @@ def _check_default(where: str, default: object, annotation: Any) -> None:
         msgpack.decode(_encode(default), type=annotation)
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
         raise TypeError(f"{where}: the default is not of that type: {error}") from None
-
-
-def hints_of(function: Callable[..., Any], names: dict[str, Any]) -> dict[str, Any]:
-    if sys.version_info < (3, 11):
-        function = inspect.unwrap(function)
-        # Before Python 3.11 `amount: int = None` comes out as `int | None`, and nodes would differ.
-        bare = types.FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
-        bare.__annotations__ = function.__annotations__
-        function = bare
-    return typing.get_type_hints(function, localns=names, include_extras=True)
 
 
 def look_at(where: str, annotation: Any) -> Any:

@@ -18,11 +18,13 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import FormatTooNew, WrongDirectory
+from ._class_checks import Enums, enums_of, renumbered
 from ._filling import Filling
 from ._formats import NEWEST_FORMAT
 from ._layout import Field
 from ._moment import Moment
 from ._pieces import ROW, Leaf, Pace, cut, leaves, pieces, pieces_of_parts, row, value_of, written
+from ._read_back import ReadBack
 from ._replicated import Interface, in_format, versions_of
 from ._versions import Versions
 
@@ -40,7 +42,10 @@ _END: Final = row(msgpack.encode(None))
 
 def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
     place = {"index": index, "time": round(now * 1e6)}
-    return row(msgpack.encode([_MAGIC, interface.format, {**interface.described(), **place, **versions.head()}]))
+    facts = {**interface.described(), **place, **versions.head()}
+    if enums := enums_of(interface):
+        facts["enums"] = enums
+    return row(msgpack.encode([_MAGIC, interface.format, facts]))
 
 
 def head_of(state: bytes) -> dict[str, Any]:
@@ -58,47 +63,50 @@ def head_of(state: bytes) -> dict[str, Any]:
     return {**read[2], "format": max(read[1], 1)}
 
 
-def whole(interface: Interface, state: Any) -> bytes:
-    """Returns a first state as bytes, in one go. It is in library format 1, which every member can read."""
+def whole(interface: Interface, state: Any, changes: dict[str, str] | None = None) -> bytes:
+    """Returns a first state as bytes, in one go. It is in library format 1, which every member can read. Values
+    that would lose data are described in `changes`."""
     interface = interface.in_format(1)
+    read_back = ReadBack(interface, "initial", {} if changes is None else changes)
     versions = Versions.first(in_format(versions_of(interface.cls), 1))
-    fields = (_now(interface, field, state) for field in interface.fields.values())
+    fields = (_now(read_back, field, state) for field in interface.fields.values())
     return head(interface, 0, 0.0, versions) + b"".join(chain.from_iterable(fields)) + _END
 
 
-def _now(interface: Interface, field: Field, state: Any) -> Iterator[bytes]:
+def _now(read_back: ReadBack, field: Field, state: Any) -> Iterator[bytes]:
     """Yields the pieces of a field. The state must not change meanwhile."""
     if field.depth:
-        return pieces_of_parts(interface, field, leaves(interface, field, state))
-    return written(interface, field, value_of(interface, field, state))
+        return pieces_of_parts(read_back, field, leaves(read_back.interface, field, state))
+    return written(read_back, field, value_of(read_back.interface, field, state))
 
 
 Rest = Callable[[], Awaitable[None]]
 
 
 async def captured(
-    interface: Interface, state: Any, index: int, now: float, versions: Versions, rest: Rest
+    read_back: ReadBack, state: Any, index: int, now: float, versions: Versions, rest: Rest
 ) -> AsyncIterator[bytes]:
     """Captures the state. Commands may go on when this returns; the iterator does the rest of the
     work. `rest` gives the event loop a turn."""
+    interface = read_back.interface
     first = head(interface, index, now, versions)
     fields: list[Iterable[bytes]] = []
     for field in interface.fields.values():
         if field.depth:
             if field.fixed_parts or field.own.fixed:
                 copied = await _copied_leaves(interface, field, state, rest)
-                fields.append(pieces_of_parts(interface, field, copied))
+                fields.append(pieces_of_parts(read_back, field, copied))
                 continue
         else:
             value = value_of(interface, field, state)
             if field.fixed_parts and type(value) is field.kind.container:
-                fields.append(pieces(interface, field, type(value), await _copied(value, rest)))
+                fields.append(pieces(read_back, field, type(value), await _copied(value, rest)))
                 continue
             if field.kind.fixed:
-                fields.append(written(interface, field, value))
+                fields.append(written(read_back, field, value))
                 continue
         encoded = []
-        for piece in _now(interface, field, state):
+        for piece in _now(read_back, field, state):
             encoded.append(piece)
             await rest()
         fields.append(encoded)
@@ -212,7 +220,9 @@ class Reading:
         field = self.interface.fields.get(name)
         if field is None:
             raise ValueError(f"it has a field {name}, which its head does not name")
-        self._filling.put(field, field.codec.read(raw))
+        # The first state is a log entry, which has to decode as it does in every other release.
+        decode = field.codec.restore if self.head["index"] else field.codec.read
+        self._filling.put(field, decode(raw))
 
     def _checked_head(self, row: bytes) -> dict[str, Any]:
         try:
@@ -239,6 +249,12 @@ class Reading:
             cure = _cure(kind, mine, theirs, self.interface.version + 1)
             raise WrongDirectory(
                 f"the cluster's state is not of this {kind}: {found}; start the program that it was made with{cure}"
+            )
+        recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)
+        if change := next(renumbered(recorded, enums_of(self.interface)), ""):
+            raise WrongDirectory(
+                f"the cluster's state is not of this {kind}: {change}, so stored values would change their meaning; give each "
+                "member its original value explicitly, because auto() depends on the order of the members"
             )
         return theirs
 
@@ -273,7 +289,7 @@ def _difference(mine: dict[str, Any], theirs: dict[str, Any]) -> str:
 def _cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int) -> str:
     """Returns what to write where the class was changed on purpose."""
     if mine["class"] != theirs["class"]:
-        return ""
+        return f". If you renamed the class, keep its name in the log: `class {kind}(Replicated, name={theirs['class']!r})`"
     before = theirs.get("commands", {})
     added = sorted(mine["commands"].keys() - before.keys())
     if mine["fields"] == theirs.get("fields") and before.items() <= mine["commands"].items():

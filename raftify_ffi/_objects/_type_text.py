@@ -13,9 +13,9 @@ from typing import Annotated, Any, Final, Literal, Union
 import msgspec
 
 #: `TypedDict` as a function whose arguments no type checker knows.
-_typed_dict: Final[Any] = typing.TypedDict
+typed_dict: Final[Any] = typing.TypedDict
 
-_SCALARS: Final[dict[str, Any]] = {
+SCALARS: Final[dict[str, Any]] = {
     "None": None,
     "bool": bool,
     "int": int,
@@ -77,8 +77,8 @@ class _Reader:
         if self.next_is("("):
             return self.record(")")
         name = self.word()
-        if name in _SCALARS:
-            return self.limited(_SCALARS[name])
+        if name in SCALARS:
+            return self.limited(SCALARS[name])
         if name not in _COLLECTIONS:
             raise ValueError(f"{self.text!r} is no type that this release knows: {name!r}")
         return self.limited(self.collection(_COLLECTIONS[name]))
@@ -126,7 +126,7 @@ class _Reader:
             return _tagged(fields, *tag, ordered=end == ")")
         if end == ")":
             return tuple[tuple(fields.values())]  # type: ignore[misc]
-        kind = _typed_dict("Record", fields)
+        kind = typed_dict("Record", fields)
         kind.__required_keys__ = frozenset(fields.keys() - optional)
         return kind
 

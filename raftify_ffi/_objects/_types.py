@@ -3,12 +3,15 @@ back as they were, and the text by which nodes compare them in a state's head.""
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import json
+import types
 import typing
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from msgspec import Meta
 from msgspec import inspect as seen
 
 from ._generics import open_parameters
@@ -19,7 +22,7 @@ TAKEN: Final = (
     "dataclasses, NamedTuple, TypedDict and msgspec.Struct"
 )
 
-_SCALARS: Final[dict[type[seen.Type], str]] = {
+SCALAR_NAMES: Final[dict[type[seen.Type], str]] = {
     seen.NoneType: "None",
     seen.BoolType: "bool",
     seen.IntType: "int",
@@ -78,6 +81,14 @@ class Kind(NamedTuple):
     sparse: bool
     #: Whether there is a `datetime` in it. A time zone is UTC once the value was written.
     dates: bool
+    #: Whether it contains a class with `__post_init__`, which msgspec calls on each object that it decodes.
+    hooks: bool
+    #: The enums in it, by their path within the type. Each maps member names to values as JSON.
+    enums: dict[str, dict[str, str]]
+    #: The reasons why a new cluster rejects the type. Existing clusters only log a warning.
+    problems: tuple[str, ...]
+    #: Whether it is a plain scalar or a union of them, with or without limits.
+    scalar: bool
     #: The Python types whose values need no further check. Empty if every value needs one.
     exact: frozenset[type]
     #: The classes whose values have nothing but plain values in them, none of them a float.
@@ -96,14 +107,15 @@ class _Look:
 
     def __init__(self) -> None:
         self.fixed = True
-        self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = False
+        self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = False
+        self.enums: dict[str, dict[str, str]] = {}
+        self.problems: list[str] = []
         #: The classes whose fields are being looked at.
         self._within: list[Any] = []
 
-    def text(self, kind: seen.Type) -> str:
-        if isinstance(kind, seen.Metadata):
-            return self.text(kind.type)
-        if (name := _SCALARS.get(type(kind))) is not None:
+    def text(self, kind: seen.Type, path: str = "") -> str:
+        kind = bare(kind)
+        if (name := SCALAR_NAMES.get(type(kind))) is not None:
             self.ints |= isinstance(kind, seen.IntType)
             self.floats |= isinstance(kind, seen.FloatType)
             self.nans |= isinstance(kind, (seen.FloatType, seen.DecimalType))
@@ -113,11 +125,12 @@ class _Look:
             self.sets |= not isinstance(kind, seen.ListType)
             self.fixed &= isinstance(kind, seen.FrozenSetType)
             item: seen.Type = kind.item_type  # type: ignore[attr-defined]
-            return f"{name}[{self.text(item)}]{_limits(kind)}"
+            return f"{name}[{self.text(item, path)}]{_limits(kind)}"
         if isinstance(kind, seen.VarTupleType):
-            return f"tuple[{self.text(kind.item_type)}, ...]{_limits(kind)}"
+            return f"tuple[{self.text(kind.item_type, path)}, ...]{_limits(kind)}"
         if isinstance(kind, seen.TupleType):
-            return f"tuple[{self._all(kind.item_types)}]"
+            items = (self.text(one, f"{path}[{number}]") for number, one in enumerate(kind.item_types))
+            return f"tuple[{', '.join(items)}]"
         if isinstance(kind, seen.DictType):
             if isinstance(kind.key_type, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.DictType)):
                 raise TypeError(
@@ -125,15 +138,17 @@ class _Look:
                     "the class that is the key"
                 )
             self.fixed = False
-            return f"dict[{self.text(kind.key_type)}, {self.text(kind.value_type)}]{_limits(kind)}"
+            key, value = self.text(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
+            return f"dict[{key}, {value}]{_limits(kind)}"
         if isinstance(kind, seen.UnionType):
-            return " | ".join(sorted(self.text(one) for one in kind.types))
+            return " | ".join(sorted(self.text(one, path + _member_path(one)) for one in kind.types))
         if isinstance(kind, seen.EnumType) and not issubclass(kind.cls, enum.Flag):
+            self.enums[path] = {name: json.dumps(one.value) for name, one in kind.cls.__members__.items()}
             return _values(one.value for one in kind.cls)
         if isinstance(kind, seen.LiteralType):
             return _values(kind.values)
         if isinstance(kind, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.NamedTupleType)):
-            return self._class(kind)
+            return self._class(kind, path)
         if isinstance(kind, seen.AnyType):
             raise TypeError(
                 f"Any is not taken, nor is a list or dict that does not say what is in it: write list[int]; these are taken: {TAKEN}"
@@ -151,10 +166,9 @@ class _Look:
             )
         raise TypeError(f"{name} is not taken, since it would not come back as it was; these are: {TAKEN}")
 
-    def _all(self, kinds: Iterable[seen.Type]) -> str:
-        return ", ".join(map(self.text, kinds))
-
-    def _class(self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType) -> str:
+    def _class(
+        self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType, path: str
+    ) -> str:
         """Returns the text of a class by its fields, because the name of the class is the program's
         own business."""
         cls: Any = typing.get_origin(kind.cls) or kind.cls
@@ -166,6 +180,7 @@ class _Look:
         ordered = isinstance(kind, seen.NamedTupleType)
         tag = ""
         self.loose = True
+        self.hooks |= isinstance(kind, (seen.StructType, seen.DataclassType)) and hasattr(cls, "__post_init__")
         if isinstance(kind, seen.StructType):
             if cls.__struct_config__.omit_defaults:
                 raise TypeError(
@@ -175,6 +190,15 @@ class _Look:
             ordered = kind.array_like
             tag = "" if kind.tag is None else f"{kind.tag_field}={json.dumps(kind.tag)}"
         elif isinstance(kind, seen.DataclassType):
+            if not hasattr(cls, "__dataclass_params__"):
+                raise TypeError(
+                    f"{cls.__name__} is an attrs class, which is not supported; use a dataclass or a msgspec.Struct"
+                )
+            if any(hasattr(cls, marker) for marker in ("__pydantic_validator__", "__pydantic_model__")):
+                self.problems.append(
+                    f"{cls.__name__} is a pydantic dataclass, whose validators and constraints do not run on the nodes; use a "
+                    "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"
+                )
             self.sparse = True
             self.fixed &= cls.__dataclass_params__.frozen
         elif isinstance(kind, seen.TypedDictType):
@@ -183,7 +207,7 @@ class _Look:
         # Defaults do not count, because every field is written.
         absent = isinstance(kind, seen.TypedDictType)
         fields = [
-            f"{one.encode_name}{'?' if absent and not one.required else ''}: {self.text(one.type)}"
+            f"{one.encode_name}{'?' if absent and not one.required else ''}: {self.text(one.type, f'{path}.{one.encode_name}')}"
             for one in kind.fields
         ]
         self._within.pop()
@@ -191,21 +215,58 @@ class _Look:
         return f"({named})" if ordered else f"{{{named}}}"
 
 
+def bare(kind: seen.Type) -> seen.Type:
+    """Returns the type without the metadata of `Annotated`."""
+    while isinstance(kind, seen.Metadata):
+        kind = kind.type
+    return kind
+
+
+def _member_path(kind: seen.Type) -> str:
+    """Distinguishes the members of a union that could otherwise contain enums at the same path."""
+    kind = bare(kind)
+    if isinstance(kind, seen.StructType) and kind.tag is not None:
+        return f"[{kind.tag}]"
+    if isinstance(kind, seen.EnumType):
+        return "[str]" if any(isinstance(one.value, str) for one in kind.cls) else "[int]"
+    return "[item]" if type(kind) in _COLLECTIONS or isinstance(kind, seen.VarTupleType) else ""
+
+
 def _values(values: Iterable[Any]) -> str:
     return " | ".join(sorted(json.dumps(value) for value in values))
 
 
-def _limits(kind: seen.Type) -> str:
+def _limits(kind: seen.Type | Meta) -> str:
     """Returns the text of the limits that `Annotated[int, msgspec.Meta(ge=0)]` adds to a type."""
     said = [f"{name}={json.dumps(limit)}" for name in _LIMITS if (limit := getattr(kind, name, None)) is not None]
     return f"({', '.join(said)})" if said else ""
 
 
+def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
+    """msgspec (up to 0.23 at least) corrupts memory while it builds a decoder for such a union. This has to look
+    at the raw annotation, because `type_info` builds a decoder too."""
+    if any(annotation is one for one in visited):
+        return
+    visited.append(annotation)
+    origin, inner = typing.get_origin(annotation), list(typing.get_args(annotation))
+    if origin in (typing.Union, types.UnionType):
+        members = [one.__origin__ if hasattr(one, "__metadata__") else one for one in inner]
+        metadata = [meta for one in inner for meta in getattr(one, "__metadata__", ()) if isinstance(meta, Meta)]
+        has_tuple = any(typing.get_origin(one) is tuple and ... not in typing.get_args(one) for one in members)
+        if has_tuple and any(map(_limits, metadata)):
+            raise TypeError("a union cannot have both a fixed-length tuple and a type with limits; use a NamedTuple")
+    cls = origin or annotation
+    if isinstance(cls, type) and not hasattr(cls, "__raftify__"):
+        with contextlib.suppress(Exception):  # msgspec resolves these itself, and reports what is wrong
+            inner += typing.get_type_hints(cls, include_extras=True).values()
+    for one in inner:
+        _reject_crashing_unions(one, visited)
+
+
 def look(annotation: Any) -> Kind:
     """Returns the facts about an annotation. Raises `TypeError` for a type that is not taken."""
-    kind = seen.type_info(annotation)
-    while isinstance(kind, seen.Metadata):
-        kind = kind.type
+    _reject_crashing_unions(annotation, [])
+    kind = bare(seen.type_info(annotation))
     found = _Look()
     text = found.text(kind)
     parts = kind.types if isinstance(kind, seen.UnionType) else (kind,)
@@ -222,6 +283,10 @@ def look(annotation: Any) -> Kind:
         loose=found.loose,
         sparse=found.sparse,
         dates=found.dates,
+        hooks=found.hooks,
+        enums=found.enums,
+        problems=tuple(found.problems),
+        scalar=all(type(bare(part)) in _EXACT for part in parts),
         exact=frozenset(_EXACT[type(part)] for part in parts) if plain else frozenset(),
         flat=frozenset(part.cls for part in parts if isinstance(part, _CLASSES) and all(map(_is_plain, part.fields))),
         container=containers.get(type(kind)) if not _limits(kind) else None,
@@ -229,9 +294,7 @@ def look(annotation: Any) -> Kind:
 
 
 def _is_plain(field: seen.Field) -> bool:
-    kind = field.type
-    while isinstance(kind, seen.Metadata):
-        kind = kind.type
+    kind = bare(field.type)
     return type(kind) in _EXACT and not isinstance(kind, seen.FloatType)
 
 

@@ -12,13 +12,16 @@ from typing import Any
 import msgspec
 
 from .._errors import Refused
+from ._class_checks import Enums, enums_of_command, renumbered
 from ._replicated import Interface
 
 
 class _Facts(msgspec.Struct):
-    """The key of a state's head that is about versions. It may be missing."""
+    """The optional keys of a state's head."""
 
     since: dict[str, int] = {}
+    strict: bool = False
+    enums: Enums | None = None
 
 
 def refused(text: str, in_force: int) -> Refused:
@@ -31,10 +34,16 @@ class Versions:
 
     def __init__(self, in_force: int, head: dict[str, Any]) -> None:
         """Raises a `ValidationError` for a head that has something else under this key."""
+        facts = msgspec.convert(head, type=_Facts)
         self.in_force = in_force
         #: The version since which a command has the arguments and the result that it has. Commands
         #: that have them since version 1 are not in it.
-        self.since: dict[str, int] = msgspec.convert(head, type=_Facts).since
+        self.since: dict[str, int] = facts.since
+        #: Whether a snapshot or a result fails if it would lose data. False for a version that was bootstrapped or
+        #: activated without this check, because its applications must keep working.
+        self.strict = facts.strict
+        #: The enums that the head has recorded.
+        self.enums = facts.enums
 
     @classmethod
     def first(cls, interfaces: dict[int, Interface]) -> Versions:
@@ -43,12 +52,14 @@ class Versions:
         lowest, *later = sorted(interfaces)
         versions = cls(lowest, {"since": dict.fromkeys(interfaces[lowest].commands, lowest) if lowest > 1 else {}})
         for version in later:
-            versions.switch(interfaces[version - 1], interfaces[version])
+            versions.switch(interfaces[version - 1], interfaces[version], strict=True)
+        versions.strict = True
         return versions
 
     def head(self) -> dict[str, Any]:
         """Returns the keys that a state's head has for these facts. Empty ones are left out."""
-        return {"since": dict(sorted(self.since.items()))} if self.since else {}
+        facts = {"since": dict(sorted(self.since.items())), "strict": self.strict}
+        return {key: value for key, value in facts.items() if value}
 
     def check_call(self, interface: Interface, command: str, version: int) -> None:
         """Raises `Refused` if a call of that version means something else than the command in force."""
@@ -66,12 +77,14 @@ class Versions:
                 self.in_force,
             )
 
-    def switch(self, old: Interface, new: Interface) -> None:
+    def switch(self, old: Interface, new: Interface, strict: bool) -> None:
         """Goes on with the new version."""
         since = {}
         for command, signature in new.commands.items():
             before = old.commands.get(command)
             same = before is not None and before.text == signature.text
+            if before is not None and strict:
+                same &= not any(renumbered(enums_of_command(command, before), enums_of_command(command, signature)))
             since[command] = self.since.get(command, 1) if same else new.version
         self.since = {command: version for command, version in since.items() if version > 1}
-        self.in_force = new.version
+        self.in_force, self.strict = new.version, strict

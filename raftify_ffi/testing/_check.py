@@ -57,7 +57,10 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     steps = steps_of(one, commands)
     first = b""
     if isinstance(one, Replicated):
-        first = Machine(one).first
+        machine = Machine(one)
+        if machine.problems:
+            raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.problems), [])
+        first = machine.first
     else:
         inspect_store(one)
     with ExitStack() as stack:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
@@ -21,6 +20,7 @@ from .._errors import (
     RaftError,
     RaftTimeout,
 )
+from .._introspect import signature
 from .._node import Raft
 from .._objects import Query
 from .._objects._calls import Within
@@ -142,7 +142,7 @@ def _knows(node: Node[Any], others: Sequence[Node[Any]]) -> bool:
 
 def _needs_an_argument(store: Callable[..., Any]) -> bool:
     try:
-        parameters = list(inspect.signature(store).parameters.values())
+        parameters = list(signature(store).parameters.values())
     except (TypeError, ValueError):
         return False  # a function written in C may have no signature
     needed = [

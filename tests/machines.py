@@ -1,0 +1,77 @@
+"""Drives a `Replicated` class as a node does, without a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from typing import Any, cast
+
+from msgspec import msgpack
+
+from raftify_ffi import Replicated, command
+from raftify_ffi._objects._machine import Machine
+from raftify_ffi._objects._pieces import row
+from raftify_ffi._objects._replicated import signature_of
+from raftify_ffi._objects._state import head_of
+from raftify_ffi._store import placed
+
+
+def as_older_release(state: bytes) -> bytes:
+    """Returns a state without the keys of its head that release 5ebaf16 does not write."""
+    head = head_of(state)
+    old = {key: head[key] for key in ("class", "version", "fields", "commands", "index", "time")}
+    return row(msgpack.encode(["raftify", 1, old])) + state[5 + int.from_bytes(state[1:5], "big") :]
+
+
+class Replica:
+    """One node's state machine. With `legacy`, an older release has bootstrapped its cluster."""
+
+    def __init__(self, make: Callable[[], Replicated], *, format: int = 2, legacy: bool = False) -> None:
+        self.format = format
+        self._make = make
+        self._index = 0
+        self.machine = Machine(make())
+        self.apply(as_older_release(self.machine.first) if legacy else self.machine.first)
+
+    @property
+    def state(self) -> Any:
+        return self.machine.state
+
+    def apply(self, entry: bytes) -> bytes:
+        self._index += 1
+        applied = placed(self.machine.interface.version, False, self.format)(self._index, 1, float(self._index))
+        return self.machine.apply(entry, applied)
+
+    def call(self, method: Any, *arguments: Any) -> Any:
+        signature = signature_of(method)
+        entry = self.machine.interface.beginning(method.name) + signature.write(arguments, {})
+        return signature.result(self.apply(entry))
+
+    async def upgrade(self, version: int) -> None:
+        self._index += 1
+        await self.machine.upgrade(version, self._index, self.format)
+
+    async def snapshot(self) -> bytes:
+        return b"".join([piece async for piece in cast("AsyncIterator[bytes]", await self.machine.snapshot())])
+
+    async def restart(self) -> None:
+        snapshot = await self.snapshot()
+        self.machine = Machine(self._make())
+        self.machine.restore(snapshot)
+
+
+def holder_of(annotation: Any) -> Any:
+    """Returns a class that stores, takes and returns values of this type."""
+
+    def initialize(self: Any) -> None:
+        self.values = {}
+
+    def put(self: Any, value: Any) -> None:
+        self.values["a"] = value
+
+    def get(self: Any) -> Any:
+        return self.values["a"]
+
+    put.__annotations__ = {"value": annotation, "return": None}
+    get.__annotations__ = {"return": annotation}
+    body = {"__init__": initialize, "put": command(put), "get": command(get)}
+    return type("Holder", (Replicated,), {"__annotations__": {"values": dict[str, annotation]}, **body})

@@ -1,0 +1,217 @@
+"""Checks that reject a new cluster or a new class version, and only warn an existing cluster."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import re
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple
+
+import attrs
+import pydantic
+import pytest
+from cluster import one_node
+from machines import Replica, holder_of
+from msgspec import Meta, msgpack
+
+from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
+from raftify_ffi._objects._machine import Machine
+from raftify_ffi._objects._replicated import interface_of
+from raftify_ffi.testing import CheckFailed, check
+
+Status = enum.Enum("Status", "OPEN PAID CANCELLED")
+Sorted = enum.Enum("Status", "CANCELLED OPEN PAID")
+Renamed = enum.Enum("Status", "NEW PAID CANCELLED")
+
+
+def in_order(status: Any) -> Any:
+    return list[NamedTuple("Order", [("status", status | None)])]
+
+
+@pytest.mark.parametrize("place", [lambda one: one, lambda one: dict[one, int], in_order])
+async def test_a_node_does_not_start_if_an_enum_member_has_another_value(place: Any) -> None:
+    before, reordered = holder_of(place(Status)), holder_of(place(Sorted))
+    assert interface_of(before).digest == interface_of(reordered).digest
+    for state in (Machine(before()).first, await Replica(before).snapshot()):
+        with pytest.raises(WrongDirectory, match=r"member CANCELLED in .* has changed its value from 3 to 1.*auto\(\)"):
+            Machine(reordered()).restore(state)
+        Machine(holder_of(place(Renamed))()).restore(state)
+
+
+async def test_an_existing_cluster_records_its_enums_in_a_snapshot_without_delay() -> None:
+    replica = Replica(holder_of(Status), legacy=True)
+    assert replica.machine.snapshot_is_due.is_set()
+    await replica.restart()
+    assert not replica.machine.snapshot_is_due.is_set()
+    with pytest.raises(WrongDirectory, match="has changed its value"):
+        Machine(holder_of(Sorted)()).restore(await replica.snapshot())
+
+
+class ShopV1(Replicated, name="Shop"):
+    @command
+    def echo(self, status: Status) -> str:
+        return status.name
+
+
+class Shop(Replicated, version=2, before=ShopV1):
+    @command
+    def echo(self, status: Sorted) -> str:
+        return status.name
+
+
+async def test_an_enum_that_a_new_version_reorders_is_not_mixed_up_with_the_old_one() -> None:
+    replica = Replica(ShopV1)
+    with pytest.raises(InvalidArgument, match="status contains Status"):
+        replica.call(ShopV1.echo, Sorted.PAID)
+    assert replica.call(ShopV1.echo, Status.PAID) == "PAID"
+    snapshot, replica.machine = await replica.snapshot(), Machine(Shop())
+    replica.machine.restore(snapshot)
+    await replica.upgrade(2)
+    assert replica.machine.snapshot_is_due.is_set()
+    with pytest.raises(Refused, match="has changed in version 2"):
+        replica.apply(msgpack.encode(["Shop", 1, "echo", {"status": Status.PAID}]))
+
+
+def test_an_attrs_class_is_rejected_by_name() -> None:
+    with pytest.raises(TypeError, match=r"Holder\.values: Seat is an attrs class, .* use a dataclass"):
+        holder_of(attrs.make_class("Seat", {"row": attrs.field(type=int)}))
+
+
+def test_a_union_that_crashes_the_decoder_is_rejected() -> None:
+    union = tuple[int] | Annotated[int, Meta(ge=0)]
+    with pytest.raises(TypeError, match="both a fixed-length tuple and a type with limits"):
+        holder_of(dataclasses.make_dataclass("Row", [("cell", union)]))
+
+
+@pydantic.dataclasses.dataclass
+class Seat:
+    row: int = pydantic.Field(ge=1)
+
+
+class HallV1(Replicated, name="Hall"):
+    @command
+    def count(self) -> int:
+        return 0
+
+
+class Hall(Replicated, version=2, before=HallV1):
+    @command
+    def count(self) -> int:
+        return 0
+
+    @command
+    def book(self, seat: Seat) -> int:
+        return seat.row
+
+
+@dataclasses.dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 100
+
+
+class Till(Replicated):
+    price: Price
+
+    def __init__(self) -> None:
+        self.price = Price(5)
+
+    @command
+    def count(self) -> int:
+        return self.price.cents
+
+
+REJECTED = [
+    (Hall, r"Hall\.book\(seat\): Seat is a pydantic dataclass"),
+    (Till, r"after __init__, Till\.price holds 500, which would come back as 50000"),
+]
+
+
+@pytest.mark.parametrize(("cls", "message"), REJECTED)
+async def test_a_new_cluster_is_rejected(cls: Any, message: str, tmp_path: Path) -> None:
+    async with one_node(tmp_path, cls()) as raft:
+        with pytest.raises(InvalidConfig, match=f"cannot bootstrap a cluster with {cls.__name__}: {message}"):
+            await raft.within(60.0).call(cls.count)
+    with pytest.raises(CheckFailed, match=message):
+        check(cls, [cls.count])
+
+
+@pytest.mark.parametrize(("cls", "message"), REJECTED)
+async def test_an_existing_cluster_starts_with_a_warning(cls: Any, message: str, caplog: Any) -> None:
+    replica = Replica(cls, legacy=True)
+    before = replica.call(cls.count)
+    caplog.clear()
+    await replica.restart()
+    assert replica.call(cls.count) == before == (50000 if cls is Till else 0)
+    assert re.search(f"WARNING .*{message}", caplog.text)
+
+
+@pytest.mark.parametrize(("format", "version"), [(1, 2), (2, 1)])
+async def test_a_new_version_is_rejected_except_in_an_old_log(format: int, version: int) -> None:
+    replica = Replica(HallV1, format=format)
+    snapshot, replica.machine = await replica.snapshot(), Machine(Hall())
+    replica.machine.restore(snapshot)
+    if format == 1:
+        await replica.upgrade(2)
+    else:
+        with pytest.raises(TypeError, match=r"version 1 of Hall stays active: .* pydantic"):
+            await replica.upgrade(2)
+    assert replica.machine.interface.version == version
+
+
+class Cart(Replicated):
+    items: list[str]
+    coupon: str
+
+    def __init__(self) -> None:
+        self.items, self.coupon = [], ""
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    @command
+    def redeem(self, code: str) -> None:
+        self.coupon = code
+
+
+class Customer(Replicated):
+    carts: dict[str, Cart]
+
+    def __init__(self) -> None:
+        self.carts = {}
+
+    def __len__(self) -> int:
+        return sum(map(len, self.carts.values()))
+
+
+class Market(Replicated):
+    customers: dict[str, Customer]
+
+    def __init__(self) -> None:
+        self.customers = {}
+
+
+def redeem(replica: Replica, code: str) -> None:
+    replica.apply(msgpack.encode(["Cart", 1, "redeem", {"code": code}, ["customers", "ann", "carts", "main"]]))
+
+
+def test_a_part_of_length_zero_is_only_deleted_once_it_holds_no_data() -> None:
+    replica = Replica(Market)
+    redeem(replica, "XMAS")
+    assert replica.state.customers["ann"].carts["main"].coupon == "XMAS"
+    redeem(replica, "")
+    assert replica.state.customers == {}
+
+
+def test_an_old_log_entry_still_deletes_a_part_of_length_zero() -> None:
+    replica = Replica(Market, format=1)
+    redeem(replica, "XMAS")
+    assert replica.state.customers == {}
+
+
+def test_the_error_for_a_renamed_class_shows_how_to_keep_its_name() -> None:
+    with pytest.raises(WrongDirectory, match=r"`class Customer\(Replicated, name='Market'\)`"):
+        Machine(Customer()).restore(Machine(Market()).first)

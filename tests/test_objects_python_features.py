@@ -1,0 +1,236 @@
+"""Ordinary Python works in a `Replicated` class: annotations, inheritance, exception classes and introspection."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import importlib
+import inspect
+import pickle
+import pydoc
+import sys
+from datetime import date
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import one_node
+from machines import Replica
+
+from raftify_ffi import RaftServiceClient, Refused, Replicated, command, query
+from raftify_ffi._errors import apply_error
+from raftify_ffi._objects._replicated import interface_of
+
+
+class Door(Replicated):
+    class State(enum.Enum):
+        OPEN = "open"
+        SHUT = "shut"
+
+    state: State
+    date: date | None = None
+
+    @command
+    def list(self, state: State) -> list[State]:
+        return [state]
+
+
+def test_annotations_may_name_nested_and_local_classes() -> None:
+    @dataclasses.dataclass
+    class Key:
+        number: int
+
+    class Registered(Replicated):
+        def __init_subclass__(cls) -> None:
+            super().__init_subclass__()
+
+    class Namespace:
+        class Safe(Registered, Door):
+            class Lock(enum.Enum):
+                ON = 1
+
+            key: Key
+            lock: Safe.Lock  # noqa: F821
+
+    described = interface_of(Namespace.Safe).described()
+    assert described["fields"] == {
+        "date": "None | date",
+        "key": "{number: int}",
+        "lock": "1",
+        "state": '"open" | "shut"',
+    }
+    assert described["commands"] == {"list": '(state: "open" | "shut") -> list["open" | "shut"]'}
+
+
+GENERIC = """
+from __future__ import annotations
+import enum
+from raftify_ffi import Replicated, command
+
+def make():
+    class Size(enum.Enum):
+        BIG = 1
+
+    class Table[V](Replicated):
+        rows: dict[str, V]
+
+        @command
+        def put(self, value: V, size: Size) -> V: ...
+
+    class Names(Table[str]): ...
+    return Names
+"""
+
+DEFERRED = """
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+from raftify_ffi import Raft, Replicated, command
+
+if TYPE_CHECKING:
+    from raftify_ffi import Applied
+
+class Part(Replicated):
+    count: int
+    def __init__(self, applied: Applied | None = None): self.count = 0
+
+class Early(Replicated):
+    rows: dict[str, Later]
+    parts: dict[str, Part]
+
+    @command
+    def put(self, row: Later) -> None: ...
+
+@dataclass
+class Later:
+    n: int
+
+class Store:
+    def apply(self, command: bytes, applied: Applied) -> bytes: ...
+    def snapshot(self) -> bytes: ...
+    def restore(self, data: bytes) -> None: ...
+
+Raft.build(1, "127.0.0.1:1", Store())
+"""
+
+
+def module_of(path: Path, source: str) -> Any:
+    path.write_text(source, encoding="utf-8")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(path.parent)
+        return importlib.import_module(path.stem)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="the syntax needs Python 3.12")
+def test_a_class_may_have_type_parameters_with_string_annotations(tmp_path: Path) -> None:
+    described = interface_of(module_of(tmp_path / "generic_table.py", GENERIC).make()).described()
+    assert described["fields"] == {"rows": "dict[str, str]"}
+    assert described["commands"] == {"put": "(size: 1, value: str) -> str"}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
+def test_deferred_annotations_may_name_what_is_not_defined_yet(tmp_path: Path) -> None:
+    described = interface_of(module_of(tmp_path / "deferred_annotations.py", DEFERRED).Early).described()
+    assert described["fields"]["rows"] == "dict[str, {n: int}]"
+    assert described["commands"] == {"put": "(row: {n: int}) -> None"}
+
+
+class TooHigh(Refused):
+    code = "high"
+
+    def __init__(self, limit: int) -> None:
+        super().__init__(f"the limit is {limit}")
+        self.limit, self.not_sent = limit, object()
+
+
+class Counted(Replicated):
+    count: int
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    @command
+    def add(self, amount: int = 1) -> int:
+        """Adds to the count."""
+        self.check(amount)
+        self.count += amount
+        return self.count
+
+    @command
+    def reset(self, to: int = 0) -> None:
+        self.count = to
+
+    @query
+    def check(self, amount: int) -> int:
+        if amount > 10:
+            raise TooHigh(10)
+        return self.count
+
+
+class Visits(Counted):
+    pass
+
+
+class Unrelated(Replicated):
+    @command
+    def add(self, amount: int = 1) -> int:
+        return amount
+
+
+class App(Counted, version=3):
+    visits: Visits
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.visits = Visits()
+
+    @command
+    def reset(self, to: int = 1) -> None:
+        self.count = to
+
+
+async def test_a_client_calls_inherited_methods_through_their_base_class(tmp_path: Path) -> None:
+    async with one_node(tmp_path, App()) as raft, RaftServiceClient.connect(raft.addr) as client:
+        await raft.within(60.0).call(App.reset, 0)
+        for place in (client, client.at("visits")):
+            caller = place.within(60.0)
+            assert [await caller.call(Counted.add), await caller.call(Counted.add, 2)] == [1, 3]
+            assert await caller.call(Counted.check, 0) == 3
+            with pytest.raises(Refused, match="the command is for Unrelated"):
+                await caller.call(Unrelated.add)
+        with pytest.raises(Refused, match=r"App does not have Counted\.reset with these parameters, defaults"):
+            await client.within(60.0).call(Counted.reset)
+
+
+def assert_too_high(error: Any) -> None:
+    for one in (error, pickle.loads(pickle.dumps(error))):
+        assert (type(one), str(one), one.code, one.limit) == (TooHigh, "the limit is 10", "high", 10)
+
+
+async def test_a_subclass_of_refused_arrives_as_that_class(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Counted()) as raft, RaftServiceClient.connect(raft.addr) as client:
+        for caller in (raft, client):
+            for method in (Counted.check,):
+                with pytest.raises(Refused) as caught:
+                    await caller.within(60.0).call(method, 11)
+                assert_too_high(caught.value)
+
+
+def test_a_caller_without_the_subclass_gets_its_nearest_base() -> None:
+    line = f'{{"classes":[["elsewhere","FarTooHigh"],["{__name__}","TooHigh"]],"attributes":{{}}}}'
+    assert type(apply_error(f"Refused: no\n{line}")) is TooHigh
+    assert type(apply_error(f"Refused: no\n{line.replace(__name__, 'other')}")) is Refused
+
+
+def test_an_old_log_entry_keeps_the_text_of_its_refusal() -> None:
+    with pytest.raises(TooHigh) as caught:
+        Replica(Counted, format=1).call(Counted.add, 11)
+    assert caught.value.to_text() == "Refused: the limit is 10\n{}"
+
+
+def test_help_and_inspect_show_the_parameters_of_methods() -> None:
+    page = pydoc.render_doc(Counted, renderer=pydoc.plaintext)
+    assert "add(self, amount: 'int' = 1) -> 'int'" in page and "check(self, amount: 'int')" in page
+    assert list(inspect.signature(Counted.add).parameters) == ["self", "amount"]
+    for state in (Counted(), Replica(Counted).state):
+        assert list(inspect.signature(state.add).parameters) == ["amount"]
+        assert state.add.__doc__ == "Adds to the count."
