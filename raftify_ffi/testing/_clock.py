@@ -9,21 +9,41 @@ import ctypes
 import datetime
 import gc
 import time
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final
+
+#: The log's time at the first entry of a check, in seconds since 1970. It is the same in all processes.
+LOG_CLOCK_START: Final = 1_700_000_000.0
 
 
-def set_ahead(seconds: float) -> None:
-    """Changes the clock of this process, which serves `check` alone.
+def set_clock(start: float) -> None:
+    """Shifts every clock of this process, so that the wall clock now reads `start`.
 
-    It is called before the program is imported, because that may import `time` by name.
+    Call it before importing the application, which may import these functions by name.
     """
-    now, now_ns = time.time, time.time_ns
-    time.time = lambda: now() + seconds
-    time.time_ns = lambda: now_ns() + int(seconds * 1e9)
+    seconds = start - time.time()
+    # Monotonic clocks differ between machines too. They only move forward here, so that they stay positive.
+    for name, shift in (("time", seconds), ("monotonic", start), ("perf_counter", start)):
+        setattr(time, name, _shifted(getattr(time, name), shift))
+        setattr(time, f"{name}_ns", _shifted(getattr(time, f"{name}_ns"), int(shift * 1e9)))
+    for name in ("gmtime", "localtime", "ctime"):
+        setattr(time, name, _defaulting(getattr(time, name), time.time))
+    time.asctime = _defaulting(time.asctime, time.localtime)
+    strftime = time.strftime
+    time.strftime = lambda format, when=None, /: strftime(format, when or time.localtime())
     try:
         _set_datetime_ahead(datetime.timedelta(seconds=seconds))
     except (AttributeError, IndexError, KeyError, TypeError):
         pass  # not CPython: a UTC time that is rounded may then be overlooked
+
+
+def _shifted(clock: Callable[[], float], shift: float) -> Callable[..., float]:
+    # Unlike a plain function, a staticmethod stays unbound when a class stores it, as the built-in clocks do.
+    return staticmethod(lambda: clock() + shift)
+
+
+def _defaulting(convert: Callable[[Any], Any], now: Callable[[], Any]) -> Callable[..., Any]:
+    return staticmethod(lambda when=None, /: convert(now() if when is None else when))
 
 
 def _set_datetime_ahead(span: datetime.timedelta) -> None:
@@ -32,10 +52,11 @@ def _set_datetime_ahead(span: datetime.timedelta) -> None:
     A subclass in the place of `datetime` would be another type for the codec. So the type itself is
     changed, through the mapping behind its read-only `__dict__`.
     """
-    if not span:
-        return
     methods: dict[str, Any] = gc.get_referents(datetime.datetime.__dict__)[0]
     now, utcnow = datetime.datetime.now, datetime.datetime.utcnow
     methods["now"] = classmethod(lambda cls, tz=None: now(tz) + span)
     methods["utcnow"] = classmethod(lambda cls: utcnow() + span)
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime.datetime))
+    # Recent versions of Python bypass `time.time` in `date.today` too.
+    gc.get_referents(datetime.date.__dict__)[0]["today"] = classmethod(lambda cls: cls.fromtimestamp(time.time()))
+    for changed in (datetime.date, datetime.datetime):
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(changed))

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 from msgspec import msgpack
 
+from ._clock import LOG_CLOCK_START
 from ._worker import Reply, Setup, receive, send
 
 T = TypeVar("T")
@@ -23,16 +24,17 @@ class Place(NamedTuple):
 
     hash_seed: str
     zone: str
-    #: Seconds that its clock is ahead.
-    ahead: float
+    #: The time at which its clock starts, in seconds since 1970. None for the real time.
+    clock: float | None
 
 
-#: No two of these places have the same day.
+#: The clocks lie decades before, right at, and decades after the log's clock. A comparison of the wall clock
+#: with any plausible time therefore has both outcomes.
 PLACES: Final = (
-    Place("1", "AAA0", 0.0),
-    Place("2", "BBB-14", 40_000_000.0),
-    Place("3", "CCC+12", -90_000_000.0),
-    Place("4", "DDD-5:45", 170_000_000.5),
+    Place("1", "AAA0", None),
+    Place("2", "BBB-14", 400_000_000.0),
+    Place("3", "CCC+12", LOG_CLOCK_START),
+    Place("4", "DDD-5:45", 4_200_000_000.5),
 )
 
 
@@ -71,7 +73,7 @@ class Process:
         )
         assert self._process.stdin is not None and self._process.stdout is not None
         self._in, self._out = self._process.stdin, self._process.stdout
-        send(self._in, msgspec.structs.replace(setup, ahead=place.ahead))  # type: ignore[arg-type]
+        send(self._in, msgspec.structs.replace(setup, clock=place.clock))  # type: ignore[arg-type]
 
     def __enter__(self) -> Process:
         return self

@@ -5,19 +5,17 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from .._answers import text_of
 from .._errors import Refused
 from .._faults import is_of_this_node
 from .._store import Applied
 from ._alone import Alone
+from ._clock import LOG_CLOCK_START
 from ._script import Answer, Fault, Record, Request
 from ._states import State, difference, without_addresses
 from ._trace import Trace
-
-#: The log's time at the first entry, in seconds since 1970. All processes have the same.
-_BEGAN: Final = 1_700_000_000.0
 
 
 async def replay(factory: Callable[[], Any], request: Request) -> Answer:
@@ -28,7 +26,7 @@ async def replay(factory: Callable[[], Any], request: Request) -> Answer:
         await alone.must_be_empty()
         if request.first:
             # The state that `__init__` made here is thrown away, as on every node but the founder.
-            await alone.apply(request.first, Applied(1, 1, _BEGAN))
+            await alone.apply(request.first, Applied(1, 1, LOG_CLOCK_START))
         return alone
 
     plain = await _run_through(await begun(), request, faults)
@@ -53,7 +51,7 @@ async def _step(alone: Alone, request: Request, number: int) -> tuple[str, BaseE
         if step.query:
             alone.ask(step.query, step.data, step.path)
             return "", None, trace  # nodes need not answer a query alike
-        applied = Applied(number + 1, 1, _BEGAN + number)
+        applied = Applied(number + 1, 1, LOG_CLOCK_START + number)
         if number == request.detail:
             with trace:
                 answer = await alone.apply(step.data, applied)

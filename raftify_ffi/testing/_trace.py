@@ -12,6 +12,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final
 
+import msgspec
+
 from .._objects import Replicated
 from ._script import Moment
 from ._states import places, state_of_object
@@ -22,6 +24,7 @@ _LONGEST: Final = 300
 #: The beginnings of files that are not the program's own. Their lines are not looked at.
 _OTHERS: Final = (
     str(Path(__file__).resolve().parent.parent) + "/",
+    str(Path(msgspec.__file__).parent) + "/",
     *{sysconfig.get_paths()[name] + "/" for name in ("stdlib", "platstdlib", "purelib", "platlib")},
     "<",
 )

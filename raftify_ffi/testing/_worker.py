@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 import msgspec
 from msgspec import msgpack
 
-from ._clock import set_ahead
+from ._clock import set_clock
 
 
 class Setup(msgspec.Struct, frozen=True):
@@ -29,8 +29,8 @@ class Setup(msgspec.Struct, frozen=True):
     #: The file of the module. Empty if the module is to be found by its name.
     file: str
     name: str
-    #: Seconds that the clock is ahead.
-    ahead: float = 0.0
+    #: The time at which the process's clock starts. None for the real time.
+    clock: float | None = None
 
 
 class Reply(msgspec.Struct):
@@ -119,7 +119,8 @@ def main() -> None:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     setup = msgpack.decode(receive(requests), type=Setup)
     sys.path[:] = setup.path
-    set_ahead(setup.ahead)
+    if setup.clock is not None:
+        set_clock(setup.clock)
     error = ""
     try:
         factory = _load(setup)
