@@ -146,7 +146,7 @@ impl Core {
         }
         format!(
             "commands of version {number} of the state machine have to be applied here, and this program knows version {here}; start one that \
-             knows version {number}, too"
+             knows version {number}, too (for a Python class, keep the old class and name it with `before=`)"
         )
     }
 
