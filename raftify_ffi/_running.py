@@ -198,7 +198,9 @@ class RunningNode(NodeCalls):
     async def start(self) -> None:
         """Returns once the node has restored its snapshot and listens. If this call is cancelled,
         the start goes on; `give_up` ends it."""
-        await asyncio.shield(self._starting)
+        # Not `asyncio.shield`: since Python 3.14, it logs the error of a start that was given up.
+        await asyncio.wait([self._starting])
+        self._starting.result()
 
     async def give_up(self) -> None:
         """Closes what was started so far, and waits for that as long as a call may take. So a
