@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import compileall
+import contextlib
 import faulthandler
 import functools
 import gc
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import pytest_asyncio
 
 TESTS = Path(__file__).resolve().parent
 ROOT = TESTS.parent
@@ -88,6 +90,17 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
         return (yield)
     finally:
         faulthandler.cancel_dump_traceback_later()
+        _close_spare_loop()
+
+
+def _close_spare_loop() -> None:
+    """Before version 1, pytest-asyncio leaves an open event loop after each test. The next `asyncio.run` would drop
+    it with a `ResourceWarning`."""
+    if pytest_asyncio.__version__.startswith("0."):
+        with contextlib.suppress(RuntimeError):  # there is none
+            loop = asyncio.get_event_loop_policy().get_event_loop()
+            asyncio.set_event_loop(None)
+            loop.close()
 
 
 # ---- what a test leaves behind ---------------------------------------------------------------------------------------------------------

@@ -86,6 +86,10 @@ class Alone:
     def rows(self) -> list[str]:
         """Returns what another program sees in the file, but for the library's own table."""
         with closing(sqlite3.connect(self.path)) as db:
+            # Newer Pythons check the foreign keys before a dump, which fails if a test has declared an invalid one.
+            db.set_authorizer(
+                lambda _, name, *__: sqlite3.SQLITE_IGNORE if name == "foreign_key_check" else sqlite3.SQLITE_OK
+            )
             return [line for line in db.iterdump() if "_raftify" not in line]
 
 

@@ -8,6 +8,7 @@ import errno
 import json
 import sqlite3
 import time
+import weakref
 import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -221,7 +222,8 @@ class Rows:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.db = sqlite3.connect(path, timeout=0.01)
+        self.db = sqlite3.connect(path, timeout=0.01, check_same_thread=False)
+        weakref.finalize(self, self.db.close)
         self.db.execute("CREATE TABLE IF NOT EXISTS data (place INTEGER PRIMARY KEY, command BLOB)")
 
     def applied_index(self) -> int:

@@ -17,6 +17,9 @@ from test_readme import ROOT, blocks
 from raftify_ffi import Applied, ApplyError, Raft
 from raftify_ffi.testing import RaftClusters
 
+# The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
+
 GUIDE = blocks(ROOT / "docs" / "stores.md")
 
 

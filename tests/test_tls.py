@@ -10,6 +10,7 @@ import logging
 import os
 import ssl
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -78,9 +79,10 @@ async def test_who_has_no_good_certificate_gets_nothing_and_is_told_why(
         host, _, port = addrs[0].partition(":")
         with pytest.raises((ssl.SSLError, ConnectionError)):
             reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
-            writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-            if not await reader.read(100):
-                raise ConnectionResetError
+            with closing(writer):
+                writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+                if not await reader.read(100):
+                    raise ConnectionResetError
         await rafts[0].propose(b"y=1")
         assert await rafts[1].read(lambda store: store.data) == {"y": "1"}
 
