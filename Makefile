@@ -105,11 +105,23 @@ clean: ## remove what the other commands made
 
 tools: $(TOOLS)
 
-lock: $(TOOLS) ## the newest versions of all Python packages that the gate uses, with their hashes, to tests/requirements.txt
-	@$(BIN)/pip install --quiet --disable-pip-version-check uv
-	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.10 --generate-hashes --no-annotate \
-		--custom-compile-command "make lock" --extra example --extra testing --extra tls --extra toml \
-		pyproject.toml tests/requirements.in --output-file tests/requirements.txt
+OLDEST_PYTHON := 3.10
+NEWEST_PYTHON := 3.14
+UV ?= $(BIN)/uv
+UPGRADE ?= --upgrade
+RESOLVE = $(UV) pip compile --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock" \
+	--extra example --extra testing --extra tls --extra toml pyproject.toml
+
+# The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
+lock: $(TOOLS) ## lock the test dependencies with hashes, in tests/requirements*.txt (UPGRADE= keeps the current versions)
+	@command -v $(UV) >/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check uv
+	$(RESOLVE) tests/requirements.in $(UPGRADE) --universal --generate-hashes --output-file tests/requirements.txt
+	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) tests/requirements.in --constraints - \
+		$(UPGRADE) --generate-hashes --output-file tests/requirements-lowest.txt
+
+# $(call install_locked,BIN,FILE). pip is upgraded first: the one bundled with Python 3.10 or 3.11 takes three times as long.
+install_locked = sed -n '/^pip==/,/[^\\]$$/p' $(2) >$(1)/../pip.txt; \
+	for file in $(1)/../pip.txt $(2); do $(1)/pip install --quiet --disable-pip-version-check --require-hashes --requirement $$file; done
 
 $(TOOLS): tests/requirements.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 10) and "Python 3.10 or newer is needed; name one: make setup PYTHON=python3.12")'
@@ -117,7 +129,7 @@ $(TOOLS): tests/requirements.txt
 	@command -v cc >/dev/null || { echo "a C compiler is needed: apt-get install build-essential"; exit 1; }
 	@echo "creating $(VENV)"
 	@$(PYTHON) -m venv $(VENV)
-	@$(BIN)/pip install --quiet --disable-pip-version-check --require-hashes --requirement tests/requirements.txt
+	@$(call install_locked,$(BIN),tests/requirements.txt)
 	@touch $@
 
 $(INSTALLED): $(TOOLS) $(SOURCES)
@@ -146,6 +158,11 @@ RUST := --workspace --locked --features raftify-engine/known-bugs
 # The engine's unit tests are quick, and take minutes to optimise; the simulator is not, and is worth it.
 PLAIN := --config 'profile.dev.package.raftify-engine.opt-level=0' --config 'profile.dev.package.raftify-core.opt-level=0'
 
+.PHONY: rust-build
+rust-build: $(TOOLS) ## compile all Rust tests without running them
+	cargo test $(RUST) --no-run --test '*'
+	cargo test $(RUST) --no-run --lib $(PLAIN)
+
 rust-test: $(TOOLS) ## unit tests, simulation, the border's threads, C ABI, freshness of the header (dev profile)
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN)
 	cargo test $(RUST) --no-fail-fast --test '*' -- --skip seeds_keep_every_promise --skip every_known_bug_is_found
@@ -155,6 +172,8 @@ COMMIT := $(shell printf %d 0x$$(git rev-parse HEAD 2>/dev/null | cut -c 1-7))
 SIM_BASE ?= $(COMMIT)
 LONG_SEEDS ?= 60
 export RAFTIFY_TURN ?= $(shell echo $$(($(COMMIT) % 4)))/4
+# This turn's word from a list of four, or the whole list with RAFTIFY_TURN=all.
+this_turn = $(if $(findstring /,$(RAFTIFY_TURN)),$(word $(shell echo $$(($(subst /,%,$(RAFTIFY_TURN)) + 1))),$(1)),$(1))
 
 SIM := cargo test $(RUST) --test sim -- seeds_keep_every_promise --nocapture
 
@@ -184,7 +203,7 @@ fuzz: $(TOOLS) ## strange input at every decoder, or at those of TARGETS, for MI
 
 # The C ABI's test programs, one each turn.
 CAPI_TESTS := arguments client node fork
-MEMCHECKED = $(if $(findstring /,$(RAFTIFY_TURN)),$(word $(shell echo $$(($(subst /,%,$(RAFTIFY_TURN)) + 1))),$(CAPI_TESTS)),$(CAPI_TESTS))
+MEMCHECKED = $(call this_turn,$(CAPI_TESTS))
 # Cargo runs test programs by the runner that this variable of their platform names.
 RUNNER = CARGO_TARGET_$(shell rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')_RUNNER
 
@@ -194,7 +213,8 @@ memcheck: $(TOOLS) ## the C ABI's tests under valgrind (left out where there is 
 		export $(RUNNER)=$(CURDIR)/capi/tests/memcheck.sh; \
 		$(if $(filter arguments,$(MEMCHECKED)),cargo test $(RUST) --lib $(PLAIN);) \
 		cargo test $(RUST) $(MEMCHECKED:%=--test %); \
-	else echo "memcheck: left out, there is no valgrind here"; fi
+	elif [ "$(CI)" = true ]; then echo "memcheck: valgrind is not installed, and CI=true does not allow skipping it" >&2; exit 1; \
+	else echo "memcheck: skipped, valgrind is not installed"; fi
 
 .PHONY: sanitize
 sanitize: $(INSTALLED) ## the library, and programs in C, C++ and Python that use it, under AddressSanitizer
@@ -214,17 +234,21 @@ test-upstream: $(TOOLS) ## the crate raftify 0.1.x itself writes tests/data/upst
 	$(UPSTREAM)/debug/raftify-upstream write tests/data/upstream
 	RAFTIFY_UPSTREAM=$(UPSTREAM)/debug/raftify-upstream cargo test $(RUST) --test upstream -- --include-ignored
 
-# The release whose nodes and clients work together with today's.
-OLDER := 6caa62d
+# The releases whose nodes and clients work together with today's. Each is built once, and they share compiled dependencies:
+# cargo takes them for the same crates, and rebuilds those only because tar -m dates their sources now.
+OLDER := 6caa62d 5ebaf16
+$(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
+	rm -rf $(@D)
+	mkdir -p $(@D)
+	git archive $* | tar -xm -C $(@D)
+	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi --target-dir $(dir $(@D))target
+	cp $(dir $(@D))target/debug/libraftify_capi.[sd][oy]* $(@D)/raftify_ffi
+	$(BIN)/python $(@D)/raftify_ffi/_build_ffi.py
+	@touch $@
+
 .PHONY: test-older
-test-older: export RAFTIFY_OLDER = $(CARGO_TARGET_DIR)/older
-test-older: $(INSTALLED) ## nodes and clients of an earlier release, built out of the history, together with today's
-	rm -rf $(RAFTIFY_OLDER)/source
-	mkdir -p $(RAFTIFY_OLDER)/source
-	git archive $(OLDER) | tar -x -C $(RAFTIFY_OLDER)/source
-	cargo build --manifest-path $(RAFTIFY_OLDER)/source/Cargo.toml --locked --package raftify-capi --target-dir $(RAFTIFY_OLDER)/target
-	$(BIN)/python $(RAFTIFY_OLDER)/source/raftify_ffi/_build_ffi.py
-	$(BIN)/pytest tests/test_older_release.py
+test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## rolling upgrades from earlier releases, which are built from the history
+	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest tests/test_older_release.py
 
 .PHONY: test-raftify-py
 test-raftify-py: $(INSTALLED) ## client programs of raftify-py 0.1.67, which is compiled for this, with today's nodes
@@ -252,5 +276,48 @@ py-types: $(INSTALLED) ## mypy --strict: the source, the wheel as a user sees it
 	cd examples/python && $(BIN)/mypy --strict main.py
 	cd examples/programs && $(BIN)/mypy --strict *.py
 
-py-test: $(INSTALLED) ## pytest against the installed wheel: nodes, processes, examples (C too), packaging
-	RAFTIFY_TEST_PROFILE=release $(BIN)/pytest tests -n 6 --durations=30
+# The environments of the Python suite, one per turn:
+#   default  .venv
+#   newest   the newest supported Python
+#   oldest   the oldest supported Python
+#   lowest   the oldest supported Python, with the lowest dependency versions that pyproject.toml allows
+TEST_ENVS := default newest oldest lowest
+ENVS ?= $(VENV)/envs
+env_dir = $(if $(filter default,$(1)),$(VENV),$(ENVS)/$(1))
+env_python = $(if $(filter newest,$(1)),$(NEWEST_PYTHON),$(OLDEST_PYTHON))
+# Outside CI, a turn whose Python is not installed uses the default environment.
+or_default = $(if $(or $(filter default,$(1)),$(filter true,$(CI)),$(shell .ci/python $(call env_python,$(1)))),$(1),\
+	$(info Using the default environment instead of $(1).)default)
+TEST_ENV ?= $(sort $(foreach env,$(call this_turn,$(TEST_ENVS)),$(call or_default,$(env))))
+# $(call each_env,TARGET) makes TARGET-ENV for each chosen environment.
+each_env = for env in $(TEST_ENV); do \
+	[[ " $(TEST_ENVS) " = *" $$env "* ]] || { echo "TEST_ENV=$$env is unknown; choose from: $(TEST_ENVS)" >&2; exit 1; }; \
+	$(MAKE) --no-print-directory $(1)-$$env; done
+PYTEST_ARGS ?= tests -n 6 --durations=30
+
+$(ENVS)/%/.tools: tests/requirements.txt tests/requirements-lowest.txt
+	@echo "creating $(@D)"
+	@python=$$(.ci/python $(call env_python,$*)); "$$python" -m venv --clear $(@D)
+	@$(call install_locked,$(@D)/bin,tests/requirements$(if $(filter lowest,$*),-lowest).txt)
+	@touch $@
+
+$(ENVS)/%/.installed: $(ENVS)/%/.tools $(INSTALLED)
+	@$(@D)/bin/pip install --quiet --disable-pip-version-check --force-reinstall --no-deps dist/raftify_ffi-*.whl
+	@touch $@
+
+.PRECIOUS: $(ENVS)/%/.tools
+.PHONY: py-env $(TEST_ENVS:%=py-env-%) $(TEST_ENVS:%=py-test-%)
+
+py-env: ## create the environment for py-test, and collect the tests in it
+	+@$(call each_env,py-env)
+
+py-test: ## pytest against the installed wheel, in this turn's environment or in TEST_ENV (default, newest, oldest, lowest)
+	+@$(call each_env,py-test)
+
+.SECONDEXPANSION:
+# Collecting caches the bytecode of the tests, which every pytest worker would otherwise compile for itself.
+$(TEST_ENVS:%=py-env-%): py-env-%: $$(call env_dir,$$*)/.installed
+	PYTHONDONTWRITEBYTECODE= $(<D)/bin/pytest tests --collect-only --quiet | tail -n 5
+
+$(TEST_ENVS:%=py-test-%): py-test-%: $$(call env_dir,$$*)/.installed
+	RAFTIFY_TEST_PROFILE=release $(<D)/bin/pytest $(PYTEST_ARGS)

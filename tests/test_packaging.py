@@ -15,7 +15,6 @@ import tarfile
 import zipfile
 from collections.abc import Iterator
 from email.parser import HeaderParser
-from functools import cache
 from importlib.metadata import version
 from pathlib import Path, PurePosixPath
 
@@ -87,22 +86,6 @@ def wheel() -> Path:
     return wheels[-1]
 
 
-@cache
-def interpreter(minor: int) -> str | None:
-    """Returns a Python 3.`minor` of this machine that can make environments: this one, pyenv's, or
-    one on the PATH."""
-    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
-    candidates = [sys.executable, *map(str, sorted(pyenv.glob(f"3.{minor}.*/bin/python"))), f"python3.{minor}"]
-    for candidate in candidates:
-        found = shutil.which(candidate)
-        if found is None:
-            continue
-        asked = run_command([found, "-c", "import sys, ensurepip; print(*sys.version_info[:2])"], ROOT)
-        if asked.returncode == 0 and asked.stdout.split() == ["3", str(minor)]:
-            return found
-    return None
-
-
 def run(command: list[str], directory: Path, environment: dict[str, str] | None = None) -> str:
     done = run_command(command, directory, environment, PATIENCE)
     assert done.returncode == 0, f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
@@ -155,7 +138,7 @@ def test_a_plain_install_has_what_the_command_line_needs(wheel: Path) -> None:
         (described,) = [name for name in archive.namelist() if name.endswith(".dist-info/METADATA")]
         facts = HeaderParser().parsestr(archive.read(described).decode())
     needed = [line for line in facts.get_all("Requires-Dist", []) if "extra ==" not in line]
-    assert needed == ["cffi>=1.15", "msgspec>=0.19", "click>=8", "rich>=13"]
+    assert [line.partition(">=")[0] for line in needed] == ["cffi", "msgspec", "click", "rich"]
     for_tests = [line for line in facts.get_all("Requires-Dist", []) if line.endswith('extra == "testing"')]
     assert [re.split("[>;]", line)[0] for line in for_tests] == ["pytest", "pytest-asyncio"]
     assert facts["Requires-Python"] == f">=3.{OLDEST}"
@@ -192,30 +175,14 @@ def test_nothing_of_upstreams_is_in_the_library(library: Path) -> None:
     + [pytest.param(minor, marks=in_turns(minor % 4), id=f"3.{minor}") for minor in range(OLDEST + 1, NEWEST + 1)],
 )
 def test_the_wheel_serves_on_every_python_that_is_installed(wheel: Path, tmp_path: Path, minor: int) -> None:
-    found = interpreter(minor)
-    if found is None:
-        pytest.skip(f"no Python 3.{minor} on this machine")
-    python = new_environment(found, tmp_path / "venv")
+    found = run_command([str(ROOT / ".ci" / "python"), f"3.{minor}"], ROOT)
+    if found.returncode:
+        pytest.skip(found.stderr.strip())
+    python = new_environment(found.stdout.strip(), tmp_path / "venv")
     run([str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", str(wheel)], tmp_path)
     assert installed(python) <= NEEDED
     smoke(python, tmp_path)
     assert run([str(python.parent / "raftify_cli"), "version"], tmp_path).strip() == raftify_ffi.__version__
-
-
-def test_the_oldest_cffi_that_is_allowed_will_do(wheel: Path, tmp_path: Path) -> None:
-    # The oldest Python has wheels of the oldest cffi. The next one has wheels only from 1.15.1 on.
-    for minor, cffi in ((10, "1.15.0"), (11, "1.15.1")):
-        found = interpreter(minor)
-        if found is None:
-            continue
-        python = new_environment(found, tmp_path / "venv")
-        install = [str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        run([*install, "--only-binary=:all:", f"cffi=={cffi}", str(wheel)], tmp_path)
-        asked = run([str(python), "-I", "-c", "import cffi; print(cffi.__version__)"], tmp_path)
-        assert asked.strip() == cffi
-        smoke(python, tmp_path)
-        return
-    pytest.skip("no Python on this machine for which cffi 1.15 was published")
 
 
 # ---- from source
