@@ -335,6 +335,9 @@
  * a batch without commands. If the state machine cannot go over to it, it says so as a failure at
  * `index`. Its state stays as it was, and raftify_event_version returns the new version all the same:
  * such a state machine has to apply what follows as it did before.
+ *
+ * If the setting "format" is above 1, `data` has four more bytes after the commands: the library format
+ * of the batch, as a little-endian uint32.
  */
 #define RAFTIFY_EVENT_APPLY 2
 
@@ -903,6 +906,9 @@ struct raftify_config *raftify_config_new(void);
  *   accept_older_copy             false      see recovery.md; for one start alone
  *   versions                      -          versions of the state machine: see below
  *   activate_versions             false      the next version comes into force by itself
+ *   format                        1          newest supported library format: see below
+ *   activate_format               true       the node may raise the library format: see below
+ *   reserved_prefix               -          commands that clients may not propose: see below
  *   answers_queries               false      the state machine answers queries: see below
  *   language                      -          language of the state machine: see below
  *   election_tick                 10         ticks without a leader before an election
@@ -938,6 +944,17 @@ struct raftify_config *raftify_config_new(void);
  *
  * "activate_versions": "true" brings the next of these versions into force by itself, as soon as
  * every member knows it.
+ *
+ * "format": the newest library format that the state machine supports. Formats version the commands
+ * of the Python package's own state machines, so other applications leave it at 1. A node stops with
+ * RAFTIFY_ERR_FORMAT_TOO_NEW if its cluster uses a newer format. See RAFTIFY_EVENT_APPLY.
+ *
+ * "activate_format": with "false" the node does not raise the format of an existing cluster, until
+ * raftify_node_set changes this to "true".
+ *
+ * "reserved_prefix": bytes in hexadecimal. The node rejects a client's command that starts with them,
+ * with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
+ * all members.
  *
  * "answers_queries": "true" says that the state machine answers queries: RAFTIFY_EVENT_QUERY comes for
  * each. Without it the node refuses them. A raftify_machine says the same with its function `query`.
@@ -1150,6 +1167,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "known":{"1":[1,2]}}: the versions that each member's program knows, as far as this node was told. It has
  * "refused" if the state machine could not go over to the version in force. "languages" is a text that is
  * there if the members' state machines run in different languages.
+ * Once a member supports a library format above 1, there is "format":{"active", "since_index",
+ * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
  * "durations" has histograms of the writes to the log, each with its sync, and of a leader's commits.
  * "bounds" are the upper bounds of their buckets in seconds. "counts" has a number for each of them, and
  * one for what is above the last; "seconds" is the sum.

@@ -99,7 +99,7 @@ from ._objects import Command, Query, Replicated, Timed, command, query
 from ._peers import InitialRole, Peer, Peers
 from ._raft_config import RaftConfig, ReadOnlyOption
 from ._run import run
-from ._status import PeerStatus, Role, SnapshotInfo, Status, Versions
+from ._status import LibraryFormat, PeerStatus, Role, SnapshotInfo, Status, Versions
 from ._store import Applied, StateMachine
 from ._ticket import ClusterJoinTicket
 from ._tls import TlsConfig
@@ -171,6 +171,7 @@ __all__ = [
     "LeaderChanged",
     "Leadership",
     "LeadershipLost",
+    "LibraryFormat",
     "MachineFailed",
     "MembersChanged",
     "MembershipError",

@@ -249,15 +249,15 @@ class Applier:
         tells the library."""
         if not batch.entries:
             return await self._enter_version(batch)
-        request, count, data, version, _ = batch
+        request, count, data, version, _, format = batch
         del batch  # as at the end of the function: an exception that is kept holds this frame and its variables
         table = data[: count * ENTRY.size]
         methods, turns, monotonic = self._methods, self.turns, time.monotonic
         begun = monotonic()
         if methods.apply_all is not None:
-            apply = await turns.call(methods.apply_all, commands_of(table, data, self._held_index, version))
+            apply = await turns.call(methods.apply_all, commands_of(table, data, self._held_index, version, format))
         elif methods.wants_applied:
-            apply = with_places(methods.apply, table, self._held_index, version)
+            apply = with_places(methods.apply, table, self._held_index, version, format)
         else:
             apply = methods.apply
         if self._spans is not None:
@@ -343,7 +343,7 @@ class Applier:
     async def _enter_version(self, batch: ApplyRequest) -> None:
         """Lets the store go over to the version that comes into force. If it cannot, the library tells
         whoever has set the version, and compares that between nodes like the failure of a command."""
-        request, _, _, version, index = batch
+        request, _, _, version, index, _ = batch
         outcomes = b""
         if self._methods.upgrade is not None and version:
             self.turns.busy = True

@@ -48,6 +48,8 @@ class Opening:
         self._log_level = log_level
         self._versions = ",".join(f"{number}:{hash}" if hash else str(number) for number, hash in methods.versions)
         self._activates = methods.activates
+        self._format, self._activates_format = methods.format, methods.activates_format
+        self._reserved_prefix = methods.reserved_prefix
         self._answers_queries = methods.query is not None
         #: Guards `_raw`. The thread that holds the lock may take it again, because a finalizer may
         #: find the event loop closed and abandon everything on it.
@@ -68,6 +70,9 @@ class Opening:
             "log_level": self._log_level,
             "answers_queries": self._answers_queries,
             "language": language(),
+            "format": self._format,
+            "activate_format": self._activates_format,
+            "reserved_prefix": self._reserved_prefix.hex(),
         }
         if self._applied_index is not None:
             settings["applied_index"] = self._applied_index

@@ -31,6 +31,8 @@ class ApplyRequest(NamedTuple):
     version: int = 0
     #: The index that the store has reached afterwards.
     at: int = 0
+    #: The library format in which the entries are applied.
+    format: int = 1
 
 
 class SnapshotRequest(NamedTuple):
@@ -48,26 +50,28 @@ class RestoreRequest(NamedTuple):
 Request = ApplyRequest | SnapshotRequest | RestoreRequest
 
 
-def with_places(apply: Callable[..., Any], table: bytes, held_index: int, version: int = 0) -> Callable[[bytes], Any]:
+def with_places(
+    apply: Callable[..., Any], table: bytes, held_index: int, version: int, format: int
+) -> Callable[[bytes], Any]:
     """Returns a function that calls `apply` with a command and its `Applied`. It has to be called
     for the entries of this table in their order. Entries up to `held_index` count as replayed."""
-    places = _places(table, held_index, version)
+    places = _places(table, held_index, version, format)
     return lambda command: apply(command, next(places))
 
 
-def commands_of(table: bytes, data: bytes, held_index: int, version: int) -> list[tuple[bytes, Applied]]:
+def commands_of(table: bytes, data: bytes, held_index: int, version: int, format: int) -> list[tuple[bytes, Applied]]:
     """Returns the commands of this table with their `Applied`. `data` has their payloads."""
     payloads = (data[offset : offset + size] for _, offset, size, _, _ in ENTRY.iter_unpack(table))
-    return list(zip(payloads, _places(table, held_index, version), strict=True))
+    return list(zip(payloads, _places(table, held_index, version, format), strict=True))
 
 
-def _places(table: bytes, held_index: int, version: int) -> Iterator[Applied]:
+def _places(table: bytes, held_index: int, version: int, format: int) -> Iterator[Applied]:
     if _PLACE.unpack_from(table)[0] > held_index:
         # `Applied(…)` does the same with one more call.
-        new, kind = tuple.__new__, placed(version, False)
+        new, kind = tuple.__new__, placed(version, False, format)
         return (new(kind, (index, term, time_us / 1e6)) for index, term, time_us in _PLACE.iter_unpack(table))
     return (
-        placed(version, index <= held_index)(index, term, time_us / 1e6)
+        placed(version, index <= held_index, format)(index, term, time_us / 1e6)
         for index, term, time_us in _PLACE.iter_unpack(table)
     )
 

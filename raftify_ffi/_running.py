@@ -284,7 +284,9 @@ class RunningNode(NodeCalls):
         if applier is None:
             return
         if kind == _APPLY:
-            applier.put(ApplyRequest(token, count, data, version, index), self.bridge.turn)
+            # The record ends with the format if the store supports more than one.
+            format = int.from_bytes(data[-4:], "little") if self._methods.format > 1 else 1
+            applier.put(ApplyRequest(token, count, data, version, index, format), self.bridge.turn)
         elif kind == _QUERY:
             assert self._queries is not None
             if count and self._methods.watched is not None:

@@ -62,6 +62,22 @@ class Versions:
 
 
 @dataclass(frozen=True)
+class LibraryFormat:
+    """The library format of the cluster, as a node knows it. The leader raises it automatically
+    once every member supports a newer one."""
+
+    #: The format in which commands are applied now.
+    active: int
+    #: The index of the entry that activated it. 0 for format 1.
+    since_index: int = 0
+    #: The newest format that each member supports, by its id. A member is missing if this node has
+    #: not heard from it.
+    supported: Mapping[int, int] = dataclasses.field(default_factory=dict)
+    #: The members that block a newer format, because they do not support it or are not connected.
+    waiting_for: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True)
 class Status:
     """The state of a node at one moment. Its fields are the keys that `raftify_cli debug node`
     shows."""
@@ -89,13 +105,15 @@ class Status:
     languages: str | None = None
     #: The seconds since the node was started. None if it does not run, or is of an earlier release.
     uptime: float | None = None
+    #: The library format. None if no member is known to support a format above 1.
+    format: LibraryFormat | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as plain data that `json` can write."""
         facts = dataclasses.asdict(self)
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in ("versions", "languages"):
+        for name in ("versions", "languages", "format"):
             if facts[name] is None:
                 del facts[name]
         return facts
@@ -125,6 +143,7 @@ class Status:
             versions=_versions(facts.get("versions")),
             languages=facts.get("languages"),
             uptime=facts.get("uptime"),
+            format=_format(facts.get("format")),
         )
 
 
@@ -133,6 +152,13 @@ def _versions(facts: Mapping[str, Any] | None) -> Versions | None:
         return None
     known = {int(node_id): tuple(numbers) for node_id, numbers in facts["known"].items()}
     return Versions(facts["in_force"], facts["since_index"], known, facts.get("refused", False))
+
+
+def _format(facts: Mapping[str, Any] | None) -> LibraryFormat | None:
+    if facts is None:
+        return None
+    supported = {int(node_id): number for node_id, number in facts["supported"].items()}
+    return LibraryFormat(facts["active"], facts["since_index"], supported, tuple(facts["waiting_for"]))
 
 
 _PEER_KEYS = tuple(field.name for field in dataclasses.fields(PeerStatus))

@@ -160,6 +160,9 @@ class StoreMethods(NamedTuple):
     watched: Watched | None = None
     #: The newest library format that the store supports. It must support all older ones too.
     format: int = 1
+    #: Whether the node may raise the format of an existing cluster from the start. If not, the store
+    #: turns on the setting `activate_format` once it has recognised the log as its own.
+    activates_format: bool = True
     #: The node rejects commands from clients that start with these bytes, so that only members can
     #: propose them. Empty if no commands are reserved.
     reserved_prefix: bytes = b""

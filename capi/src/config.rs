@@ -106,6 +106,9 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   accept_older_copy             false      see recovery.md; for one start alone
 ///   versions                      -          versions of the state machine: see below
 ///   activate_versions             false      the next version comes into force by itself
+///   format                        1          newest supported library format: see below
+///   activate_format               true       the node may raise the library format: see below
+///   reserved_prefix               -          commands that clients may not propose: see below
 ///   answers_queries               false      the state machine answers queries: see below
 ///   language                      -          language of the state machine: see below
 ///   election_tick                 10         ticks without a leader before an election
@@ -141,6 +144,17 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///
 /// "activate_versions": "true" brings the next of these versions into force by itself, as soon as
 /// every member knows it.
+///
+/// "format": the newest library format that the state machine supports. Formats version the commands
+/// of the Python package's own state machines, so other applications leave it at 1. A node stops with
+/// RAFTIFY_ERR_FORMAT_TOO_NEW if its cluster uses a newer format. See RAFTIFY_EVENT_APPLY.
+///
+/// "activate_format": with "false" the node does not raise the format of an existing cluster, until
+/// raftify_node_set changes this to "true".
+///
+/// "reserved_prefix": bytes in hexadecimal. The node rejects a client's command that starts with them,
+/// with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
+/// all members.
 ///
 /// "answers_queries": "true" says that the state machine answers queries: RAFTIFY_EVENT_QUERY comes for
 /// each. Without it the node refuses them. A raftify_machine says the same with its function `query`.

@@ -224,6 +224,8 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "known":{"1":[1,2]}}: the versions that each member's program knows, as far as this node was told. It has
 /// "refused" if the state machine could not go over to the version in force. "languages" is a text that is
 /// there if the members' state machines run in different languages.
+/// Once a member supports a library format above 1, there is "format":{"active", "since_index",
+/// "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
 /// "durations" has histograms of the writes to the log, each with its sync, and of a leader's commits.
 /// "bounds" are the upper bounds of their buckets in seconds. "counts" has a number for each of them, and
 /// one for what is above the last; "seconds" is the sum.

@@ -28,6 +28,9 @@ pub const RAFTIFY_EVENT_COMPLETION: i32 = 1;
 /// a batch without commands. If the state machine cannot go over to it, it says so as a failure at
 /// `index`. Its state stays as it was, and raftify_event_version returns the new version all the same:
 /// such a state machine has to apply what follows as it did before.
+///
+/// If the setting "format" is above 1, `data` has four more bytes after the commands: the library format
+/// of the batch, as a little-endian uint32.
 pub const RAFTIFY_EVENT_APPLY: i32 = 2;
 /// Pull form: hand over the state at exactly `index`. `token` is the request's number. Answer with
 /// raftify_snapshot_chunk and raftify_snapshot_done.
@@ -308,12 +311,15 @@ pub unsafe extern "C" fn raftify_event_version(event: *const Event) -> u32 {
     unsafe { event.as_ref() }.map_or(0, |event| event.reserved)
 }
 
-/// Returns the batch as one buffer: its entries as `raftify_entry`, then their bytes.
+/// Returns the batch as one buffer: its entries as `raftify_entry`, then their bytes, then the
+/// library format if the batch has one.
 fn table_and_bytes(batch: &ApplyBatch) -> Payload {
     const WORD: usize = size_of::<u64>();
     const ENTRY_WORDS: usize = size_of::<Entry>() / WORD;
     let table = batch.entries.len().saturating_mul(size_of::<Entry>());
-    let len = table.saturating_add(batch.bytes());
+    let format = batch.format.map(u32::to_le_bytes);
+    let trailer = format.as_ref().map_or(&[][..], |format| format);
+    let len = table.saturating_add(batch.bytes()).saturating_add(trailer.len());
     let mut words = Vec::with_capacity(len.div_ceil(WORD));
     let mut offset = table;
     for (entry, command) in batch.commands() {
@@ -326,15 +332,18 @@ fn table_and_bytes(batch: &ApplyBatch) -> Payload {
     }
     let count = len.div_ceil(WORD).saturating_sub(words.len());
     let free = words.spare_capacity_mut();
-    assert!(offset == len && free.len() >= count, "room was taken for the rows and for all bytes behind them");
+    assert!(
+        offset.saturating_add(trailer.len()) == len && free.len() >= count,
+        "room was taken for the rows and for all bytes behind them"
+    );
     if let Some(last) = count.checked_sub(1).and_then(|last| free.get_mut(last)) {
         last.write(0);
     }
     let mut to = free.as_mut_ptr().cast::<u8>();
-    for (_, command) in batch.commands() {
-        // SAFETY: the free words have room for all commands together, because each command was
-        // counted into `offset` above. Any bytes make valid words. The commands lie in the memory
-        // of the log, so that source and target do not overlap.
+    for command in batch.commands().map(|(_, command)| command).chain([trailer]) {
+        // SAFETY: the free words have room for all commands and the trailer, as asserted above. Any
+        // bytes make valid words. The commands lie in the memory of the log and the trailer on the
+        // stack, so that source and target do not overlap.
         unsafe {
             std::ptr::copy_nonoverlapping(command.as_ptr(), to, command.len());
             to = to.add(command.len());

@@ -198,7 +198,7 @@ fn keys(value: &serde_json::Value, found: &mut Vec<String>) {
 #[test]
 fn the_header_names_the_keys_of_its_json_and_every_role() {
     use raftify_engine::request::{SnapshotInfo, Ticket};
-    use raftify_engine::status::{PeerStatus, Role, Status, VersionStatus};
+    use raftify_engine::status::{FormatStatus, PeerStatus, Role, Status, VersionStatus};
     let peer = PeerStatus {
         addr: String::new(),
         match_index: None,
@@ -223,6 +223,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         error: None,
         uptime: None,
         versions: Some(VersionStatus { in_force: 1, since_index: 1, known: [(1, vec![1])].into(), refused: true }),
+        format: Some(FormatStatus { active: 1, since_index: 1, supported: [(1, 2)].into(), waiting_for: vec![1] }),
         languages: Some(String::new()),
     };
     let ticket = Ticket {

@@ -39,7 +39,7 @@ impl Fault {
 
 /// The number of seeds within which each fault must be found. It is several times the number that
 /// was needed when this was last measured, from several bases.
-const BOUNDS: [(Fault, u64); 42] = [
+const BOUNDS: [(Fault, u64); 44] = [
     (Fault::Core(Bug::AcknowledgesBeforeSync), 50),
     (Fault::Core(Bug::ForgetsItsVote), 50),
     (Fault::Core(Bug::VotesPassTheDisk), 50),
@@ -77,6 +77,8 @@ const BOUNDS: [(Fault, u64); 42] = [
     (Fault::Core(Bug::TrustsOldCopies), 1000),
     (Fault::Core(Bug::SetsVersionsUnasked), 500),
     (Fault::Core(Bug::AppliesUnknownVersions), 500),
+    (Fault::Core(Bug::AppliesUnknownFormats), 1000),
+    (Fault::Core(Bug::AcceptsOlderFormats), 1000),
     (Fault::Shell(Sabotage::OpenDoesNotSync), 2500),
     (Fault::Shell(Sabotage::WrittenTooEarly), 50),
     (Fault::Shell(Sabotage::WipedKeepsItsName), 1000),

@@ -907,3 +907,60 @@ fn s22_a_member_that_comes_back_with_an_older_program_stores_and_votes_and_takes
         finish(&mut world);
     }
 }
+
+fn active_formats(world: &World) -> Vec<u32> {
+    world.hosts.values().filter_map(|host| Some(host.life.as_ref()?.core.cluster().format().number)).collect()
+}
+
+/// Restarts a node with a release that supports this format, and waits until it follows a leader.
+fn install_release(world: &mut World, id: u64, format: u32) {
+    world.perform(Act::Release { node: id, format, down: 10 * MILLI });
+    assert!(world.run_until_so(SOON, |w| w.place(id).is_some()));
+    world.settle();
+}
+
+#[test]
+fn s24_the_format_is_raised_after_the_last_upgrade_and_old_commands_replay_in_the_old_one() {
+    for seed in 0..10 {
+        let mut profile = if seed % 2 == 0 { Profile::quiet(3) } else { snapshotting(3) };
+        (profile.formats, profile.durable_machine) = (2, seed % 3 == 0);
+        let mut world = World::scripted(seed, profile);
+        world.settle();
+        for (id, format) in [(1, 2), (2, 2), (1, 1), (3, 2)] {
+            install_release(&mut world, id, format);
+            world.done(id, 5);
+            assert_eq!(active_formats(&world), [1; 3]);
+        }
+        install_release(&mut world, 1, 2);
+        assert!(world.run_until_so(SOON, |w| active_formats(w) == [2; 3]));
+        (1..=3).for_each(|id| world.done(id, 5));
+        (1..=3).for_each(|id| world.crash(id, true, 10 * MILLI));
+        world.settle();
+        finish(&mut world);
+    }
+}
+
+#[test]
+fn s24_a_member_that_is_rolled_back_after_announcing_a_format_applies_nothing_in_it() {
+    for seed in 0..10 {
+        let mut profile = if seed % 2 == 0 { Profile::quiet(3) } else { snapshotting(3) };
+        profile.formats = 2;
+        let mut world = World::scripted(seed, profile);
+        world.settle();
+        (1..=2).for_each(|id| install_release(&mut world, id, 2));
+        world.perform(Act::Release { node: 3, format: 2, down: 10 * MILLI });
+        let announced = |w: &mut World| {
+            let status = w.leader().and_then(|id| w.hosts[&id].life.as_ref()?.core.status().format);
+            status.is_some_and(|format| format.waiting_for.is_empty())
+        };
+        assert!(world.run_until_so(SOON, announced));
+        world.run_for(200 + seed * 300);
+        world.perform(Act::Release { node: 3, format: 1, down: seed % 3 * SECOND });
+        assert!(world.run_until_so(SOON, |w| w.oracle.newest_format == 2));
+        world.done(1, 40);
+        world.run_for(3 * SECOND);
+        install_release(&mut world, 3, 2);
+        world.done(3, 5);
+        finish(&mut world);
+    }
+}

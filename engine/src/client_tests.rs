@@ -398,8 +398,14 @@ fn that_a_node_was_removed_is_the_answer_where_nobody_else_has_one() {
 #[test]
 fn a_join_asks_the_others_where_one_was_removed_and_ends_where_its_id_is_refused() {
     in_runtime(async {
-        let join =
-            Request::Join { id: 4, addr: "h:4".into(), directory: vec![4; 16], learner: false, versions: vec![] };
+        let join = Request::Join {
+            id: 4,
+            addr: "h:4".into(),
+            directory: vec![4; 16],
+            learner: false,
+            versions: vec![],
+            format: 1,
+        };
         let gone = scripted(vec![removed()]).await;
         let done = scripted(vec![Some(Ok(Reply::Done))]).await;
         let spent = Error::not_done(ErrorCode::Membership, "id 4 was removed before and is spent").lasting();

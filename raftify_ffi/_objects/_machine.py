@@ -133,6 +133,7 @@ class Machine:
             query_on_thread=True,
             watched=self._watched,
             format=NEWEST_FORMAT,
+            activates_format=False,
             reserved_prefix=INTERNAL_PREFIX,
         )
 

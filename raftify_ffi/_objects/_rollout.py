@@ -4,10 +4,12 @@ snapshot after an upgrade that failed, and lets alarms ring."""
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import RaftError
 from .._log import raft_log
+from ._formats import NEWEST_FORMAT
 from ._founding import found
 from ._machine import Machine
 from ._timekeeping import keep_time
@@ -32,6 +34,11 @@ async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
 
 async def _tend_state(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
     await found(raft, machine)
+    format = raft.status.format
+    if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
+        # Not earlier: a new format would lock another application out of its own log.
+        with suppress(RaftError):  # the node has ended
+            node.change_setting("activate_format", "true")
     ended = asyncio.ensure_future(node.ended.wait())
     due = asyncio.ensure_future(machine.snapshot_is_due.wait())
     try:

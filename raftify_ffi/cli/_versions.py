@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from rich.text import Text
@@ -11,8 +11,8 @@ from . import _cluster, _render, _status
 
 
 def show(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    """Shows the version in force, the versions that each member knows, and whether older versions are
-    still needed."""
+    """Shows the version in force, the versions that each member knows, whether older versions are
+    still needed, and the library format."""
     view = _cluster.run(_status.look(addrs, timeout))
     newest = view.newest()
     if newest is None:
@@ -28,9 +28,10 @@ def show(addrs: Sequence[str], timeout: float, output: str | None) -> None:
     refused = sorted(status["node_id"] for status in view.statuses if (status.get("versions") or {}).get("refused"))
     # A member applies older entries again until it has a snapshot from after the change.
     waiting = [one["id"] for one in members if (one["snapshot_index"] or 0) < since or one["id"] in refused]
+    format = newest.get("format") or {"active": 1, "since_index": 0, "supported": {}, "waiting_for": []}
     if _render.wants_json(output):
         told = {"version": in_force, "since_index": since, "members": members, "refused_by": refused}
-        _render.print_json({**told, "older_needed_by": waiting})
+        _render.print_json({**told, "older_needed_by": waiting, "format": format})
         return
     console = _render.console()
     console.print(Text(f"version {in_force} is in force" + (f" since index {since}" if since else "")))
@@ -52,3 +53,18 @@ def show(addrs: Sequence[str], timeout: float, output: str | None) -> None:
                 else "programs need no older version any more"
             )
         )
+    console.print(Text(_describe_format(format)))
+
+
+def _describe_format(format: Mapping[str, Any]) -> str:
+    text = f"library format {format['active']} is active"
+    if format["since_index"]:
+        text += f" since index {format['since_index']}"
+    if not format["waiting_for"]:
+        return text
+    newest = max(format["supported"].values())
+    reasons = [
+        f"node {node} ({'needs an upgrade' if format['supported'].get(str(node), newest) < newest else 'not connected'})"
+        for node in format["waiting_for"]
+    ]
+    return f"{text}; format {newest} is waiting for {', '.join(reasons)}"

@@ -287,6 +287,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         cluster_id: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         history: if input.arbitrary()? { Some(Box::new(history(input)?)) } else { None },
         versions: (0..input.int_in_range(0..=3u8)?).map(|_| version(input)).collect::<Result<_>>()?,
+        format: input.int_in_range(0..=3)?,
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
     })
 }

@@ -108,11 +108,17 @@ pub enum Bug {
     /// A state machine is given commands of a version that its program does not know (S22,
     /// versions).
     AppliesUnknownVersions,
+    /// A node goes on after the entry of a library format that it does not support (S24, library
+    /// format).
+    AppliesUnknownFormats,
+    /// The handshake accepts a node that does not support the active library format (S24, library
+    /// format).
+    AcceptsOlderFormats,
 }
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 37] = [
+    pub const ALL: [Bug; 39] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -150,6 +156,8 @@ impl Bug {
         Bug::TrustsOldCopies,
         Bug::SetsVersionsUnasked,
         Bug::AppliesUnknownVersions,
+        Bug::AppliesUnknownFormats,
+        Bug::AcceptsOlderFormats,
     ];
 }
 

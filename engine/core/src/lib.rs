@@ -32,6 +32,7 @@ pub mod fuzzing;
 pub mod known_bugs;
 #[cfg(not(feature = "known-bugs"))]
 mod known_bugs;
+mod library_format;
 mod log_cache;
 mod log_time;
 mod machine_versions;
@@ -163,6 +164,8 @@ pub struct Core {
     older_copies: OlderCopies,
     own_address: OwnAddress,
     program: Program,
+    /// The term and number of the last library format that this node proposed as the leader.
+    proposed_format: (u64, u32),
     commit_coalescer: CommitCoalescer,
     apply_delay: ApplyDelay,
     last_role: Role,
@@ -315,6 +318,7 @@ impl Core {
             self.campaign_alone();
             self.note_role();
             self.found_cluster();
+            self.raise_format();
             self.call_roll();
             self.send_own_commands();
             self.flush_proposals();
@@ -332,6 +336,7 @@ impl Core {
                 self.payloads.forget();
             }
             self.found_cluster();
+            self.raise_format();
             self.begin_read_round();
             self.feed_machine();
             self.ask_machine();
@@ -438,6 +443,9 @@ impl Core {
         }
         if members_changed || before.incarnation != self.cluster.incarnation {
             self.update_dialled_peers();
+        }
+        if before.format() != self.cluster.format() {
+            self.disconnect_older_formats();
         }
         self.weigh_versions();
     }

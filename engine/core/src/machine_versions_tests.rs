@@ -284,7 +284,8 @@ fn s22_a_node_that_tells_no_versions_is_let_in_only_where_none_came_into_force()
     assert_eq!([greet(&mut core, 2, ""), greet(&mut core, 3, "1")], [Verdict::Version, Verdict::Accepted]);
     for (versions, joins) in [("", false), ("1", false), ("2", true), ("1,2", true)] {
         let versions = parse("versions", versions).unwrap();
-        let join = Request::Join { id: 4, addr: "h:4".into(), directory: vec![4; 16], learner: false, versions };
+        let join =
+            Request::Join { id: 4, addr: "h:4".into(), directory: vec![4; 16], learner: false, versions, format: 1 };
         assert_eq!(refusal(&mut core, join).is_none(), joins);
     }
 }

@@ -277,6 +277,7 @@ impl Core {
             older_copies,
             own_address,
             program,
+            proposed_format: (0, 0),
             commit_coalescer: CommitCoalescer::default(),
             apply_delay: ApplyDelay::default(),
             last_role: Role::Waiting,
@@ -289,6 +290,8 @@ impl Core {
             config,
             out: Actions::default(),
         };
+        core.check_own_format(&core.cluster)?;
+        core.snapshot().map_or(Ok(()), |snapshot| core.check_own_format(&snapshot.cluster))?;
         if let Some(snapshot) = replayed {
             core.versions.push_front((snapshot.index, Arc::new(snapshot.cluster)));
         }

@@ -101,6 +101,7 @@ impl Core {
                 .or_else(|| self.founders_without_version()),
             uptime: Some(self.now as f64 / 1e6),
             versions: self.version_status(),
+            format: self.format_status(),
             languages: self.languages(),
         }
     }

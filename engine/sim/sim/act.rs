@@ -215,6 +215,13 @@ pub enum Act {
         versions: Vec<u32>,
         down: u64,
     },
+    /// The node is closed, and started again after `down` with a release that supports the library
+    /// formats up to `format`.
+    Release {
+        node: u64,
+        format: u32,
+        down: u64,
+    },
     /// The directory is lost for good.
     Wipe {
         node: u64,
@@ -325,6 +332,7 @@ impl Act {
             | Act::MoveAll { down: long }
             | Act::Close { down: long, .. }
             | Act::Deploy { down: long, .. }
+            | Act::Release { down: long, .. }
             | Act::SpoilSnapshot { down: long, .. }
             | Act::PutBack { down: long, .. }
             | Act::CrashTwice { down: long, .. }

@@ -51,6 +51,14 @@ impl World {
                     "VIOLATION: node {id} applies version {version}, and its program knows {:?} (S22)",
                     host.program
                 );
+                let format = batch.format.unwrap_or(1);
+                // A release that supports format 1 alone is not told the format, so ask the core.
+                let by_log = life.core.cluster().format_at(batch.entries.last().map_or(0, |entry| entry.index)).number;
+                assert!(
+                    format <= host.format && (batch.entries.is_empty() || format == by_log),
+                    "VIOLATION: node {id} supports format {}, and applies format {by_log} as {format} (S24)",
+                    host.format
+                );
                 let mut outcomes = Vec::new();
                 for entry in &batch.entries[..upto] {
                     let command = machine::decode(batch.command(entry));
@@ -62,7 +70,15 @@ impl World {
                     );
                     let position = life.machine.apply(entry.index, command);
                     let lie = host.lie.as_mut().is_some_and(|lie| lie.strikes(entry.index));
-                    self.oracle.applied(id, entry.index, command, life.machine.hash, entry.time_us, position, version);
+                    self.oracle.applied(
+                        id,
+                        entry.index,
+                        command,
+                        life.machine.hash,
+                        entry.time_us,
+                        position,
+                        (version, format),
+                    );
                     if machine::raises(command) != (lie && host.lie.as_ref().is_some_and(|lie| lie.raises)) {
                         outcomes.push((entry.index, Err(format!("{position}"))));
                     } else if tells && entry.token != 0 {

@@ -405,8 +405,8 @@ impl World {
         let host = self.hosts.get(&joiner)?;
         let addr = host.addr.clone();
         let directory = host.disk.synced.identity.directory.to_bytes();
-        let versions = host.known();
-        self.ask(via, Op::Change, Request::Join { id: joiner, addr, directory, learner, versions }, timeout)
+        let (versions, format) = (host.known(), host.format);
+        self.ask(via, Op::Change, Request::Join { id: joiner, addr, directory, learner, versions, format }, timeout)
     }
 
     pub fn completed(&mut self, at: Place, completion: Completion) {

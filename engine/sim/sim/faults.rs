@@ -159,6 +159,7 @@ impl World {
             Act::Crash { node, power, down } => self.crash(node, power, down),
             Act::Close { node, down } => self.close(node, down),
             Act::Deploy { node, versions, down } => self.deploy(node, versions, down),
+            Act::Release { node, format, down } => self.install_release(node, format, down),
             Act::CrashTwice { node, between, down } => {
                 self.crash(node, false, down);
                 self.after(between, Event::Power(node));
@@ -312,6 +313,7 @@ impl World {
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
         for id in ids {
             self.deploy_all_versions(id);
+            self.install_newest_release(id);
             self.after(0, Event::Restart(id));
         }
     }

@@ -37,7 +37,7 @@ pub struct Host {
     pub late_until: u64,
     /// The speed of the clock, in thousandths: a tick takes `tick * 1000 / rate`.
     pub rate: u64,
-    wall: u64,
+    pub wall: u64,
     /// The ticket with which the node joined.
     pub ticket: Option<Ticket>,
     /// The node is never started again: it was removed, or is lost for good.
@@ -62,6 +62,8 @@ pub struct Host {
     pub program: Vec<u32>,
     /// The versions that any program on this machine has known.
     pub knew: BTreeSet<u32>,
+    /// The newest library format that the installed release supports.
+    pub format: u32,
     /// The index of the divergence that is recorded in the directory.
     pub diverged: Option<u64>,
     /// The same index after a start, as long as later starts have to know it.
@@ -121,6 +123,7 @@ impl Host {
             lie: None,
             program: Vec::new(),
             knew: BTreeSet::new(),
+            format: 1,
             diverged: None,
             suspect: None,
             notes: Default::default(),
@@ -159,6 +162,7 @@ impl World {
         let number = self.lives;
         let mut config = self.profile.config.clone();
         config.versions = host.known();
+        config.format = host.format;
         let (clock, _) = self.clock(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let machine = host.kept.take().unwrap_or_default();
@@ -206,6 +210,10 @@ impl World {
         let core = match Core::new(options) {
             Ok(core) => core,
             Err(error) if error.code == ErrorCode::StateDiverged && host.diverged.is_some() => {
+                host.kept = Some(machine);
+                return self.tell(|| format!("node {id} does not start: {error}"));
+            }
+            Err(error) if error.code == ErrorCode::FormatTooNew && host.format < self.oracle.newest_format => {
                 host.kept = Some(machine);
                 return self.tell(|| format!("node {id} does not start: {error}"));
             }
@@ -323,11 +331,13 @@ impl World {
         life.core.expire();
         let voters = voters_of(&life.core);
         let actions = life.core.poll();
+        let format = life.core.cluster().format().number;
         let told = std::mem::take(&mut life.told);
         let more = life.core.has_more() || life.core.owes_entries();
         // The next deadline counts here only if it is due before the next tick.
         let due = life.core.next_deadline().map(|due| due.saturating_sub(now) * 1000 / rate);
         let due = due.filter(|after| (1..tick).contains(after) && !std::mem::replace(&mut life.deadline_due, true));
+        self.oracle.newest_format = self.oracle.newest_format.max(format);
         self.carry_out(at, actions, voters);
         self.clients.told_ended(&told);
         if more {
@@ -467,6 +477,7 @@ impl World {
             Ok(()) => host.retired = true,
             Err(error) if error.code == ErrorCode::WrongDirectory && host.wiped => {}
             Err(error) if error.code == ErrorCode::CorruptData && host.put_back => {}
+            Err(error) if error.code == ErrorCode::FormatTooNew && host.format < self.profile.formats => {}
             Err(error) if error.message.contains("injected") => {}
             Err(error) if error.code == ErrorCode::StateDiverged && host.lie.is_some() => {
                 let first = host.lie.as_ref().and_then(|lie| lie.told);

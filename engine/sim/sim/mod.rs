@@ -11,6 +11,7 @@ pub mod disk;
 pub mod draws;
 pub mod faults;
 pub mod files;
+mod formats;
 pub mod history;
 pub mod host;
 pub mod lie;
@@ -68,7 +69,7 @@ pub fn drawing(seed: u64, profile: Profile, draws: Draws, told: bool) -> World {
     world.after(0, Event::Client);
     let first = world.draws.faults.range(0, 500_000);
     world.after(first, Event::Fault);
-    if world.profile.versions > 0 {
+    if world.profile.versions > 0 || world.profile.formats > 0 {
         world.after(SECOND / 2, Event::Deploy);
     }
     world

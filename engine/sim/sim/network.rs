@@ -408,6 +408,12 @@ impl World {
         if cut || !life.accepted.contains(&(from.0, stream)) {
             return self.after(delay, Event::SnapshotSent { at: from, peer: to.0, send, delivered: false });
         }
+        // A release that predates formats would ignore the format in the snapshot's header.
+        assert!(
+            meta.cluster.format().number <= host.format,
+            "VIOLATION: node {} is sent a snapshot in a library format that it does not support (S24)",
+            to.0
+        );
         if life.core.accepts_snapshot(from.0, meta.index).is_err() {
             self.wake(to);
             return self.after(delay, Event::SnapshotSent { at: from, peer: to.0, send, delivered: false });

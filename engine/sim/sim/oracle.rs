@@ -61,8 +61,10 @@ pub struct Oracle {
     committed: Vec<Option<CommittedEntry>>,
     /// Index → (command, hash of the state after it, leader's clock, position).
     applied: Vec<Option<(u64, u64, u64, u64)>>,
-    /// Index → the version of the state machine in which the command was applied.
-    versions: Vec<Option<u32>>,
+    /// Index → the state machine version and the library format in which the command was applied.
+    versions: Vec<Option<(u32, u32)>>,
+    /// The newest library format that any node has activated.
+    pub newest_format: u32,
     command_at: HashMap<u64, u64>,
     /// Commands whose callers were told that they are certainly not done.
     never: HashSet<u64>,
@@ -216,10 +218,13 @@ impl Oracle {
         hash: u64,
         time_us: u64,
         position: u64,
-        version: u32,
+        version: (u32, u32),
     ) {
         let known = *slot(&mut self.versions, index).get_or_insert(version);
-        assert_eq!(known, version, "VIOLATION: node {node} applies index {index} in another version (S22)");
+        assert_eq!(
+            known, version,
+            "VIOLATION: node {node} applies index {index} in another version or format (S22, S24)"
+        );
         match slot(&mut self.applied, index) {
             Some(known) => assert_eq!(
                 *known,

@@ -142,6 +142,10 @@ pub struct Profile {
     /// that nobody uses versions (S22, versions).
     #[serde(default)]
     pub versions: u32,
+    /// The newest library format that nodes are upgraded to. 0 means that all stay at format 1 (S24,
+    /// library format).
+    #[serde(default)]
+    pub formats: u32,
     pub sabotage: Option<Sabotage>,
 
     // ---- for drawing a run; a script has its acts already
@@ -204,6 +208,7 @@ impl Profile {
             tells: false,
             spares: true,
             versions: 0,
+            formats: 0,
             sabotage: None,
             client_every: 5 * MILLI,
             shares: [0; 4],
@@ -310,6 +315,11 @@ impl Profile {
         profile.once = pick(rng, &[0, 3, 10]);
         profile.versions = pick(rng, &[0, 0, 0, 2, 4]);
         profile.config.activate_versions = profile.versions > 0 && rng.chance(0.3);
+        profile.formats = pick(rng, &[0, 0, 0, 0, 0, 0, 2, 3]);
+        if profile.formats > 0 && rng.chance(0.3) {
+            // The cluster is bootstrapped in format 2.
+            profile.config.format = 2;
+        }
         profile
     }
 }
@@ -385,6 +395,7 @@ mod settings {
             ("founding_wait", seconds(config.founding_wait)),
             ("roll_call_interval", seconds(config.roll_call_interval)),
             ("activate_versions", config.activate_versions.to_string()),
+            ("format", config.format.to_string()),
         ])
     }
 

@@ -29,6 +29,9 @@ impl World {
         }
         let wait = self.draws.deploys.range(20 * MILLI, SECOND / 2);
         self.after(wait, Event::Deploy);
+        if self.profile.formats > 0 && (self.profile.versions == 0 || self.draws.deploys.chance(0.5)) {
+            return self.draw_release();
+        }
         let (alive, newest) = (self.alive(), self.profile.versions);
         if alive.is_empty() {
             return;

@@ -296,7 +296,8 @@ impl World {
         let rate = 1000 + rng.range(0, skew + 1) - skew / 2;
         let wall = rng.range(0, 10 * SECOND);
         self.addrs.insert(addr.clone(), id);
-        self.hosts.insert(id, Host::new(id, addr, founding, disk, rate, wall));
+        let format = self.profile.config.format.max(self.oracle.newest_format);
+        self.hosts.insert(id, Host { format, ..Host::new(id, addr, founding, disk, rate, wall) });
     }
 
     pub fn schedule(&mut self, at: u64, event: Event) {

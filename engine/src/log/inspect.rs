@@ -158,6 +158,7 @@ fn entry_json(entry: &Entry) -> Json {
         (_, Some(EntryKind::OpenSession)) => "open_session",
         (_, Some(EntryKind::CloseSession)) => "close_session",
         (_, Some(EntryKind::SetVersion)) => "set_version",
+        (_, Some(EntryKind::SetFormat)) => "set_format",
         (_, Some(EntryKind::RollCall)) => "roll_call",
         // These two kinds are only sent to the leader and never reach a log.
         (_, Some(EntryKind::ChangeMembers)) => "change_members",
@@ -218,6 +219,7 @@ mod tests {
             (EntryKind::RecordDirectory, "record_directory"),
             (EntryKind::ReserveId, "reserve_id"),
             (EntryKind::SetVersion, "set_version"),
+            (EntryKind::SetFormat, "set_format"),
             (EntryKind::RollCall, "roll_call"),
         ] {
             let json = shown(0, b"x", context(kind).to_vec());

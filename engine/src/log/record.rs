@@ -22,6 +22,8 @@ pub(crate) const FORMAT: u8 = 1;
 /// versions). It is laid out like the first one. An older release would leave the versions out, so
 /// it has to refuse the record.
 const WITH_VERSIONS: u8 = 2;
+/// The same for a cluster whose library format is above 1 (S24, library format).
+const WITH_FORMATS: u8 = 3;
 
 const PREFIX_META: u8 = 1;
 const PREFIX_ENTRY: u8 = 2;
@@ -236,7 +238,11 @@ fn seal(key: &[u8], body: &impl prost::Message) -> Vec<u8> {
 
 /// Encodes a small record that has this state of the cluster.
 fn seal_cluster(key: &[u8], body: &impl prost::Message, cluster: &ClusterState) -> Vec<u8> {
-    let format = if cluster.machine_versions().is_empty() { FORMAT } else { WITH_VERSIONS };
+    let format = match cluster.machine_versions() {
+        _ if cluster.format().number > 1 => WITH_FORMATS,
+        [] => FORMAT,
+        _ => WITH_VERSIONS,
+    };
     seal_as(format, key, &body.encode_to_vec())
 }
 
@@ -332,7 +338,7 @@ pub(crate) fn encode_cluster(record: &ClusterRecord) -> Vec<u8> {
 }
 
 pub(crate) fn decode_cluster(value: &[u8]) -> Result<ClusterRecord, Fault> {
-    let body: ClusterBody = unseal_upto(WITH_VERSIONS, &Meta::Cluster.key(), value)?;
+    let body: ClusterBody = unseal_upto(WITH_FORMATS, &Meta::Cluster.key(), value)?;
     Ok(ClusterRecord { index: body.index, cluster: body.cluster.unwrap_or_default() })
 }
 
@@ -351,7 +357,7 @@ pub(crate) fn encode_snapshot(meta: &SnapshotMeta) -> Vec<u8> {
 }
 
 pub(crate) fn decode_snapshot(value: &[u8]) -> Result<SnapshotMeta, Fault> {
-    let body: SnapshotBody = unseal_upto(WITH_VERSIONS, &Meta::Snapshot.key(), value)?;
+    let body: SnapshotBody = unseal_upto(WITH_FORMATS, &Meta::Snapshot.key(), value)?;
     Ok(SnapshotMeta {
         index: body.index,
         term: body.term,
@@ -596,6 +602,11 @@ mod tests {
         cluster.set_machine_version(MachineVersion { number: 2, hash: 5, since: 3 });
         let (value, named) = (record(&cluster), encode_snapshot(&snapshot(&cluster)));
         assert_eq!([value[0], named[0]], [WITH_VERSIONS; 2]);
+        assert_eq!(decode_cluster(&value).unwrap().cluster, cluster);
+        assert_eq!(decode_snapshot(&named), Ok(snapshot(&cluster)));
+        cluster.set_format(MachineVersion { number: 2, hash: 0, since: 3 });
+        let (value, named) = (record(&cluster), encode_snapshot(&snapshot(&cluster)));
+        assert_eq!([value[0], named[0]], [WITH_FORMATS; 2]);
         assert_eq!(decode_cluster(&value).unwrap().cluster, cluster);
         assert_eq!(decode_snapshot(&named), Ok(snapshot(&cluster)));
     }

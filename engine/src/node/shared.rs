@@ -41,6 +41,7 @@ impl NodeShared {
             error: None,
             uptime: None,
             versions: None,
+            format: None,
             languages: None,
         };
         NodeShared {

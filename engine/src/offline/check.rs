@@ -25,7 +25,7 @@ const HEAD: u32 = 1 << 20;
 ///
 /// Always there: `kind` ("directory" or "backup"), `whole`, `problems` (texts). The rest as far as it
 /// can be read. Of both: `index`, `term` (of the last entry), `time_us`, `cluster_id`, `incarnation`,
-/// `voters`, `learners`, `members {id: addr}`, `version`. Of a backup: `size`, `sessions` (bytes),
+/// `voters`, `learners`, `members {id: addr}`, `version`, `format`. Of a backup: `size`, `sessions` (bytes),
 /// `head` (the first value of a state that begins as one of MessagePack, in hex, or null). Of a
 /// directory: `node_id`, `commit`, `snapshot {index, size}` or null, `notes` (texts).
 ///
@@ -48,6 +48,7 @@ fn facts(cluster: &ClusterState) -> Map<String, Json> {
         "members": members,
         "time_us": cluster.time_us,
         "version": cluster.machine_version().number,
+        "format": cluster.format().number,
     });
     facts.as_object().cloned().unwrap_or_default()
 }

@@ -162,7 +162,7 @@ impl Source {
     }
 }
 
-/// Returns the entry for the new log. The commands, the sessions and the versions of the state machine
+/// Returns the entry for the new log. Commands, sessions, state machine versions and library formats
 /// stay, but for the command that is left out. What the old cluster noted about its members does not
 /// count in the new one. Empty entries take the place of both.
 fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
@@ -171,7 +171,8 @@ fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
             format!("the entry at index {} is of a newer version of raftify; recover with that version", entry.index);
         return Err(Error::not_done(ErrorCode::FormatTooNew, what).with_index(entry.index));
     }
-    let counts = Context::of(&entry).is_some_and(|c| c.kind.is_of_machine() || c.kind == EntryKind::SetVersion);
+    let counts = Context::of(&entry)
+        .is_some_and(|c| c.kind.is_of_machine() || matches!(c.kind, EntryKind::SetVersion | EntryKind::SetFormat));
     Ok(match counts && left_out != Some(entry.index) {
         true => entry,
         false => Entry { index: entry.index, term: entry.term, ..Entry::default() },

@@ -33,6 +33,8 @@ const FORMAT: u32 = 2;
 /// The format of a snapshot from a cluster whose state machine has had several versions (S22,
 /// versions). An older release would leave them out, so it has to refuse the file.
 const WITH_VERSIONS: u32 = 3;
+/// The same for a cluster whose library format is above 1 (S24, library format).
+const WITH_FORMATS: u32 = 4;
 pub(super) const MAGIC: [u8; 8] = *b"RFYSNAP1";
 const END_MAGIC: [u8; 8] = *b"RFYSEND2";
 const END_MAGIC_1: [u8; 8] = *b"RFYSEND1";
@@ -59,8 +61,12 @@ pub(super) struct HeaderBody {
 
 impl HeaderBody {
     pub(super) fn encode_header(&self) -> Vec<u8> {
-        let used = self.cluster.as_ref().is_some_and(|cluster| !cluster.machine_versions().is_empty());
-        header_as(if used { WITH_VERSIONS } else { FORMAT }, &self.encode_to_vec())
+        let format = match &self.cluster {
+            Some(cluster) if cluster.format().number > 1 => WITH_FORMATS,
+            Some(cluster) if !cluster.machine_versions().is_empty() => WITH_VERSIONS,
+            _ => FORMAT,
+        };
+        header_as(format, &self.encode_to_vec())
     }
 
     /// Reads and checks a file's header; returns it and its length.
@@ -81,7 +87,7 @@ impl HeaderBody {
             return Err(corrupt(path, "the checksum of the snapshot's header does not match"));
         }
         let format = u32_at(&start, 8);
-        if format > WITH_VERSIONS {
+        if format > WITH_FORMATS {
             return Err(too_new(path, format));
         }
         let body = HeaderBody::decode(covered.get(HEADER_START..).unwrap_or_default());

@@ -106,6 +106,9 @@ struct JoinWire {
     /// The versions of the state machine that the node's program knows.
     #[prost(message, repeated, tag = "5")]
     versions: Vec<MachineVersion>,
+    /// The newest library format that the node supports. 0 means 1.
+    #[prost(uint32, tag = "6")]
+    format: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -354,12 +357,13 @@ fn request_to_wire(request: &Request) -> RequestWire {
             RequestWire::Query(QueryWire { data: data.to_vec(), not_before: *not_before, seen: *seen })
         }
         Request::ReserveId { addr } => RequestWire::ReserveId(addr.clone()),
-        Request::Join { id, addr, directory, learner, versions } => RequestWire::Join(JoinWire {
+        Request::Join { id, addr, directory, learner, versions, format } => RequestWire::Join(JoinWire {
             id: *id,
             addr: addr.clone(),
             directory: directory.clone(),
             learner: *learner,
             versions: versions.clone(),
+            format: *format,
         }),
         Request::SetVersion(number) => RequestWire::SetVersion(*number),
         Request::ChangeMembers(changes) => {
@@ -387,8 +391,8 @@ fn request_from_wire(request: RequestWire) -> Result<Request> {
             Request::Query(Query { data: data.into(), not_before, seen })
         }
         RequestWire::ReserveId(addr) => Request::ReserveId { addr },
-        RequestWire::Join(JoinWire { id, addr, directory, learner, versions }) => {
-            Request::Join { id, addr, directory, learner, versions }
+        RequestWire::Join(JoinWire { id, addr, directory, learner, versions, format }) => {
+            Request::Join { id, addr, directory, learner, versions, format }
         }
         RequestWire::SetVersion(number) => Request::SetVersion(number),
         RequestWire::ChangeMembers(ChangesWire { changes }) => {
@@ -562,7 +566,7 @@ mod tests {
             (any::<u64>(), any::<String>(), any::<Vec<u8>>(), any::<bool>(), prop::collection::vec(1..9u32, 0..4))
                 .prop_map(|(id, addr, directory, learner, numbers)| {
                     let versions = numbers.iter().map(|number| MachineVersion { number: *number, hash: id, since: 0 });
-                    Request::Join { id, addr, directory, learner, versions: versions.collect() }
+                    Request::Join { id, addr, directory, learner, versions: versions.collect(), format: id as u32 }
                 }),
             any::<u32>().prop_map(Request::SetVersion),
             prop::collection::vec(any_change(), 0..5).prop_map(Request::ChangeMembers),

@@ -112,6 +112,9 @@ impl BatchBuilder<'_> {
                 }
             }
             return false;
+        } else if context.is_some_and(|c| c.kind == EntryKind::SetFormat) && !self.result.batch.entries.is_empty() {
+            // All commands of a batch have the same library format.
+            return false;
         } else if context.is_none() && is_too_new(entry) {
             self.result.too_new = Some(entry.index);
             return false;

@@ -6,6 +6,7 @@
 use prost::Message as _;
 
 use crate::known_bugs::{self, Bug};
+use crate::library_format::{self, format_of};
 use crate::log_cache::entry_context::{is_conf_change, is_too_new, Context, EntryKind, Founding};
 use crate::membership::change::{self, AwaitedGoals};
 use crate::requests::operation::Operation;
@@ -24,6 +25,7 @@ impl Core {
         let mut bytes = 0u64;
         let mut newest_time = self.time_us;
         let mut too_new = None;
+        let mut unsupported = None;
         self.raw.store().for_each(from, upto, |entry| {
             bytes = bytes.saturating_add(entry.data.len() as u64);
             if is_conf_change(entry) {
@@ -32,14 +34,20 @@ impl Core {
                 }
             } else if let Some(context) = Context::of(entry) {
                 newest_time = newest_time.max(context.time_us);
+                if context.kind == EntryKind::SetFormat && !known_bugs::on(Bug::AppliesUnknownFormats) {
+                    unsupported = Some((entry.index, format_of(entry))).filter(|(_, new)| *new > self.config.format);
+                }
                 if !context.kind.is_of_machine() || (context.kind == EntryKind::OpenSession && !self.cluster.sessions) {
                     ours.push(entry.clone());
                 }
             } else if is_too_new(entry) {
                 too_new = Some(entry.index);
             }
-            too_new.is_none()
+            too_new.is_none() && unsupported.is_none()
         });
+        if let Some((index, format)) = unsupported {
+            return self.fail(library_format::too_new(self.id, self.config.format, format).with_index(index));
+        }
         if let Some(index) = too_new {
             return self.stop_at_newer(index);
         }
@@ -121,6 +129,7 @@ impl Core {
             }
             Some(EntryKind::RollCall) => self.apply_roll_call(entry),
             Some(EntryKind::SetVersion) => self.apply_version(entry, request),
+            Some(EntryKind::SetFormat) => self.apply_format(entry),
             Some(EntryKind::OpenSession) if !self.cluster.sessions => {
                 let mut cluster = (*self.cluster).clone();
                 cluster.sessions = true;

@@ -356,10 +356,11 @@ impl Core {
         batch.id = id;
         batch.last_index = last_index;
         batch.last_term = last_term;
+        let index = batch.entries.first().map_or(last_index.saturating_add(1), |entry| entry.index);
         if !self.config.versions.is_empty() {
-            let index = batch.entries.first().map_or(last_index.saturating_add(1), |entry| entry.index);
             batch.version = self.cluster.machine_version_at(index).number;
         }
+        batch.format = (self.config.format > 1).then(|| self.cluster.format_at(index).number);
         self.pipeline.outstanding.push_back(Outstanding::Apply { id, last_index, wanted, named, sets_version });
         self.out.machine.push(MachineRequest::Apply(batch));
         true

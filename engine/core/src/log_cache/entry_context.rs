@@ -46,6 +46,9 @@ pub enum EntryKind {
     /// Brings a version of the state machine into force (S22 versions). Data:
     /// [`crate::types::machine_version::MachineVersion`].
     SetVersion,
+    /// Activates a library format (S24, library format). Data:
+    /// [`crate::types::machine_version::MachineVersion`].
+    SetFormat,
     /// The roll call: the members' newest starts, as the leader notes them (S21 older copies).
     /// Data: [`crate::types::roll_call::RollCall`].
     RollCall,
@@ -64,6 +67,7 @@ impl EntryKind {
             EntryKind::OpenSession => 7,
             EntryKind::CloseSession => 8,
             EntryKind::SetVersion => 9,
+            EntryKind::SetFormat => 10,
             EntryKind::RollCall => 128,
         }
     }
@@ -80,6 +84,7 @@ impl EntryKind {
             7 => EntryKind::OpenSession,
             8 => EntryKind::CloseSession,
             9 => EntryKind::SetVersion,
+            10 => EntryKind::SetFormat,
             128 => EntryKind::RollCall,
             _ => return None,
         })
@@ -226,7 +231,7 @@ mod tests {
     fn what_only_a_newer_version_can_apply_is_known_by_its_first_bytes() {
         let entry = |context: &[u8]| Entry { context: EntryContext::from_slice(context), ..Entry::default() };
         for (context, too_new) in
-            [(&[][..], false), (&[1], false), (&[1, 9], false), (&[1, 10], true), (&[1, 128], false), (&[2, 0], true)]
+            [(&[][..], false), (&[1], false), (&[1, 10], false), (&[1, 11], true), (&[1, 128], false), (&[2, 0], true)]
         {
             assert_eq!(is_too_new(&entry(context)), too_new, "{context:?}");
         }

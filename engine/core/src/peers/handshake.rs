@@ -58,6 +58,7 @@ impl Core {
             history: self.history().map(Box::new),
             versions: self.told_versions(),
             language: self.config.language.clone(),
+            format: self.config.format,
         }
     }
 
@@ -88,7 +89,12 @@ impl Core {
     }
 
     fn check_hello(&mut self, hello: &Hello) -> (Verdict, String) {
-        let checks = [Core::identify, Core::check_history, |core: &mut Core, hello: &Hello| core.check_versions(hello)];
+        let checks = [
+            Core::identify,
+            Core::check_history,
+            |core: &mut Core, hello: &Hello| core.check_format(hello),
+            |core: &mut Core, hello: &Hello| core.check_versions(hello),
+        ];
         let refusal =
             checks.into_iter().map(|check| check(self, hello)).find(|(verdict, _)| *verdict != Verdict::Accepted);
         refusal.unwrap_or((Verdict::Accepted, String::new()))

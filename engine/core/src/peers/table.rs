@@ -37,6 +37,8 @@ pub(crate) struct PeerInfo {
     pub past: Option<History>,
     /// The versions of the state machine that the peer's program knows (S22, versions).
     pub versions: Vec<MachineVersion>,
+    /// The newest library format that the peer supports (S24, library format).
+    pub format: u32,
     /// The language in which the peer's state machine runs; empty if the peer has not said it.
     pub language: String,
     pub at: Micros,
@@ -172,6 +174,7 @@ impl Core {
                 && hello.found.is_empty(),
             past: hello.history.as_deref().map(History::without_calls),
             versions: machine_versions::kept(hello),
+            format: hello.format.max(1),
             language: language_name(&hello.language),
             at: self.now,
             connected: before.is_some_and(|s| s.connected),

@@ -158,9 +158,10 @@ impl Core {
                 // it joins.
                 _ => self.reserve_id(token, addr, timeout),
             },
-            Request::Join { id, addr, directory, learner, versions } => {
+            Request::Join { id, addr, directory, learner, versions, format } => {
                 let operation = Operation::Change(Change::join(id, &addr, &directory, learner));
-                self.accept_within_limits(self.check_joiner(id, &versions), token, operation, timeout);
+                let allowed = self.check_peer_format(id, format).and_then(|()| self.check_joiner(id, &versions));
+                self.accept_within_limits(allowed, token, operation, timeout);
             }
             Request::SetVersion(number) => self.accept(token, Operation::SetVersion(number), timeout),
             Request::ChangeMembers(changes) => self.accept(token, Operation::Change(Change::of(&changes)), timeout),

@@ -478,6 +478,9 @@ impl Core {
             self.refuse_peer(from, "its snapshot is not the one its message names".into());
             return;
         }
+        if let Err(error) = self.check_own_format(&meta.cluster) {
+            return self.fail(error);
+        }
         let sessions = match Sessions::decode(sessions, self.config.max_sessions, meta.index) {
             Ok(sessions) => sessions,
             Err(reason) => return self.refuse_peer(from, format!("a snapshot was dropped: {reason}")),

@@ -133,6 +133,10 @@ pub struct ClusterState {
     /// clusters).
     #[prost(bytes = "vec", repeated, tag = "16")]
     recovered_from: Vec<Vec<u8>>,
+    /// All changes of the library format, oldest first. Empty while format 1 is active (S24,
+    /// library format).
+    #[prost(message, repeated, tag = "19")]
+    formats: Vec<MachineVersion>,
     /// The `cluster_id` that the initial members were started with; empty if it is not known.
     #[prost(string, tag = "20")]
     pub cluster_id: String,
@@ -326,13 +330,27 @@ impl ClusterState {
     /// The version in which the command at this index is applied. Everything up to there has to be
     /// in this state.
     pub fn machine_version_at(&self, index: u64) -> MachineVersion {
-        let found = self.machine.iter().rev().find(|version| version.since < index);
-        found.copied().unwrap_or(MachineVersion::FIRST)
+        active_at(&self.machine, index)
     }
 
     /// Brings a version of the state machine into force, from `version.since` on.
     pub fn set_machine_version(&mut self, version: MachineVersion) {
         self.machine.push(version);
+    }
+
+    /// The library format that is active after everything in this state.
+    pub fn format(&self) -> MachineVersion {
+        self.formats.last().copied().unwrap_or(MachineVersion::FIRST)
+    }
+
+    /// The library format of the command at this index, which this state must cover.
+    pub fn format_at(&self, index: u64) -> MachineVersion {
+        active_at(&self.formats, index)
+    }
+
+    /// Activates a library format for the commands after `format.since`.
+    pub fn set_format(&mut self, format: MachineVersion) {
+        self.formats.push(format);
     }
 
     pub fn incarnation(&self) -> Option<Uid> {
@@ -342,6 +360,11 @@ impl ClusterState {
     pub fn recorded_directory(&self, id: NodeId) -> Option<Uid> {
         Uid::from_bytes(&self.member(id)?.directory)
     }
+}
+
+/// Returns the last of these changes that precedes `index`.
+fn active_at(changes: &[MachineVersion], index: u64) -> MachineVersion {
+    changes.iter().rev().find(|change| change.since < index).copied().unwrap_or(MachineVersion::FIRST)
 }
 
 #[cfg(test)]

@@ -138,6 +138,13 @@ pub struct Config {
     pub versions: Vec<MachineVersion>,
     /// Whether the next version comes into force by itself, as soon as every member knows it.
     pub activate_versions: bool,
+    /// The newest library format that the state machine supports (S24, library format).
+    pub format: u32,
+    /// Whether this node may raise the library format of an existing cluster. A state machine can keep
+    /// this off until it has recognised the log as its own.
+    pub activate_format: bool,
+    /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
+    pub reserved_prefix: Vec<u8>,
     /// Whether the program's state machine answers queries.
     pub answers_queries: bool,
     /// The programming language in which the state machine runs, with the version on which its
@@ -229,6 +236,9 @@ impl Default for Config {
             accept_older_copy: false,
             versions: Vec::new(),
             activate_versions: false,
+            format: 1,
+            activate_format: true,
+            reserved_prefix: Vec::new(),
             answers_queries: false,
             language: String::new(),
             machine_batches: 3,
@@ -246,6 +256,18 @@ impl Default for Config {
 
 fn number(name: &str, value: &str) -> Result<u64> {
     value.parse().map_err(|_| Error::config(name, format!("{value:?} is not a whole number of 0 or more")))
+}
+
+fn format_number(name: &str, value: &str) -> Result<u32> {
+    let number = value.parse().ok().filter(|number| *number > 0);
+    number.ok_or_else(|| Error::config(name, format!("{value:?} is not a library format; use an integer from 1")))
+}
+
+fn hex(name: &str, value: &str) -> Result<Vec<u8>> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from((digit(pair.first()?)? << 4) | digit(pair.get(1)?)?).ok();
+    let bytes: Option<Vec<u8>> = value.as_bytes().chunks(2).map(byte).collect();
+    bytes.ok_or_else(|| Error::config(name, format!("{value:?} is not hexadecimal; use two digits per byte")))
 }
 
 fn boolean(name: &str, value: &str) -> Result<bool> {
@@ -351,6 +373,9 @@ impl Config {
             "terminate_on_remove" => self.terminate_on_remove = boolean(name, value)?,
             "versions" => self.versions = machine_version::parse(name, value)?,
             "activate_versions" => self.activate_versions = boolean(name, value)?,
+            "format" => self.format = format_number(name, value)?,
+            "activate_format" => self.activate_format = boolean(name, value)?,
+            "reserved_prefix" => self.reserved_prefix = hex(name, value)?,
             "answers_queries" => self.answers_queries = boolean(name, value)?,
             "language" => self.language = language(name, value)?,
             "accept_older_copy" => self.accept_older_copy = boolean(name, value)?,
@@ -364,7 +389,8 @@ impl Config {
     pub fn change(&mut self, name: &str, value: &str) -> Result<()> {
         let mut changed = self.clone();
         changed.set(name, value)?;
-        if !CHANGEABLE.contains(&name) {
+        // The state machine sets `activate_format` itself, so it is not offered to operators.
+        if !CHANGEABLE.contains(&name) && name != "activate_format" {
             return Err(Error::config(
                 name,
                 format!(

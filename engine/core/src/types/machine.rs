@@ -49,6 +49,9 @@ pub struct ApplyBatch {
     /// The version of the state machine in which these commands are applied; 0 if the program names
     /// no versions. A batch without commands brings this version into force (S22, versions).
     pub version: u32,
+    /// The library format in which these commands are applied (S24, library format). `None` if the
+    /// state machine only supports format 1.
+    pub format: Option<u32>,
     pieces: Vec<Arc<Vec<Entry>>>,
     bytes: usize,
 }

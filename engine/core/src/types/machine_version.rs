@@ -6,7 +6,7 @@ use crate::types::error::{Error, Result};
 /// The most versions that one program may know.
 pub const MAX_KNOWN: usize = 64;
 
-/// A version of the state machine.
+/// A version of the state machine, or a library format (S24, library format).
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct MachineVersion {
     #[prost(uint32, tag = "1")]

@@ -102,6 +102,8 @@ pub enum Request {
         learner: bool,
         /// The versions of the state machine that the node's program knows (S22, versions).
         versions: Vec<MachineVersion>,
+        /// The newest library format that the node supports. 0 means 1 (S24, library format).
+        format: u32,
     },
     ChangeMembers(Vec<MemberChange>),
     /// Brings this version of the state machine into force. The reply comes when the state machine
@@ -124,6 +126,17 @@ pub enum Request {
 }
 
 impl Request {
+    /// Whether the request proposes a command that starts with this prefix. An empty prefix reserves
+    /// nothing.
+    pub fn is_reserved(&self, prefix: &[u8]) -> bool {
+        match self {
+            Request::Propose(data) | Request::ProposeInSession(_, data) => {
+                !prefix.is_empty() && data.starts_with(prefix)
+            }
+            _ => false,
+        }
+    }
+
     /// The length of the command or query that the request carries; 0 if it carries none.
     pub fn command_bytes(&self) -> usize {
         match self {

@@ -57,6 +57,9 @@ pub struct Status {
     /// The versions of the state machine. `None` where nobody uses versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<VersionStatus>,
+    /// The library format. `None` if no member is known to support a format above 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<FormatStatus>,
     /// The programming languages in which the members' state machines run, in words. `None` as long
     /// as this node knows of one alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,6 +78,18 @@ pub struct VersionStatus {
     /// as before, until the version is set once more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refused: bool,
+}
+
+/// The library format, as a node knows it (S24, library format).
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct FormatStatus {
+    pub active: u32,
+    /// The index of the entry that activated the format; 0 for format 1.
+    pub since_index: u64,
+    /// The newest format that each member has announced to this node.
+    pub supported: BTreeMap<NodeId, u32>,
+    /// The members that block a newer format, because they lack it or are not connected.
+    pub waiting_for: Vec<NodeId>,
 }
 
 /// An event that a program may want to react to.

@@ -65,6 +65,9 @@ pub struct Hello {
     /// program does not say it, and from a release that does not send it.
     #[prost(string, tag = "15")]
     pub language: String,
+    /// The newest library format that the speaker supports. 0 means 1 (S24, library format).
+    #[prost(uint32, tag = "19")]
+    pub format: u32,
     /// The random number of a cluster that a fresh founder has itself found at an address of its
     /// `peers`, 16 bytes; empty if it has found none.
     #[prost(bytes = "vec", tag = "20")]
@@ -101,7 +104,7 @@ pub enum Verdict {
     Removed = 4,
     /// The speaker has reached another node than it meant to, or uses the listener's own id.
     WrongNode = 5,
-    /// The two nodes have no common protocol version.
+    /// The two nodes have no common protocol version, or the speaker lacks the active library format.
     Version = 6,
     /// The speaker's directory is an older copy. Sent only to speakers that send their history.
     WentBack = 7,

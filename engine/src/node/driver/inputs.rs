@@ -153,6 +153,7 @@ impl Driver {
             directory: self.core.directory().to_bytes(),
             learner: false,
             versions: self.options.config.versions.clone(),
+            format: self.options.config.format,
         };
         let (inbox, tls) = (self.inbox.clone(), self.tls.clone());
         let task = tokio::spawn(async move {

@@ -192,6 +192,7 @@ mod tests {
             error: None,
             uptime: None,
             versions: None,
+            format: None,
             languages: None,
         }
     }

@@ -122,6 +122,11 @@ impl Driver {
                 self.core.snapshot_sent(to, result.is_ok());
             }
             Incoming::Call { request, timeout, answer } => {
+                if request.is_reserved(&self.options.config.reserved_prefix) {
+                    let text = "this command is reserved for cluster members, and clients cannot propose it; use the public commands of the state machine";
+                    let _ = answer.send(Err(Error::not_done(ErrorCode::InvalidArgument, text).lasting()));
+                    return;
+                }
                 let token = self.next_token;
                 self.next_token = self.next_token.wrapping_add(1).max(FIRST_INTERNAL_TOKEN);
                 self.waiters.insert(token, answer);

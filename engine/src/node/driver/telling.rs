@@ -156,7 +156,9 @@ impl Driver {
         let cluster = self.core.incarnation();
         // The clients are told of their cluster before anything in it is answered.
         let founded = cluster != self.told_cluster;
-        if self.status_due || founded || now.duration_since(self.status_at) > Duration::from_millis(200) {
+        let format = self.core.cluster().format();
+        let upgraded = format.number > status.format.as_ref().map_or(1, |published| published.active);
+        if self.status_due || founded || upgraded || now.duration_since(self.status_at) > Duration::from_millis(200) {
             (self.status_due, self.told_cluster) = (false, cluster);
             self.status_at = now;
             *status = self.core.status();
@@ -168,6 +170,12 @@ impl Driver {
             status.commit_index = at.commit;
             status.applied_index = at.applied;
             status.snapshot_index = at.snapshot;
+        }
+        drop(status);
+        if upgraded {
+            self.log(slog::Level::Info, "raft", || {
+                format!("library format {} is active since index {}", format.number, format.since)
+            });
         }
     }
 }

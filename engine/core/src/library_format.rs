@@ -1,0 +1,144 @@
+//! The library format (S24, library format): a cluster-wide version for the commands that the
+//! library's own state machines define. It is independent of the state machine's version (S22,
+//! versions), but is recorded the same way: an entry changes it, and the cluster state keeps each
+//! change with its index.
+//!
+//! ```text
+//!  leader: is every member connected, and does each support a newer format? ── yes ──► entry
+//!  each node, at that entry: is the format supported here? ─┬─ yes ─► later commands use it
+//!                                                           └─ no ──► the node stops
+//! ```
+//!
+//! The first check keeps the cluster available, and the second keeps the data safe. Releases that
+//! predate formats stop at the entry too, because they do not know its kind. They would ignore the
+//! format in a snapshot, so the handshake rejects them once it is active.
+
+use prost::Message as _;
+
+use crate::known_bugs::{self, Bug};
+use crate::log_cache::entry_context::EntryKind;
+use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::entry::Entry;
+use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::machine_version::MachineVersion;
+use crate::types::status::FormatStatus;
+use crate::types::wire::{Hello, Verdict};
+use crate::Core;
+
+/// Returns the format that an [`EntryKind::SetFormat`] entry activates, or 0 if it is malformed.
+pub(crate) fn format_of(entry: &Entry) -> u32 {
+    MachineVersion::decode(entry.data.as_ref()).map_or(0, |format| format.number)
+}
+
+/// Explains why a node that supports formats up to `supported` cannot be a member.
+fn unsupported(node: NodeId, supported: u32, active: u32) -> String {
+    format!(
+        "the cluster uses library format {active}, but node {node} only supports format {}; run the same application and raftify release \
+         on node {node} as on the other members (the format cannot be downgraded)",
+        supported.max(1)
+    )
+}
+
+/// The error that stops a node which does not support the active format.
+pub(crate) fn too_new(node: NodeId, supported: u32, active: u32) -> Error {
+    Error::unknown(ErrorCode::FormatTooNew, unsupported(node, supported, active))
+}
+
+impl Core {
+    /// Fails if this node does not support the format of a stored or received cluster state.
+    pub(crate) fn check_own_format(&self, cluster: &ClusterState) -> Result<()> {
+        match cluster.format().number {
+            active if active > self.config.format => Err(too_new(self.id, self.config.format, active)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if another node, which supports formats up to `supported`, lacks the active one.
+    pub(crate) fn check_peer_format(&self, peer: NodeId, supported: u32) -> Result<()> {
+        let active = self.cluster.format().number;
+        if active <= supported.max(1) || known_bugs::on(Bug::AcceptsOlderFormats) {
+            return Ok(());
+        }
+        Err(Error::not_done(ErrorCode::Membership, unsupported(peer, supported, active)).lasting())
+    }
+
+    pub(crate) fn check_format(&self, hello: &Hello) -> (Verdict, String) {
+        match self.check_peer_format(hello.node_id, hello.format) {
+            Ok(()) => (Verdict::Accepted, String::new()),
+            Err(error) => (Verdict::Version, error.message),
+        }
+    }
+
+    /// The newest format that a member has announced. `None` if it never sent a handshake.
+    fn announced_format(&self, id: NodeId) -> Option<u32> {
+        match id == self.id {
+            true => Some(self.config.format),
+            false => self.peers.info(id).map(|info| info.format),
+        }
+    }
+
+    /// The newest format that a member can be relied on to support. A disconnected member may come
+    /// back with any release, so it counts as format 1. During the bootstrap a handshake is enough,
+    /// because connections may still be opening.
+    fn reliable_format(&self, id: NodeId) -> u32 {
+        let connected = id == self.id || self.peers.info(id).is_some_and(|info| info.connected);
+        self.announced_format(id).filter(|_| connected || self.cluster.incarnation.is_empty()).unwrap_or(1)
+    }
+
+    /// On the leader, appends an entry for the newest format that all members support. In a new
+    /// cluster it directly follows the founding entry, so it precedes the first command.
+    pub(crate) fn raise_format(&mut self) {
+        let active = self.cluster.format().number;
+        // A pending membership change may add a node that has not announced its format yet.
+        if active >= self.config.format || !self.takes_proposals() || self.raw.raft.has_pending_conf() {
+            return;
+        }
+        // The change cannot be undone, so the state machine must first get through the existing log.
+        // Otherwise a release that fails on these data would lock out the one that wrote them.
+        let proven = self.config.activate_format && self.pipeline.stands_at() >= self.raw.raft.pending_conf_index;
+        if !proven && !self.cluster.incarnation.is_empty() {
+            return;
+        }
+        let common = self.cluster.members().iter().map(|member| self.reliable_format(member.id)).min().unwrap_or(1);
+        let proposal = (self.raw.raft.term, common);
+        if common > active && proposal > self.proposed_format {
+            let format = MachineVersion { number: common, ..MachineVersion::FIRST };
+            if self.append_own_entry(EntryKind::SetFormat, format.encode_to_vec()) {
+                self.proposed_format = proposal;
+            }
+        }
+    }
+
+    /// Activates the entry's format, unless an earlier entry has already reached it.
+    pub(crate) fn apply_format(&mut self, entry: &Entry) {
+        let number = format_of(entry);
+        if number > self.cluster.format().number {
+            let mut cluster = ClusterState::clone(&self.cluster);
+            cluster.set_format(MachineVersion { number, hash: 0, since: entry.index });
+            self.set_cluster(entry.index, cluster);
+        }
+    }
+
+    /// Disconnects peers that lack the active format, so that their next handshake tells them why
+    /// they are rejected.
+    pub(crate) fn disconnect_older_formats(&mut self) {
+        let active = self.cluster.format().number;
+        let older = self.peers.infos.iter().filter(|(_, info)| info.format < active);
+        self.out.disconnect.extend(older.map(|(id, _)| *id));
+    }
+
+    /// `None` if no member is known to support a format above 1.
+    pub(crate) fn format_status(&self) -> Option<FormatStatus> {
+        let members = || self.cluster.members().iter().map(|member| member.id);
+        let supported = members().chain([self.id]).filter_map(|id| Some((id, self.announced_format(id)?)));
+        let supported: std::collections::BTreeMap<NodeId, u32> = supported.collect();
+        let newest = supported.values().copied().max().filter(|newest| *newest > 1)?;
+        let MachineVersion { number: active, since: since_index, .. } = self.cluster.format();
+        let waiting_for = members().filter(|id| active < newest && self.reliable_format(*id) < newest).collect();
+        Some(FormatStatus { active, since_index, supported, waiting_for })
+    }
+}
+
+#[cfg(test)]
+#[path = "library_format_tests.rs"]
+mod tests;

@@ -1,0 +1,140 @@
+//! Tests of S24 (library format) on one core. `engine/sim/rules.rs` has those with whole clusters.
+
+use raft::eraftpb::{Message, MessageType};
+
+use super::*;
+use crate::log_cache::entry_context::{Context, Origin};
+use crate::peers::handshake_tests::stranger;
+use crate::test_cores::{command, follower, founders, leader, log, lone_leader, message, options, sent, snapshot};
+use crate::types::cluster::Uid;
+use crate::types::error::Committed;
+use crate::types::machine::{MachineAnswer, MachineRequest};
+use crate::types::request::Request;
+use crate::{Config, CoreOptions, IncomingMessage};
+
+fn handshake(core: &mut Core, id: NodeId, format: u32) -> Verdict {
+    let hello = Hello { to: 1, format, directory: Uid(id.into()).to_bytes(), ..stranger(id, Some(Uid(9))) };
+    Verdict::try_from(core.receive_hello(&hello).verdict).unwrap()
+}
+
+fn set_format(index: u64, number: u32) -> Entry {
+    let origin = Origin { node: 9, start: 9, sequence: u64::MAX };
+    let context = Context { kind: EntryKind::SetFormat, time_us: 0, origin }.encode();
+    let data = MachineVersion { number, ..MachineVersion::FIRST }.encode_to_vec().into();
+    Entry { context, data, ..command(index) }
+}
+
+/// Returns a cluster state in which format 2 was activated at index 15.
+fn upgraded() -> ClusterState {
+    let mut cluster = ClusterState::founding(&founders());
+    cluster.set_format(MachineVersion { number: 2, hash: 0, since: 15 });
+    cluster
+}
+
+#[test]
+fn s24_the_leader_proposes_the_newest_format_that_all_connected_members_support_once() {
+    // Node 3 is a learner. Columns: its format, whether it is connected, the proposed formats.
+    for (format, connected, expected) in
+        [(3, true, &[3][..]), (2, true, &[2]), (1, true, &[]), (0, true, &[]), (3, false, &[])]
+    {
+        let mut core = leader(3, true);
+        // The state machine counts as caught up.
+        core.raw.raft.pending_conf_index = 0;
+        let mut cluster = core.cluster().clone();
+        (cluster.voters, cluster.learners) = (vec![1, 2], vec![3]);
+        core.set_cluster(10, cluster);
+        core.config.format = 3;
+        for (id, format, connected) in [(2, 4, true), (3, format, connected)] {
+            assert_eq!(handshake(&mut core, id, format), Verdict::Accepted);
+            core.connected(id, connected);
+        }
+        (0..3).for_each(|_| drop(core.poll()));
+        let mut proposed = Vec::new();
+        core.raw.store().for_each(10, u64::MAX, |entry| {
+            proposed.extend(Context::of(entry).filter(|c| c.kind == EntryKind::SetFormat).map(|_| format_of(entry)));
+            true
+        });
+        assert_eq!(proposed, expected, "{format} {connected}");
+        assert!(core.status().format.unwrap().waiting_for.contains(&3));
+    }
+}
+
+#[test]
+fn s24_the_format_is_not_raised_before_the_state_machine_has_accepted_the_existing_log() {
+    for (replayed, activate_format) in [(true, true), (true, false), (false, true)] {
+        let mut core = if replayed { lone_leader() } else { leader(1, true) };
+        (core.config.format, core.config.activate_format) = (2, activate_format);
+        sent(&mut core);
+        assert_eq!(core.cluster().format().number == 2, replayed && activate_format, "{replayed} {activate_format}");
+    }
+}
+
+#[test]
+fn s24_a_durable_machine_that_is_behind_gets_each_command_in_its_own_format() {
+    let state = log(Some(snapshot(10, 2, &ClusterState::founding(&founders()))), (20, upgraded()), 20);
+    let config = Config { format: 2, ..Config::default() };
+    let mut core = Core::new(CoreOptions { config, machine_applied: Some(12), ..options(state) }).unwrap();
+    let mut batches = Vec::new();
+    for _ in 0..5 {
+        let actions = core.poll();
+        for fetch in actions.fetches {
+            let entry = |index| if index == 15 { set_format(index, 2) } else { command(index) };
+            core.fetched(fetch.id, (fetch.low..fetch.high).map(entry).collect());
+        }
+        for request in actions.machine {
+            let MachineRequest::Apply(batch) = request else { panic!("{request:?}") };
+            batches.push((batch.format, batch.entries.iter().map(|entry| entry.index).collect::<Vec<_>>()));
+            core.machine_answer(MachineAnswer::Applied { id: batch.id, outcomes: Vec::new() });
+        }
+    }
+    assert_eq!(batches, [(Some(1), vec![13, 14]), (Some(2), vec![16, 17, 18, 19, 20])]);
+}
+
+#[test]
+fn s24_a_node_stops_at_an_unsupported_format_and_a_later_entry_never_lowers_it() {
+    for supported in [2, 3] {
+        let mut core = follower();
+        core.config.format = supported;
+        let entries = [set_format(10, 3), set_format(11, 2), command(12)].map(|entry| Entry { term: 3, ..entry });
+        let head = Message { index: 9, log_term: 2, commit: 12, ..message(MessageType::MsgAppend, 2, 3) };
+        core.receive(2, IncomingMessage { head, entries: entries.into() });
+        let write = core.poll().writes.last().unwrap().number;
+        core.written(write);
+        match core.poll().stop {
+            Some(stop) => {
+                let error = stop.unwrap_err();
+                assert_eq!((supported, error.code, error.index), (2, ErrorCode::FormatTooNew, Some(10)));
+                assert_eq!(core.core_applied, 9);
+            }
+            None => assert_eq!((supported, core.cluster().format_at(12).number), (3, 3)),
+        }
+    }
+}
+
+#[test]
+fn s24_a_node_without_the_active_format_is_rejected_and_does_not_start() {
+    let mut core = leader(3, true);
+    core.config.format = 2;
+    assert_eq!([handshake(&mut core, 2, 2), handshake(&mut core, 3, 0)], [Verdict::Accepted; 2]);
+    core.apply_format(&set_format(10, 2));
+    assert_eq!(core.poll().disconnect, [3]);
+    assert_eq!([0, 1, 2].map(|format| handshake(&mut core, 3, format) == Verdict::Version), [true, true, false]);
+    let (addr, directory) = ("h:4".into(), vec![4; 16]);
+    core.submit(1, Request::Join { id: 4, addr, directory, learner: false, versions: vec![], format: 0 }, None);
+    let error = core.poll().completions.remove(0).result.unwrap_err();
+    assert_eq!((error.code, error.committed), (ErrorCode::Membership, Committed::No));
+    let started = Core::new(options(log(None, (20, upgraded()), 20)));
+    assert_eq!(started.err().map(|error| error.code), Some(ErrorCode::FormatTooNew));
+}
+
+#[test]
+fn the_format_and_the_reserved_prefix_are_validated() {
+    let mut config = Config::default();
+    config.set("reserved_prefix", "00fF").unwrap();
+    assert_eq!(config.reserved_prefix, [0, 255]);
+    for (name, value) in
+        [("format", "0"), ("format", ""), ("reserved_prefix", "f"), ("reserved_prefix", "+f"), ("reserved_prefix", "é")]
+    {
+        assert_eq!(config.set(name, value).unwrap_err().field.as_deref(), Some(name), "{value}");
+    }
+}
