@@ -39,7 +39,7 @@ use cluster::Cluster;
 use direct::{FirstSending, Unfinished};
 use running::Running;
 use session::Session;
-use session_window::WINDOW;
+use session_window::{CommandSlot, WINDOW};
 
 use crate::address;
 use crate::error::{Committed, Error, ErrorCode, Result};
@@ -228,8 +228,8 @@ impl Client {
     }
 
     /// Gives up an accepted request. It is not sent again, and completes with `Closed` unless it
-    /// already has an answer. In a session the command can no longer be applied once a later
-    /// command has been.
+    /// already has an answer. In a session the command can no longer be applied once a command
+    /// that was submitted after this call has been.
     pub fn withdraw(&self, token: Token) {
         let _ = self.inputs.send(Input::Withdraw(token));
     }
@@ -375,11 +375,28 @@ fn timeout_of(request: &Request, timeout: Timeout, default: Duration) -> Option<
 /// Carries one request from its acceptance to its end.
 async fn see_through(
     asking: &Asking,
-    unfinished: Unfinished,
+    mut unfinished: Unfinished,
     closing: &mut watch::Receiver<bool>,
     withdrawn: oneshot::Receiver<()>,
 ) -> Result<Reply> {
-    let Unfinished { request, timeout, accepted, first, .. } = unfinished;
+    let mut slot = unfinished.first.as_mut().and_then(|first| first.slot.take());
+    let result = outcome_of(asking, unfinished, &mut slot, closing, withdrawn).await;
+    if let (Some(slot), Err(Error { committed: Committed::Unknown, .. })) = (slot, &result) {
+        slot.abandon();
+    }
+    result
+}
+
+/// Sends a request until it has a final answer, its deadline passes, or it is given up. `slot` holds
+/// the number of a session's command.
+async fn outcome_of(
+    asking: &Asking,
+    unfinished: Unfinished,
+    slot: &mut Option<CommandSlot>,
+    closing: &mut watch::Receiver<bool>,
+    withdrawn: oneshot::Receiver<()>,
+) -> Result<Reply> {
+    let Unfinished { token, request, timeout, accepted, first } = unfinished;
     let request = &request;
     // A deadline too far away to be represented counts as none.
     let deadline = timeout.and_then(|t| accepted.checked_add(t));
@@ -393,7 +410,7 @@ async fn see_through(
     let answered = async {
         match request {
             Request::ProposeInSession(_, data) => {
-                in_session(&asking.cluster, &asking.session, data, deadline, &progress, first).await
+                in_session(asking, token, slot, data, deadline, &progress, first).await
             }
             Request::ReserveId { .. } => {
                 attempts(&asking.cluster, &ClientCall::Harmless(request), deadline, &progress, first).await
@@ -434,8 +451,9 @@ async fn see_through(
 /// Sends a command in a session until its outcome is known. If the cluster has forgotten the
 /// session, the command is sent in a new one, unless it may have been applied in the old one.
 async fn in_session(
-    cluster: &Arc<Cluster>,
-    session: &Arc<Session>,
+    Asking { cluster, session, .. }: &Asking,
+    token: Token,
+    held: &mut Option<CommandSlot>,
     data: &Bytes,
     deadline: Option<Instant>,
     progress: &Progress,
@@ -443,34 +461,35 @@ async fn in_session(
 ) -> Result<Reply> {
     let mut backoff = BACKOFF_MIN;
     loop {
-        let slot = match first.as_mut().and_then(|first| first.slot.take()) {
+        let slot = match held {
             Some(slot) => slot,
-            None => session.take(cluster).await?,
+            None => held.insert(session.take(cluster, token).await?),
         };
-        let call = ClientCall::InSession(&slot, data);
+        let call = ClientCall::InSession(slot, data);
         let result = attempts(cluster, &call, deadline, progress, first.take()).await;
         match result {
             Err(error) if error.code == ErrorCode::SessionExpired && error.committed == Committed::No => {
-                session.expired(&slot);
+                session.expired(slot);
             }
             result => return result,
         }
         // The wait slows this loop down. If there are more clients than the cluster keeps sessions
         // for, they would otherwise displace each other's sessions as fast as they can ask.
-        drop(slot);
+        *held = None;
         sleep(jitter(backoff)).await;
         backoff = backoff.saturating_mul(2).min(BACKOFF_MAX);
     }
 }
 
 /// Returns the error of a command whose deadline passed before it was sent: there was no session
-/// yet, or no room in the session.
+/// yet, or the session gave out no number.
 fn never_sent(cluster: &Cluster, session: &Session, after: Duration) -> Error {
     let Some(opening) = session.opening() else {
-        return Error::not_done(
-            ErrorCode::Timeout,
-            format!("not sent within {after:?}: {WINDOW} commands from the oldest without an answer on are under way"),
-        );
+        let why = match session.holds_back() {
+            true => "it must follow a cancelled or timed-out command, and older commands have no answer yet".to_owned(),
+            false => format!("{WINDOW} commands from the oldest without an answer on are under way"),
+        };
+        return Error::not_done(ErrorCode::Timeout, format!("not sent within {after:?}: {why}"));
     };
     let error = overdue(cluster, &opening.progress, Committed::No, &Request::OpenSession, after);
     Error { message: format!("no session for this client: {}", error.message), ..error }

@@ -81,7 +81,7 @@ impl Direct {
             return Some(new);
         }
         let slot = match &new.request {
-            Request::ProposeInSession(_, data) => match asking.session.free_slot() {
+            Request::ProposeInSession(_, data) => match asking.session.free_slot(new.token) {
                 Some(slot) => Some((Request::ProposeInSession(slot.now(), data.clone()), slot)),
                 None => return Some(new),
             },

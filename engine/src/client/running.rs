@@ -166,6 +166,8 @@ impl Running {
     }
 
     fn withdraw(&mut self, token: Token) {
+        // The request's task ends later, but the next input may be the caller's next command.
+        self.asking.session.withdraw(token);
         if !self.under_way.contains_key(&token) {
             let one = self.direct.one(token);
             one.into_iter().for_each(|one| self.begin_task(one));

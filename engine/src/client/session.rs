@@ -6,6 +6,9 @@
 //! - A number belongs to one command only, and stays the same each time that command is sent.
 //! - `first_open` never passes a number whose command is still waited for.
 //! - No number is given out that lies [`WINDOW`] or more above the lowest that is waited for.
+//! - After a command was abandoned with an unknown outcome, no number is given out until `first_open`
+//!   has passed it. So the cluster rejects it once it has applied any command that was issued later.
+//!   A session is replaced only after the log has rejected it, which covers all of its commands.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +21,7 @@ use super::attempts::{attempt, attempts, ClientCall, Progress};
 use super::cluster::Cluster;
 use super::session_window::{CommandSlot, Open};
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{Reply, Request};
+use crate::request::{Reply, Request, Token};
 use crate::sys::locks::lock;
 
 /// How long the opening of a session goes on after its last waiting command has gone. It does not
@@ -68,20 +71,32 @@ pub(super) struct Session {
 impl Session {
     /// Returns a number for a command, once there is a session with room in it. Errors: why there
     /// can be no session; the command was not sent.
-    pub(super) async fn take(self: &Arc<Self>, cluster: &Arc<Cluster>) -> Result<CommandSlot> {
+    pub(super) async fn take(self: &Arc<Self>, cluster: &Arc<Cluster>, token: Token) -> Result<CommandSlot> {
         loop {
-            if let Some(slot) = self.open(cluster).await?.take().await {
+            if let Some(slot) = self.open(cluster).await?.take(token).await {
                 return Ok(slot);
             }
         }
     }
 
     /// Returns a number for a command, if the session is open, has room, and no other command waits.
-    pub(super) fn free_slot(&self) -> Option<CommandSlot> {
+    pub(super) fn free_slot(&self, token: Token) -> Option<CommandSlot> {
         match &*lock(&self.state) {
-            SessionState::Open(open) => open.free_slot(),
+            SessionState::Open(open) => open.free_slot(token),
             _ => None,
         }
+    }
+
+    /// Abandons the command of this request, if it has a number.
+    pub(super) fn withdraw(&self, token: Token) {
+        if let SessionState::Open(open) = &*lock(&self.state) {
+            lock(&open.window).withdraw(token);
+        }
+    }
+
+    /// Whether new commands wait because of an abandoned one.
+    pub(super) fn holds_back(&self) -> bool {
+        matches!(&*lock(&self.state), SessionState::Open(open) if lock(&open.window).holds_back())
     }
 
     /// Ends the session of this number, which the cluster has forgotten. Several commands may find
@@ -187,7 +202,7 @@ mod tests {
 
     fn taken(window: &mut Window, count: u64) {
         for _ in 0..count {
-            assert!(matches!(window.take(), Taken::Number(_)));
+            assert!(matches!(window.take(0), Taken::Number(_)));
         }
     }
 
@@ -195,10 +210,10 @@ mod tests {
     fn numbers_are_given_out_in_order_and_never_again() {
         let mut window = Window::default();
         for number in 1..=10 {
-            assert_eq!(window.take(), Taken::Number(number));
+            assert_eq!(window.take(0), Taken::Number(number));
             window.outstanding.remove(&number);
         }
-        assert_eq!((window.take(), window.first_open()), (Taken::Number(11), 11));
+        assert_eq!((window.take(0), window.first_open()), (Taken::Number(11), 11));
     }
 
     #[test]
@@ -216,22 +231,39 @@ mod tests {
     fn the_window_lies_above_the_lowest_that_is_waited_for() {
         let mut window = Window::default();
         taken(&mut window, WINDOW);
-        assert_eq!(window.take(), Taken::Full);
+        assert_eq!(window.take(0), Taken::Full);
         for later in 2..=WINDOW {
             window.outstanding.remove(&later);
-            assert_eq!(window.take(), Taken::Full, "{later}");
+            assert_eq!(window.take(0), Taken::Full, "{later}");
         }
         window.outstanding.remove(&1);
         taken(&mut window, WINDOW);
-        assert_eq!(window.take(), Taken::Full);
+        assert_eq!(window.take(0), Taken::Full);
+    }
+
+    #[test]
+    fn no_number_is_given_out_until_first_open_has_passed_an_abandoned_command() {
+        let mut window = Window::default();
+        for token in [11, 12, 13] {
+            window.take(token);
+        }
+        window.withdraw(99);
+        assert!(!window.holds_back(), "that request has no number");
+        window.withdraw(12);
+        assert_eq!(window.take(0), Taken::HeldBack);
+        window.outstanding.remove(&2);
+        assert_eq!(window.take(0), Taken::HeldBack);
+        window.outstanding.remove(&1);
+        assert_eq!((window.take(0), window.first_open()), (Taken::Number(4), 3));
     }
 
     #[test]
     fn one_that_has_expired_gives_out_no_more_numbers() {
         let mut window = Window::default();
         taken(&mut window, WINDOW);
+        window.abandon(2);
         window.expired = true;
-        assert_eq!(window.take(), Taken::Expired);
+        assert_eq!(window.take(0), Taken::Expired);
     }
 
     #[test]

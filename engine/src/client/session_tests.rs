@@ -414,6 +414,85 @@ fn a_deadline_lets_go_of_the_number_and_the_cluster_is_told() {
     });
 }
 
+/// Starts a node that does not answer the commands with these numbers.
+async fn node_ignoring(ledger: &Shared, ignored: &Arc<Mutex<Vec<u64>>>) -> Scripted {
+    let (ledger, ignored) = (Arc::clone(ledger), Arc::clone(ignored));
+    answering("127.0.0.1:0", None, move |request| match request {
+        Request::ProposeInSession(place, _) if lock(&ignored).contains(&place.sequence) => None,
+        _ => Some(lock(&ledger).carry_out(request)),
+    })
+    .await
+}
+
+/// Submits a command without a deadline, and waits until the node has it. Its token is its number.
+async fn submit_as(number: u64, asker: &Asker, node: &Scripted) {
+    asker.client.submit(number, propose(), Timeout::None).unwrap();
+    while !sequences(node).contains(&number) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[test]
+fn a_command_after_an_abandoned_one_waits_for_older_commands_until_its_deadline() {
+    in_runtime(async {
+        let (ledger, ignored) = (Shared::default(), Arc::new(Mutex::new(vec![1, 2])));
+        let node = node_ignoring(&ledger, &ignored).await;
+        let mut asker = asker(&[&node]);
+        submit_as(1, &asker, &node).await;
+        submit_as(2, &asker, &node).await;
+        asker.client.withdraw(2);
+        asker.client.submit(3, propose(), Timeout::None).unwrap();
+        assert_eq!(completions(&mut asker, 1).await.remove(0).unwrap_err().committed, Committed::Unknown);
+
+        let error = asker.ask(propose(), soon()).await.unwrap_err();
+        assert_eq!((error.code, error.committed, error.retryable()), (ErrorCode::Timeout, Committed::No, true));
+        assert!(error.message.contains("cancelled or timed-out command"), "{error}");
+        assert!(!sequences(&node).contains(&3));
+
+        lock(&ignored).clear();
+        assert_distinct(completions(&mut asker, 2).await, &ledger);
+        assert_eq!(lock(&ledger).first_open, 3);
+    });
+}
+
+#[test]
+fn a_command_submitted_right_after_a_withdrawal_invalidates_the_withdrawn_one() {
+    in_runtime(async {
+        let ledger = Shared::default();
+        let node = node_ignoring(&ledger, &Arc::new(Mutex::new((1..100).step_by(2).collect()))).await;
+        let mut asker = asker(&[&node]);
+        for withdrawn in (1..100).step_by(2) {
+            submit_as(withdrawn, &asker, &node).await;
+            asker.client.withdraw(withdrawn);
+            asker.client.submit(withdrawn + 1, propose(), Timeout::None).unwrap();
+            completions(&mut asker, 2).await;
+            assert_eq!(lock(&ledger).first_open, withdrawn + 1);
+        }
+    });
+}
+
+#[test]
+fn an_error_with_a_known_outcome_holds_no_command_back() {
+    in_runtime(async {
+        for error in [
+            Error::new(ErrorCode::ApplyFailed, Committed::Yes, "raised"),
+            Error::not_done(ErrorCode::ProposalTooLarge, "large"),
+        ] {
+            let (ledger, answer) = (Shared::default(), error.clone());
+            let node = answering("127.0.0.1:0", None, move |request| match request {
+                Request::ProposeInSession(InSession { sequence: 1, .. }, _) => None,
+                Request::ProposeInSession(InSession { sequence: 2, .. }, _) => Some(Err(answer.clone())),
+                _ => Some(lock(&ledger).carry_out(request)),
+            })
+            .await;
+            let mut asker = asker(&[&node]);
+            submit_as(1, &asker, &node).await;
+            assert_eq!(asker.ask(propose(), Timeout::None).await, Err(error));
+            assert_eq!(asker.ask(propose(), Timeout::None).await, applied(1).unwrap());
+        }
+    });
+}
+
 #[test]
 fn other_requests_need_no_session() {
     in_runtime(async {

@@ -1,12 +1,12 @@
 //! The sequence numbers of one open session: which are given out, and whether their commands are
 //! still waited for.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
-use crate::request::{InSession, SESSION_WINDOW};
+use crate::request::{InSession, Token, SESSION_WINDOW};
 use crate::sys::locks::lock;
 
 /// The span of numbers that may be under way at a time. The cluster keeps the outcome of each
@@ -17,8 +17,10 @@ pub(super) const WINDOW: u64 = SESSION_WINDOW;
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) next: u64,
-    /// The numbers whose commands are still waited for.
-    pub(super) outstanding: BTreeSet<u64>,
+    /// The numbers whose commands are still waited for, with the tokens of their requests.
+    pub(super) outstanding: BTreeMap<u64, Token>,
+    /// The highest number of an abandoned command that may still be applied, or 0 if there was none.
+    abandoned: u64,
     /// Set once the cluster has forgotten the session.
     pub(super) expired: bool,
 }
@@ -27,31 +29,57 @@ pub(super) struct Window {
 pub(super) enum Taken {
     Number(u64),
     Full,
+    /// The command would not invalidate an abandoned one yet: see [`Window::holds_back`].
+    HeldBack,
     Expired,
 }
 
 impl Window {
     pub(super) fn first_open(&self) -> u64 {
-        self.outstanding.first().copied().unwrap_or(self.next)
+        self.outstanding.keys().next().copied().unwrap_or(self.next)
     }
 
-    pub(super) fn take(&mut self) -> Taken {
+    /// Whether new commands have to wait. The cluster rejects only commands below `first_open`, so a
+    /// delayed copy of an abandoned command could be applied after a command that is sent now.
+    ///
+    /// The wait is bounded even if callers keep giving up: no number is given out meanwhile, so it
+    /// ends at the latest with the commands that are outstanding already.
+    pub(super) fn holds_back(&self) -> bool {
+        self.abandoned >= self.first_open()
+    }
+
+    /// Records that the caller of this command has given up without knowing its outcome.
+    pub(super) fn abandon(&mut self, number: u64) {
+        self.abandoned = self.abandoned.max(number);
+    }
+
+    /// Abandons the command of this request, if it has a number.
+    pub(super) fn withdraw(&mut self, token: Token) {
+        if let Some((&number, _)) = self.outstanding.iter().rfind(|(_, of)| **of == token) {
+            self.abandon(number);
+        }
+    }
+
+    pub(super) fn take(&mut self, token: Token) -> Taken {
         if self.expired {
             return Taken::Expired;
+        }
+        if self.holds_back() {
+            return Taken::HeldBack;
         }
         let number = self.next;
         if number >= self.first_open().saturating_add(WINDOW) {
             return Taken::Full;
         }
         self.next = number.saturating_add(1);
-        self.outstanding.insert(number);
+        self.outstanding.insert(number, token);
         Taken::Number(number)
     }
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Window { next: 1, outstanding: BTreeSet::new(), expired: false }
+        Window { next: 1, outstanding: BTreeMap::new(), abandoned: 0, expired: false }
     }
 }
 
@@ -71,22 +99,22 @@ impl Open {
     }
 
     /// Returns a number, if there is one and nobody waits for it.
-    pub(super) fn free_slot(self: &Arc<Self>) -> Option<CommandSlot> {
+    pub(super) fn free_slot(self: &Arc<Self>, token: Token) -> Option<CommandSlot> {
         let _turn = self.turn.try_lock().ok()?;
-        match lock(&self.window).take() {
+        match lock(&self.window).take(token) {
             Taken::Number(sequence) => Some(CommandSlot { open: Arc::clone(self), sequence }),
-            Taken::Expired | Taken::Full => None,
+            Taken::Expired | Taken::Full | Taken::HeldBack => None,
         }
     }
 
     /// Waits for a number. `None`: the session has expired meanwhile.
-    pub(super) async fn take(self: &Arc<Self>) -> Option<CommandSlot> {
+    pub(super) async fn take(self: &Arc<Self>, token: Token) -> Option<CommandSlot> {
         let _turn = self.turn.lock().await;
         loop {
-            match lock(&self.window).take() {
+            match lock(&self.window).take(token) {
                 Taken::Number(sequence) => return Some(CommandSlot { open: Arc::clone(self), sequence }),
                 Taken::Expired => return None,
-                Taken::Full => {}
+                Taken::Full | Taken::HeldBack => {}
             }
             self.changed.notified().await;
         }
@@ -104,6 +132,11 @@ impl CommandSlot {
     pub(super) fn now(&self) -> InSession {
         let first_open = lock(&self.open.window).first_open();
         InSession { session: self.open.session, sequence: self.sequence, first_open }
+    }
+
+    /// Gives the number back for a command that may still be applied.
+    pub(super) fn abandon(self) {
+        lock(&self.open.window).abandon(self.sequence);
     }
 }
 

@@ -15,6 +15,9 @@
 //!   out that lies [`SESSION_WINDOW`] or more above it.
 //! - Commands are first handed to a leader in the order in which they came. After a change of leader,
 //!   later ones wait until it is known which of the earlier ones the log has.
+//! - An abandoned command is never applied after one that was issued later. Unlike a client, a member
+//!   need not hold commands back for this: it does not send the command again, and a leader takes a
+//!   forward only in the term it was sent for, and never after a later forward.
 //! - A command that may have been applied never ends as certainly not done (S15, three outcomes).
 
 use std::collections::VecDeque;

@@ -6,12 +6,12 @@ use std::collections::HashSet;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::log_cache::entry_context::note_session;
-use crate::test_cores::{command, follower, let_in, lone_leader, message};
+use crate::test_cores::{command, follower, forwarded, leader, let_in, lone_leader, message};
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest};
 use crate::types::request::{InSession, Reply, Request, Token, SESSION_WINDOW};
-use crate::types::wire::{ForwardAnswer, ForwardedProposal};
+use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
 use crate::{Context, Core, EntryKind, IncomingMessage, Origin, PeerMessage};
 
 /// What a caller hears: the index at which its command was applied, or the error.
@@ -272,6 +272,26 @@ fn a_withdrawn_command_is_not_sent_again_and_makes_room_for_the_next() {
     node.append(4, vec![Entry::default()]);
     let places: Vec<_> = node.sent.iter().filter_map(|sent| sent.place).collect();
     assert_eq!(places.iter().map(|place| (place.sequence, place.first_open)).collect::<Vec<_>>(), [(3, 3)]);
+}
+
+/// Command 2 stays open, so `first_open` does not protect command 4 from the withdrawn command 3.
+#[test]
+fn a_leader_drops_a_withdrawn_command_that_arrives_after_a_later_one() {
+    let mut member = Node::following().with_session().core;
+    let forward = |token| {
+        member.withdraw(&HashSet::from([3]));
+        member.propose_once(vec![(token, "x".into())], None);
+        forwarded(&mut member).remove(0)
+    };
+    let [_, withdrawn, later] = [2, 3, 4].map(forward);
+    assert_eq!(later.proposals[0].place.map(|place| (place.sequence, place.first_open)), Some((4, 2)));
+
+    let mut leader = leader(3, true);
+    let (term, before) = (leader.raw.raft.term, leader.raw.raft.raft_log.last_index());
+    for forward in [later, withdrawn] {
+        leader.receive_forward(3, Forward { term, to_start: 7, ..forward });
+        assert_eq!(leader.raw.raft.raft_log.last_index(), before + 1);
+    }
 }
 
 #[test]
