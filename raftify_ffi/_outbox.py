@@ -88,7 +88,6 @@ class Outbox:
         "_batches",
         "_create_future",
         "_futures",
-        "_given_up",
         "_loop",
         "_measures",
         "_node",
@@ -110,8 +109,6 @@ class Outbox:
         self._timer = None if measures is None else ProposeTimer(measures.propose)
         self._way = way
         self._propose = way.propose
-        #: The futures and batches whose callers were cancelled in this turn.
-        self._given_up: set[asyncio.Future[bytes] | Batch] = set()
         self._loop = loop
         #: The loop, if it says on which thread it runs, as those of asyncio do.
         self.runs: Any = loop if hasattr(loop, "_thread_id") else _Stopped
@@ -162,6 +159,7 @@ class Outbox:
         batches, self._batches = self._batches, False
         if not waiting:
             return
+        self._waiters.withdrawals.flush()
         self._one_by_one = len(waiting) == 1 and not len(self._waiters)
         if self._timer is not None:
             last = waiting[-1][1]
@@ -263,14 +261,13 @@ class Outbox:
 
     def give_up(self, waiter: asyncio.Future[bytes] | Batch) -> None:
         """Makes the library give up commands that it would send again, because their caller was
-        cancelled. Those of one turn are given up together, since their tokens have to be looked
-        for."""
-        if not self._given_up and not self._loop.is_closed():
-            self._loop.call_soon(self._withdraw)
-        self._given_up.add(waiter)
+        cancelled. This happens in the next turn, or before the next command is submitted."""
+        withdrawals = self._waiters.withdrawals
+        withdrawals.add(self._withdraw, waiter)
+        if not self._loop.is_closed():
+            self._loop.call_soon(withdrawals.flush)
 
-    def _withdraw(self) -> None:
-        given_up, self._given_up = self._given_up, set()
+    def _withdraw(self, given_up: set[asyncio.Future[bytes] | Batch]) -> None:
         tokens = array("Q", [token for token, waiter in list(self._futures.items()) if waiter in given_up])
         for waiter in given_up:
             if isinstance(waiter, Batch):

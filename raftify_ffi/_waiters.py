@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from ._threads import tell
+from ._withdrawals import Withdrawals
 
 Future = asyncio.Future[Any]
 #: A future of another event loop, with its result or its error.
@@ -119,6 +120,7 @@ class Waiters:
         self._lock = threading.RLock()
         #: The outcomes for futures of other event loops that `tell_others` will send.
         self._elsewhere: dict[asyncio.AbstractEventLoop, list[Resolved]] = {}
+        self.withdrawals = Withdrawals()
 
     def __len__(self) -> int:
         return len(self.pending) + len(self.foreign) + len(self.batches)
