@@ -153,6 +153,9 @@ impl World {
             false => core.submit(token, Request::Propose(data), timeout),
         })?;
         self.oracle.history.write(command);
+        if once {
+            self.oracle.session_order.member_issues(command, self.place(node)?);
+        }
         Some(token)
     }
 
@@ -435,6 +438,9 @@ impl World {
         match &result {
             Err(error) if error.committed != Committed::No => self.may_have_removed(token),
             _ => drop(self.clients.removals.remove(&token)),
+        }
+        if let Op::Propose(Retry { command, once: true, customer: 0, .. }) = pending.op {
+            self.oracle.session_order.member_ends(command);
         }
         if pending.gone {
             self.count("cancelled");

@@ -22,6 +22,7 @@ pub mod oracle;
 pub mod profile;
 pub mod record;
 pub mod script;
+mod session_order;
 pub mod sessions;
 pub mod shrink;
 pub mod versions;

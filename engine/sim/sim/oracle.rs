@@ -13,6 +13,7 @@ use raftify_engine::ClusterState;
 
 use super::history::History;
 use super::machine::mix;
+use super::session_order::SessionOrder;
 
 /// The log of a running node as it was written, synced or not: (term, hash) of each entry.
 pub struct Shadow {
@@ -77,6 +78,7 @@ pub struct Oracle {
     pub newest_committed: u64,
     pub acknowledged: u64,
     pub history: History,
+    pub session_order: SessionOrder,
     /// The members from each index on, as the first node that came there reported them.
     members: BTreeMap<u64, Members>,
 }
@@ -323,5 +325,6 @@ impl Oracle {
         lost.sort_unstable();
         assert!(lost.is_empty(), "VIOLATION: promised and never applied: {lost:?}");
         self.history.check();
+        self.session_order.check(self.applied.iter().flatten().map(|(command, ..)| *command));
     }
 }

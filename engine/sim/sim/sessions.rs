@@ -82,6 +82,7 @@ impl World {
         let place = InSession { session: seat.session, sequence: seat.sequence, first_open };
         let request = Request::ProposeInSession(place, machine::encode(command, padding as usize).into());
         self.oracle.history.write(command);
+        self.oracle.session_order.client_sends(command, seat.session, seat.sequence, first_open);
         if self.ask(node, Op::Propose(retry), request, timeout).is_none() {
             self.send_again(retry, false);
         }
