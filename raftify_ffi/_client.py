@@ -17,6 +17,7 @@ from collections.abc import Iterable, Mapping
 from types import TracebackType
 from typing import Any, Final, Literal, cast, overload
 
+from ._abandoned import AbandonedBatches
 from ._address import checked_address, checked_node_id
 from ._also import also
 from ._connection import Connection
@@ -80,6 +81,7 @@ class RaftServiceClient:
         self._session: bool = checked("session", "flag", session)
         self._connection: Connection | None = None
         self._close_was_called = False
+        self._abandoned = AbandonedBatches()
         #: The versions of `Replicated` classes that the cluster was seen to have in force, by name.
         self._versions: dict[str, int] = {}
         #: The start of each command that is called through a base class, by method and path.
@@ -213,6 +215,8 @@ class RaftServiceClient:
 
     async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
         """Proposes a command that is applied once, however often it is sent."""
+        if self._abandoned:
+            timeout = await self._abandoned.wait(seconds(timeout, _DEFAULT_TIMEOUT))
         outbox = None
         if not (self._close_was_called or self._connection is None or inside_store()):
             outbox = self._connection.once_outboxes.here()

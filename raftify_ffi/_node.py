@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
 
+from ._abandoned import AbandonedBatches
 from ._address import checked_address, checked_node_id
 from ._also import also
 from ._awaited import awaited
@@ -107,6 +108,7 @@ class Raft(Generic[S]):
         self._starting: asyncio.Task[None] | None = None
         #: The task of a node whose store derives from `Replicated` (`_rollout.py`).
         self._tending: asyncio.Task[None] | None = None
+        self._abandoned = AbandonedBatches()
         #: The task that replaces lost voters, if the settings say so.
         self._replacing: asyncio.Task[None] | None = None
 
@@ -510,6 +512,8 @@ class Raft(Generic[S]):
         known, and it is applied once."""
         if inside_store():
             refuse_inside_store("call()")
+        if self._abandoned:
+            timeout = await self._abandoned.wait(seconds(timeout, self._config.request_timeout))
         node = self._running
         outbox = None if node is None else node.once_outboxes.here()
         if outbox is None:

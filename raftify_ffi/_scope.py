@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -43,13 +43,9 @@ class CancelScope:
         return kind is None or issubclass(kind, asyncio.CancelledError)
 
 
-async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
-    """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
-
-    Use this instead of `asyncio.wait_for`. Before Python 3.12, that function swallows a cancellation that arrives
-    just as the work finishes.
-    """
-    task = asyncio.ensure_future(work)
+async def finishes(task: asyncio.Future[Any], limit: float | None = None) -> bool:
+    """Waits for the task, and returns False if it was cancelled. This function cancels it after `limit` seconds, or
+    when the caller is cancelled."""
     try:
         await asyncio.wait([task], timeout=limit)
     finally:
@@ -57,6 +53,16 @@ async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
             await asyncio.wait([task])
         if not task.cancelled():
             task.exception()  # asyncio would log it if the caller was cancelled
-    if task.cancelled():
+    return not task.cancelled()
+
+
+async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
+    """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
+
+    Use this instead of `asyncio.wait_for`. Before Python 3.12, that function swallows a cancellation that arrives
+    just as the work finishes.
+    """
+    task = asyncio.ensure_future(work)
+    if not await finishes(task, limit):
         raise asyncio.TimeoutError
     return task.result()

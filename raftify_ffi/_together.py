@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
+from ._abandoned import AbandonedBatches
 from ._context import inside_store, refuse_inside_store
 from ._errors import RaftError, Refused, plain_copy
 
@@ -22,6 +23,8 @@ _BYTES: Final = 1 << 18
 #: A call waits while this many times as many questions are under way, for at most so many seconds.
 _MANY: Final = 8
 _LONGEST: Final = 0.01
+#: Given to each caller of a batch that one of its questions has made fail.
+_RETRY_ALONE: Final[Any] = object()
 
 
 class _Call(Generic[Q, A]):
@@ -51,9 +54,10 @@ class Traffic:
     under way, and go with those that come when these are answered. Reads are cheap, and do not wait.
     """
 
-    def __init__(self, reads: bool = False) -> None:
+    def __init__(self, abandoned: AbandonedBatches | None) -> None:
         self.loop = asyncio.get_running_loop()
-        self._reads = reads
+        #: Where batches with a cancelled write are registered. None for reads.
+        self.abandoned = abandoned
         self.questions = 0
         #: About the number of questions in the largest of the last calls.
         self._crowd = 0
@@ -67,7 +71,7 @@ class Traffic:
 
     def lets_wait(self, call: _Call[Any, Any], send: Callable[[], None]) -> bool:
         """Returns whether a call has to wait. `send` is called when it may go."""
-        if self._reads or len(call.questions) * _MANY > self.questions:
+        if self.abandoned is None or len(call.questions) * _MANY > self.questions:
             return False
         if call not in self._waiting:
             self._waiting[call] = send
@@ -102,9 +106,9 @@ class Together(Generic[Q, A]):
     asks, each goes by itself.
     """
 
-    def __init__(self, ask: Callable[[list[Q]], Awaitable[Iterable[A]]], traffic: Traffic | None = None) -> None:
+    def __init__(self, ask: Callable[[list[Q]], Awaitable[Iterable[A]]], traffic: Traffic) -> None:
         self._ask = ask
-        self._traffic = Traffic() if traffic is None else traffic
+        self._traffic = traffic
         self.loop = self._traffic.loop
         #: The call that takes more questions.
         self._open: _Call[Q, A] | None = None
@@ -139,12 +143,16 @@ class Together(Generic[Q, A]):
         call.size += size
         call.waiting += 1
         try:
-            return await future
+            answer = await future
         except asyncio.CancelledError:
             call.waiting -= 1
-            if not call.waiting and call.task is not None:
-                call.task.cancel()
+            if call.task is not None:
+                if self._traffic.abandoned is not None:
+                    self._traffic.abandoned.add(call.task)
+                if not call.waiting:
+                    call.task.cancel()
             raise
+        return await self._alone(question) if answer is _RETRY_ALONE else answer
 
     async def _alone(self, question: Q) -> A:
         self._traffic.questions += 1
@@ -167,14 +175,10 @@ class Together(Generic[Q, A]):
             self._tasks.add(call.task)
             call.task.add_done_callback(self._tasks.discard)
 
-    async def ended(self) -> None:
-        """Waits until the shared calls that are under way have ended. A question that was given up may still be in
-        one of them."""
-        if self._tasks:
-            await asyncio.wait([*self._tasks])
-
     async def _answer(self, call: _Call[Q, A]) -> None:
         left = [one for one in zip(call.questions, call.futures) if not one[1].done()]
+        if not left:
+            return
         self._traffic.questions += len(left)
         try:
             answers = await self._ask([question for question, _ in left])
@@ -183,11 +187,13 @@ class Together(Generic[Q, A]):
                 future.cancel()
             raise
         except Exception as error:
-            if isinstance(error, RaftError) and _is_for_all(error):
-                for _, future in left:
-                    _tell(future, plain_copy(error))
-            else:
-                await asyncio.gather(*(self._again(*one) for one in left))
+            for _, future in left:
+                if future.done():
+                    continue
+                if isinstance(error, RaftError) and _is_for_all(error):
+                    future.set_exception(plain_copy(error))
+                else:
+                    future.set_result(_RETRY_ALONE)
         else:
             for (_, future), answer in zip(left, answers):
                 if not future.done():
@@ -195,32 +201,20 @@ class Together(Generic[Q, A]):
         finally:
             self._traffic.answered(len(left))
 
-    async def _again(self, question: Q, future: asyncio.Future[A]) -> None:
-        """Asks one question of a call that has failed by itself, if somebody still waits for its answer."""
-        if future.done():
-            return
-        try:
-            answer = await self._alone(question)
-        except Exception as error:
-            _tell(future, error)
-        else:
-            if not future.done():
-                future.set_result(answer)
-
 
 class ByName(Generic[K, Q, A]):
-    """Questions about things that have names. `ask` gets the name, too. `beside` has other commands for the same
-    cluster."""
+    """Questions about things that have names. `ask` gets the name, too. `abandoned` belongs to the client or node,
+    and is None for reads. `beside` has other commands for the same cluster."""
 
     def __init__(
         self,
         ask: Callable[[K, list[Q]], Awaitable[Iterable[A]]],
+        abandoned: AbandonedBatches | None,
         *,
-        reads: bool = False,
         beside: ByName[Any, Any, Any] | None = None,
     ) -> None:
         self._ask = ask
-        self._reads = reads
+        self._abandoned = abandoned
         #: The thing that was asked last.
         self._last: tuple[K, Together[Q, A]] | None = None
         #: By name and event loop: the calls under way. Nothing is kept of other things that nobody uses at the
@@ -238,22 +232,12 @@ class ByName(Generic[K, Q, A]):
         if together is None:
             traffic = self._traffic.get(loop)
             if traffic is None:
-                traffic = self._traffic[loop] = Traffic(self._reads)
+                traffic = self._traffic[loop] = Traffic(self._abandoned)
             together = self._there[name, loop] = Together(partial(self._ask, name), traffic)
         self._last = name, together
         return together
-
-    async def ended(self, name: K) -> None:
-        together = self._there.get((name, asyncio.get_running_loop()))
-        if together is not None:
-            await together.ended()
 
 
 def _is_for_all(error: RaftError) -> bool:
     """Returns whether each question would have ended like this, or may have been done."""
     return error.retryable or (error.committed is not False and not isinstance(error, Refused))
-
-
-def _tell(future: asyncio.Future[Any], error: Exception) -> None:
-    if not future.done():
-        future.set_exception(error)

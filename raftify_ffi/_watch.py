@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 from ._errors import Closed, RaftError, Refused
+from ._log import raft_log
 from ._queue import Answer
 from ._timeouts import Timeout
 
@@ -85,25 +86,34 @@ class Watch(AsyncIterator[T], Generic[T]):
         self._question = question
         #: The deadline of the first answer.
         self._timeout = timeout
+        self._is_patient = False
         self._known: Answer | None = None
 
     def __aiter__(self) -> Watch[T]:
         return self
 
+    def _patient(self) -> Watch[T]:
+        """Makes the first answer wait through an outage as well, and returns this watch."""
+        self._is_patient = True
+        return self
+
     async def __anext__(self) -> T:
         known, pause = self._known, _SOON
-        if known is None:
-            return self._take(await answer_to(self._ask, self._question, None, self._timeout))
         while True:
             try:
-                answer = await answer_to(self._ask, self._question, known, _SPAN)
+                answer = await answer_to(self._ask, self._question, known, self._timeout if known is None else _SPAN)
             except RaftError as error:
                 if not error.retryable or isinstance(error, (Closed, Refused)):
                     raise
+                if known is None and not self._is_patient:
+                    raise
+                if known is None and pause == _SOON:  # the address may be wrong
+                    text = "a watch is waiting for the cluster, and keeps retrying: %s"
+                    raft_log.warning(text, error, extra={"node_id": None, "term": None})
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _LATER)
                 continue
-            if answer.digest != known.digest:
+            if known is None or answer.digest != known.digest:
                 return self._take(answer)
             pause = _SOON
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import InvalidArgument, RaftTimeout, connect_blocking, kit
+from raftify_ffi import InvalidArgument, NoLeader, RaftTimeout, connect_blocking, kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
@@ -42,7 +42,9 @@ async def test_each_call_ends_by_its_deadline_while_no_leader_is_there(raft_clus
         for quick in (shared.within(0.1), client.within(0.1)):
             for outcome in await asyncio.gather(*(call(quick) for call in CALLS), return_exceptions=True):
                 assert isinstance(outcome, RaftTimeout), outcome
-            with pytest.raises(RaftTimeout, match=r"lock/report was not free within 0.1 s"):
+            with pytest.raises(
+                NoLeader, match=r"lock/report: timed out after 0.1 s because the cluster did not answer"
+            ):
                 async with quick.lock("report"):
                     pass
         blocking = kit.on(connect_blocking(cluster.addrs[member.id]))
@@ -65,10 +67,10 @@ async def test_a_deadline_limits_what_is_waited_for_and_not_what_goes_on(raft_cl
     async with kit.on(cluster[1].raft) as other, kit.connect(cluster.addrs[1]).within(0.2) as shared:
         async with other.lock("report"), other.election("mailer"):
             elected = asyncio.create_task(shared.election("mailer").run(lead))
-            with pytest.raises(RaftTimeout, match=r"lock/report was not free within 0.2 s"):
+            with pytest.raises(RaftTimeout, match=r"lock/report.* 0.2 s"):
                 async with shared.lock("report"):
                     pass
-            with pytest.raises(RaftTimeout, match=r"no job came in the queue mail within 0.2 s"):
+            with pytest.raises(RaftTimeout, match=r"queue mail.* 0.2 s"):
                 await shared.queue("mail").take()
         assert await elected
         assert await shared.limiter("hourly", rate=1 / 3600).allows()

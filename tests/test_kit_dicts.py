@@ -58,7 +58,8 @@ def test_changes_give_each_change_once_or_say_that_one_has_to_begin_again(monkey
         there = dicts.contents(name).items
         values = {key: chance.choice((None, b"x", b"y" * 20)) for key in keys}
         version = dicts.write(name, values, {}, {})
-        made += [Change(name, key, data, version) for key, data in values.items() if data is not None or key in there]
+        changed = [(key, data) for key, data in values.items() if data is not None or key in there]
+        made += [Change(name, *change, number) for number, change in enumerate(changed, version - len(changed) + 1)]
         for (reader, pace), since in readers.items():
             if chance.random() > pace:
                 continue
@@ -69,7 +70,7 @@ def test_changes_give_each_change_once_or_say_that_one_has_to_begin_again(monkey
                     part = dicts.changes_since(reader, since)
                     found += part.changes
                     since = part.version
-                    if since >= dicts.raft.index:
+                    if since >= version:
                         break
                 assert found == missed
                 read += len(found)

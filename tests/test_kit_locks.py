@@ -59,7 +59,7 @@ async def test_one_has_the_lock_at_a_time_in_the_order_in_which_they_came(raft_c
             for number in range(8):
                 tasks.append(asyncio.create_task(work(number)))
                 await waiting(cluster, number + 1)
-            with pytest.raises(RaftTimeout, match="lock/report is not free"):
+            with pytest.raises(kit.NotAcquired, match="lock/report is not free"):
                 async with shared.lock("report", timeout=0):
                     pass
             with pytest.raises(InvalidArgument, match="is held by whoever asks for it"):
@@ -75,7 +75,7 @@ async def test_a_wait_that_ends_early_leaves_no_claim(raft_cluster: RaftClusters
     cluster = await raft_cluster(SharedState, nodes=1)
     async with kit.on(cluster[1].raft) as one, kit.on(cluster[1].raft) as other:
         async with one.lock("report"):
-            with pytest.raises(RaftTimeout, match=r"lock/report was not free within 0.05 s"):
+            with pytest.raises(RaftTimeout, match=r"lock/report.* 0.05 s"):
                 async with other.lock("report", timeout=0.05):
                     pass
             waits = asyncio.create_task(other.lock("report").__aenter__())

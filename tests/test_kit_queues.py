@@ -102,7 +102,7 @@ def test_a_worker_that_waits_is_called_and_has_to_come_in_time() -> None:
     assert [queues.is_called("mail", worker) for worker in "123"] == [True, False, False]
     later(queues, 12)
     assert take(queues, "2", wait=20.0) is None
-    assert queues.counts("mail") == Counts(waiting=0, delayed=0, taken=1, dead=0, workers=2)
+    assert queues.counts("mail") == Counts(waiting=0, delayed=0, taken=1, dead=0, workers=3)
     later(queues, 8)  # the first one has died, and so has the third
     assert queues.is_called("mail", "2")
     taken = queues.take("mail", "2", 30.0)
@@ -133,7 +133,7 @@ def test_a_worker_that_leaves_gives_its_job_back() -> None:
     assert take(queues, "3") == b"b"
     assert take(queues, "4", wait=20.0) is None
     queues.leave("mail", "4")
-    assert queues.counts("mail").workers == 0
+    assert queues.counts("mail").idle == 0
 
 
 def test_a_queue_that_nobody_has_used_is_named_in_the_error() -> None:
@@ -178,7 +178,7 @@ def test_every_job_is_in_one_place_whatever_happens() -> None:
         if "mail" not in queues.priorities:
             continue
         counts = queues.counts("mail")
-        assert min(counts) >= 0 and not (counts.waiting and counts.workers)
+        assert min(counts) >= 0 and not (counts.waiting and counts.idle)
         assert set(queues.jobs.keys("mail")) == put - ended.keys()
         assert len(taken) <= counts.taken
         lines = [number for row in queues.waiting.ends for number in queues.waiting.keys(row)]

@@ -13,7 +13,7 @@ import pytest
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._dict_handles import Change, Entry, Transaction
-from raftify_ffi.kit._keeper import patiently
+from raftify_ffi.kit._retry import patiently
 from raftify_ffi.testing import RaftClusters
 
 

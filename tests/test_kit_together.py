@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, _together, kit
-from raftify_ffi._together import Together
+from raftify_ffi._abandoned import AbandonedBatches
+from raftify_ffi._together import Together, Traffic
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
@@ -122,7 +123,7 @@ async def ended(*tasks: asyncio.Task[Any]) -> list[Any]:
 
 async def test_a_common_call_goes_on_until_its_last_caller_has_given_up() -> None:
     asked = Asked()
-    together = Together(asked)
+    together = Together(asked, Traffic(AbandonedBatches()))
     one, two, three, four = [asyncio.create_task(together.ask(name)) for name in "abcd"]
     await asyncio.sleep(0)
     two.cancel()  # before it was sent
@@ -142,7 +143,7 @@ async def test_a_common_call_goes_on_until_its_last_caller_has_given_up() -> Non
 async def test_a_few_questions_wait_for_many_and_go_with_those_that_follow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_together, "_LONGEST", 1000.0)
     asked = Asked()
-    together = Together(asked)
+    together = Together(asked, Traffic(AbandonedBatches()))
 
     async def twice() -> list[str]:
         return [await together.ask("many"), await together.ask("again")]
@@ -163,7 +164,7 @@ async def test_a_few_questions_wait_for_many_and_go_with_those_that_follow(monke
     # Nobody waits for long, and reads do not wait at all.
     asked.goes_on.clear()
     monkeypatch.setattr(_together, "_LONGEST", 0.0)
-    for traffic in (_together.Traffic(), _together.Traffic(reads=True)):
+    for traffic in (Traffic(AbandonedBatches()), Traffic(None)):
         together, before = Together(asked, traffic), len(asked.calls)
         many = [asyncio.create_task(together.ask("many")) for _ in range(21)]
         await asyncio.sleep(0.01)
@@ -179,7 +180,7 @@ async def test_an_outcome_that_nobody_knows_is_told_to_all_and_nothing_is_sent_a
     asked = Asked()
     asked.goes_on.set()
     asked.error = RaftError("lost", committed=None)
-    together = Together(asked)
+    together = Together(asked, Traffic(AbandonedBatches()))
     errors = await ended(*(asyncio.create_task(together.ask(name)) for name in "abc"))
     assert errors[0] == "A" and [error.committed for error in errors[1:]] == [None, None]
     assert errors[1] is not errors[2] and len(asked.calls) == 2

@@ -15,6 +15,7 @@ from sqlite_store import Alone, applied, opened
 from test_sqlite_nodes import rows_of, stores
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
+from raftify_ffi._abandoned import AbandonedBatches
 from raftify_ffi._sql import _calls
 from raftify_ffi._sql._database import Database
 from raftify_ffi._sql._format import SHARED, joined, read_command, write_command, write_statement
@@ -171,6 +172,7 @@ class Answering:
         self.sent: list[int] = []
         self.timeouts: list[Any] = []
         self._answer = answer
+        self._abandoned = AbandonedBatches()
         self.config = type("Config", (), {"request_timeout": 5.0})()
 
     async def _propose_once(self, command: bytes, timeout: Any) -> bytes:

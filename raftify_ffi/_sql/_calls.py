@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from .._abandoned import AbandonedBatches
 from .._client import RaftServiceClient
 from .._errors import Refused
 from .._timeouts import Timeout, milliseconds, seconds
@@ -55,9 +56,9 @@ class _Sent(msgspec.Struct):
 class SqlCalls:
     """Sends the commands of one program to one cluster."""
 
-    def __init__(self) -> None:
+    def __init__(self, abandoned: AbandonedBatches) -> None:
         #: By the deadline in milliseconds, because a call has one for all.
-        self._shared: ByName[int, _Sent, Sequence[Rows]] = ByName(self._send)
+        self._shared: ByName[int, _Sent, Sequence[Rows]] = ByName(self._send, abandoned)
         #: The number of commands that go by themselves before some go together again, and that number after the
         #: next failure. Where many fail, it would be wasted work to send them together first.
         self._apart = 0
@@ -107,7 +108,7 @@ _CALLS: Final[WeakKeyDictionary[Any, SqlCalls]] = WeakKeyDictionary()
 def calls_of(cluster: Cluster) -> SqlCalls:
     """Returns what all `Database` objects of a node or a client share."""
     found = _CALLS.get(cluster)
-    return _CALLS.setdefault(cluster, SqlCalls()) if found is None else found
+    return _CALLS.setdefault(cluster, SqlCalls(cluster._abandoned)) if found is None else found
 
 
 def default_timeout(cluster: Cluster) -> float:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from .._scope import within_seconds
 from . import _render
 from ._exit import CliError, ExitCode, one_line
 
@@ -69,7 +70,7 @@ async def probe(addr: str, timeout: float) -> None:
     port."""
     host, port = parse_addr(addr)
     try:
-        _, writer = await asyncio.wait_for(asyncio.open_connection(host, port), timeout)
+        _, writer = await within_seconds(timeout, asyncio.open_connection(host, port))
     except (TimeoutError, asyncio.TimeoutError) as error:
         raise CliError(
             f"{addr}: no answer within {timeout:g} s; check the address and the network, or raise --timeout",

@@ -14,13 +14,14 @@ from ._connect import Shared, connect
 from ._counters import Counters
 from ._dict_handles import BeginAgain, Dict, Transaction
 from ._dicts import Dicts
-from ._keeper import LeaseLost
+from ._errors import LeaseLost, NotAcquired, QueueEmpty
+from ._jobs import Job
 from ._lease_handles import Barrier, Election, Group, Lease, ReadWriteLock
 from ._leases import Leases
 from ._limits import Limits
 from ._on import on
 from ._partition import Partition
-from ._queue_handles import Job, Queue
+from ._queue_handles import Queue
 from ._queues import Queues
 from ._sets import Sets
 from ._shared import SharedState
@@ -45,8 +46,10 @@ __all__ = [
     "Leases",
     "Limiter",
     "Limits",
+    "NotAcquired",
     "Partition",
     "Queue",
+    "QueueEmpty",
     "Queues",
     "ReadWriteLock",
     "Rows",

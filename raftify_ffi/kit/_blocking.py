@@ -9,7 +9,7 @@ from __future__ import annotations
 import atexit
 import inspect
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from typing import Any, Generic, TypeVar
@@ -143,3 +143,21 @@ class BlockingHandle(Generic[H]):
             with suppress(RaftError):
                 self._run(what, give_up)
             raise
+
+
+class BlockingValues(Iterator[T], Generic[H, T]):
+    """The values of an async iterator of a handle. An exception does not end it. A forked child begins anew."""
+
+    def __init__(self, handle: BlockingHandle[H], begin: Callable[[H], AsyncIterator[T]]) -> None:
+        self._handle = handle
+        self._begin = begin
+        self._values: AsyncIterator[T]
+        self._pid = 0
+
+    def __next__(self) -> T:
+        return self._handle._run("watch()", self._step)
+
+    async def _step(self, handle: H) -> T:
+        if self._pid != os.getpid():
+            self._values, self._pid = self._begin(handle), os.getpid()
+        return await anext(self._values)

@@ -2,35 +2,15 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, TypeVar
 
-from ._blocking import BlockingHandle, plain, refuse_async
+from ._blocking import BlockingHandle, BlockingValues, plain, refuse_async
 from ._dict_handles import Change, Contents, Dict, Entry, Transaction
 from ._small_handles import Counter, Limiter, Member, Set
 from ._values import Span
 
 T = TypeVar("T")
-H = TypeVar("H")
-
-
-class BlockingValues(Iterator[T], Generic[H, T]):
-    """The values of an async iterator of a handle. An exception does not end it. A forked child begins anew."""
-
-    def __init__(self, handle: BlockingHandle[H], begin: Callable[[H], AsyncIterator[T]]) -> None:
-        self._handle = handle
-        self._begin = begin
-        self._values: AsyncIterator[T]
-        self._pid = 0
-
-    def __next__(self) -> T:
-        return self._handle._run("watch()", self._step)
-
-    async def _step(self, handle: H) -> T:
-        if self._pid != os.getpid():
-            self._values, self._pid = self._begin(handle), os.getpid()
-        return await anext(self._values)
 
 
 class BlockingDict(BlockingHandle[Dict]):

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from types import TracebackType
-from typing import TypeVar
+from contextvars import ContextVar
+from types import FrameType, TracebackType
+from typing import NamedTuple, TypeVar
 
-from .._errors import RaftError
-from ._blocking import BlockingHandle, Runner
+from .._errors import InvalidArgument, RaftError
+from ._blocking import BlockingHandle, BlockingValues, Runner, plain, refuse_async
 from ._connect import Shared
-from ._keeper import Claimed, LeaseLost
+from ._errors import LeaseLost
+from ._keeper import Claimed
 from ._lease_handles import Barrier, Election, Group, Lease, ReadWriteLock
 from ._leases import Holder
 
+T = TypeVar("T")
 L = TypeVar("L", bound=Lease)
 
 
@@ -40,32 +44,81 @@ class Held:
         return self._pid != os.getpid() or self._claimed.lost
 
 
-class _Held(threading.local):
-    """What the present thread has, the last one at the end."""
+class Term(int):
+    """The argument of the function that `BlockingElection.run` calls: the number of the term, with the `token` and
+    `lost` of `Held`."""
+
+    _held: Held
+
+    @property
+    def token(self) -> int:
+        return self._held.token
+
+    @property
+    def lost(self) -> bool:
+        return self._held.lost
+
+
+class _Caller:
+    """Identifies the code that holds a lock, in order to detect when it would wait for itself.
+
+    The thread alone is not enough. A thread pool, such as FastAPI's, runs unrelated requests on one thread, each in
+    its own context.
+    """
+
+    _current: ContextVar[_Caller] = ContextVar("raftify_caller")
 
     def __init__(self) -> None:
-        self.all: list[Held] = []
+        self._thread = threading.get_ident()
+
+    @classmethod
+    def current(cls) -> _Caller:
+        caller = cls._current.get(None)
+        if caller is None or caller._thread != threading.get_ident():
+            cls._current.set(caller := cls())
+        return caller
+
+
+class _Block(NamedTuple):
+    """A `with` block that has been entered."""
+
+    held: Held
+    frame: FrameType
+    caller: _Caller
 
 
 class BlockingLease(BlockingHandle[L]):
-    """Something that a thread has while the body of a `with` runs. If it was lost, `LeaseLost` is raised at
-    the end of the body. Any number of threads may use the same object."""
+    """A lease that is held while a `with` block runs. If it was lost, the end of the block raises `LeaseLost`.
+
+    Any number of threads may use the same object, and a block may end on another thread than it began on.
+    """
 
     def __init__(self, runner: Runner, make: Callable[[Shared], L]) -> None:
         super().__init__(runner, make)
-        self._held = _Held()
+        self._blocks: list[_Block] = []
 
     def __enter__(self) -> Held:
-        thread = threading.get_ident()
-        claimed = self._begin("a lease", lambda lease: lease._claim(thread), lambda lease, one: lease._release(one))
+        caller = _Caller.current()
+        claimed = self._begin("a lease", lambda lease: lease._claim(caller), lambda lease, one: lease._release(one))
         held = Held(claimed)
-        self._held.all.append(held)
+        self._blocks.append(_Block(held, sys._getframe(1), caller))
         return held
+
+    def _ending_block(self, frame: FrameType) -> _Block:
+        """Removes and returns the block that ends. A `with` statement enters and exits in the same frame, even in a
+        generator that moves between threads. An `ExitStack` does not, so the caller decides then."""
+        caller = _Caller.current()
+        while blocks := self._blocks[::-1]:
+            block = max(blocks, key=lambda one: (one.frame is frame, one.caller is caller))
+            with suppress(ValueError):  # another thread has just taken it
+                self._blocks.remove(block)
+                return block
+        raise InvalidArgument("this lock is not held; release it through the object that acquired it")
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held = self._held.all.pop()
+        held = self._ending_block(sys._getframe(1)).held
         claimed = held._claimed
         if held._pid != os.getpid():
             if kind is None:
@@ -105,6 +158,32 @@ class BlockingElection(BlockingLease[Election]):
         """Returns the value of the program that is elected, or None."""
         return self._run("leader()", lambda election: election.leader())
 
+    def watch(self) -> Iterator[str | None]:
+        """Returns an iterator over the leader's value: the current one, and then each change."""
+        return BlockingValues(self, lambda election: election.watch())
+
+    def run(self, work: Callable[[Term], T]) -> T:
+        """Calls `work(term)` once this client is elected, and returns its result.
+
+        Nothing interrupts a thread, so `work` should return when `term.lost` is true. It is then called again in
+        this client's next term.
+        """
+        refuse_async("run()", work)
+        name, was_elected = self._make(self._runner.checker)._terms.name, False
+        while True:
+            try:
+                with self._candidacy(was_elected) as held:
+                    term = Term(held.token)
+                    term._held = held
+                    return plain("run()", work(term))
+            except LeaseLost as error:
+                if error.lease != name:
+                    raise  # `work` has lost a lease of its own
+            was_elected = True
+
+    def _candidacy(self, was_elected: bool) -> BlockingLease[Election]:
+        return BlockingLease(self._runner, lambda shared: self._make(shared)._candidacy(was_elected))
+
 
 class BlockingGroup(BlockingHandle[Group]):
     """Those who are here: `with shared.group("web", "10.0.0.5:8000"):`."""
@@ -129,6 +208,10 @@ class BlockingGroup(BlockingHandle[Group]):
     def members(self) -> list[str]:
         """Returns the values of those who are here, in the order in which they came."""
         return self._run("members()", lambda group: group.members())
+
+    def watch(self) -> Iterator[list[str]]:
+        """Returns an iterator over the members' values: the current ones, and then each change."""
+        return BlockingValues(self, lambda group: group.watch())
 
 
 class BlockingBarrier(BlockingHandle[Barrier]):

@@ -9,8 +9,9 @@ from types import TracebackType
 from typing import Any
 
 from ._blocking import BlockingHandle, plain, refuse_async
-from ._keeper import LeaseLost
-from ._queue_handles import LEASE, Event, Job, Letter, Queue, has_ended, warn
+from ._errors import LeaseLost
+from ._jobs import Job, is_interruption
+from ._queue_handles import LEASE, Event, Letter, Queue, has_ended, warn
 from ._queues import Counts
 from ._timer_handles import Timers
 from ._values import Span
@@ -53,7 +54,7 @@ class BlockingJob:
 
     def __enter__(self) -> BlockingJob:
         async def begin(_: Queue) -> None:
-            self._job._begin(lambda: None)
+            self._job._begin()
 
         self._queue._run("a job", begin)
         return self
@@ -62,7 +63,7 @@ class BlockingJob:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if self._pid == os.getpid():
-            self._queue._run("a job", lambda _: self._job._end(error))
+            self._queue._run("a job", lambda _: self._job._end(error, is_shutdown=is_interruption(error)))
         elif error is None:
             raise LeaseLost(f"{self._job} belongs to the process from which this one was forked")
 
@@ -96,7 +97,7 @@ class BlockingQueue(BlockingHandle[Queue]):
                 warn(taken, error)
 
     def counts(self) -> Counts:
-        """Returns how many jobs are `waiting`, `delayed`, `taken` and `dead`, and how many `workers` wait."""
+        """Returns how many jobs are `waiting`, `delayed`, `taken` and `dead`, and how many `workers` there are."""
         return self._run("counts()", lambda queue: queue.counts())
 
     def dead_letters(self) -> list[Letter]:
@@ -135,8 +136,8 @@ class BlockingTimers(BlockingHandle[Timers]):
 
     def at(
         self, name: str, date: datetime, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
-    ) -> bool:
-        """Fires once, at this date, or at once if it is over."""
+    ) -> bool | None:
+        """Fires once at this date, as `Timers.at` does."""
         return self._run(
             "at()", lambda timers: timers.at(name, date, queue=queue, value=value, priority=priority, attempts=attempts)
         )

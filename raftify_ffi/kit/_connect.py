@@ -50,8 +50,8 @@ class Shared:
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
         self._releases = Releases()
         self._keeper = Keeper(self._part("leases"), self._releases)
-        self._dicts = DictCalls(self._part("dicts"))
-        self._queues = QueueCalls(self._part("queues"), self._releases)
+        self._dicts = DictCalls(self._part("dicts"), cluster._abandoned)
+        self._queues = QueueCalls(self._part("queues"), self._releases, cluster._abandoned)
 
     def _part(self, name: str) -> Place:
         """Returns the part that stands in this field of `SharedState`."""
@@ -79,7 +79,7 @@ class Shared:
         It is renewed while the body runs. If this program dies, the next one has it after `ttl`: seconds, or
         text such as `"1m"`.
         Give the token to whatever the body changes, so that it can refuse a lower one than it has seen.
-        Raises `RaftTimeout` if the lock is not free within `timeout` seconds; with 0 it does not wait.
+        Raises `NotAcquired` if the lock is not free within `timeout` seconds; with 0 it does not wait.
         """
         return Lease(self._keeper, terms("lock", name, ttl, self._limit), timeout)
 
@@ -126,7 +126,7 @@ class Shared:
 
     def queue(self, name: str) -> Queue:
         """Returns a queue of jobs: `await queue.put("a letter")`, and `job = await queue.take()`."""
-        return Queue(self._queues, self._keeper, name, self._limit)
+        return Queue(self._queues, name, self._limit)
 
     @property
     def timers(self) -> Timers:

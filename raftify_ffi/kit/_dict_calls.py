@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, NamedTuple
 
+from .._abandoned import AbandonedBatches
 from .._timeouts import Timeout
 from .._together import ByName
 from ._dicts import Dicts, Item
@@ -26,10 +27,10 @@ At = tuple[str, Timeout]
 class DictCalls:
     """Reads keys, and writes them without conditions."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: Place, abandoned: AbandonedBatches) -> None:
         self.place = place
-        self._reads = ByName(self._find, reads=True)
-        self._writes = ByName(self._write)
+        self._reads = ByName(self._find, None)
+        self._writes = ByName(self._write, abandoned)
 
     async def read(self, at: At, key: str) -> Item | None:
         return await self._reads.of(at).ask(key)
@@ -49,9 +50,10 @@ class DictCalls:
         return found
 
     async def _write(self, at: At, writes: list[Write]) -> list[int]:
-        values, ttls = writes[0]
-        if len(writes) > 1:
-            values = {key: data for write in writes for key, data in write.values.items()}
-            ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
-        version = await bounded(self.place, at[1]).call(Dicts.write, at[0], values, {}, ttls)
-        return [version] * len(writes)
+        name, place = at[0], bounded(self.place, at[1])
+        if len(writes) == 1:
+            return [await place.call(Dicts.write, name, writes[0].values, {}, writes[0].ttls)]
+        values = {key: data for write in writes for key, data in write.values.items()}
+        ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
+        # A cluster in library format 1 rejects this command. The writes are then sent one by one.
+        return await place.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)

@@ -13,9 +13,9 @@ from .._errors import RaftError, Refused
 from .._timeouts import Timeout
 from .._watch import Watch
 from ._dict_calls import DictCalls, Write
-from ._dicts import Dicts
-from ._keeper import patiently
-from ._place import bounded
+from ._dicts import Dicts, Item
+from ._place import bounded, watch
+from ._retry import patiently
 from ._values import Span, result_of, text_of, time_of, value_of, written
 
 T = TypeVar("T")
@@ -37,7 +37,10 @@ class Entry(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A change of a key. If the key is there no more, `deleted` is true and the value None."""
+    """A change of a key. If the key was deleted or has expired, `deleted` is true and the value is None.
+
+    Every change has its own `version`, which you can pass to `changes(since=…)` and as `if_version`.
+    """
 
     key: str
     value: Any
@@ -144,11 +147,11 @@ class Dict:
         out, and the last one always comes."""
         if key is None:
             return Values(
-                self._place.watch(Dicts.all_data, self.name),
+                watch(self._place, Dicts.all_data, self.name),
                 lambda found: {key: value_of(data) for key, data in found.items()},
             )
         return Values(
-            self._place.watch(Dicts.data, self.name, key),
+            watch(self._place, Dicts.data, self.name, key),
             lambda data: default if data is None else value_of(data),
         )
 
@@ -163,18 +166,23 @@ class Transaction:
 
     def __init__(self, of: Dict) -> None:
         self._of = of
+        self._reads: dict[str, Item | None] = {}
         self._versions: dict[str, int] = {}
         self._values: dict[str, bytes | None] = {}
         self._ttls: dict[str, float] = {}
 
     async def get(self, key: str, default: Any = None) -> Any:
-        """Returns the value of a key, or `default`. What this transaction has set counts."""
+        """Returns the value of a key, or `default`. It sees the transaction's own writes, and reading
+        a key again returns the same value."""
         if key in self._values:
             data = self._values[key]
             return default if data is None else value_of(data)
-        entry = await self._of.entry(key)
-        self._versions.setdefault(key, 0 if entry is None else entry.version)
-        return default if entry is None else entry.value
+        if key not in self._reads:
+            # Another task of this transaction may read the key meanwhile. The first answer counts.
+            self._reads.setdefault(key, await self._of._calls.read(self._of._at, key))
+        item = self._reads[key]
+        self._versions[key] = 0 if item is None else item.version
+        return default if item is None else value_of(item.data)
 
     def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
         """Sets a key at the end of the transaction, as `Dict.set` does."""
@@ -228,7 +236,7 @@ class Changes(AsyncIterator[Change]):
     def __init__(self, of: Dict, since: int | None) -> None:
         self._of = of
         self._since = since
-        self._newest = of._place.watch(Dicts.newest, of.name)
+        self._newest = watch(of._place, Dicts.newest, of.name)
         self._found: deque[Change] = deque()
 
     async def __anext__(self) -> Change:
@@ -236,7 +244,7 @@ class Changes(AsyncIterator[Change]):
             self._since = await anext(self._newest)
         while not self._found:
             if not await self._read(self._since):
-                await patiently(partial(anext, self._newest))
+                await anext(self._newest)
         return self._found.popleft()
 
     async def _read(self, since: int) -> bool:

@@ -1,15 +1,23 @@
 """`Dicts`: dicts whose keys have versions, and a time to live if they are given one.
 
-The version of a key is the index of the entry that has set it. So no version comes twice, also if a key was
-deleted and is set again.
+Versions rise with every write and are never reused, even if a key is deleted and set again.
+
+In library format 1, a write and all its changes have the index of their log entry as their version. From format 2,
+every change has a version of its own, so a reader can resume after any of them. A write of several keys takes
+consecutive versions, and all its keys get the last one. That version is chosen so that its lowest set bit covers
+the others, which lets `if_version` recognise them without storing anything.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import ClassVar, Final, NamedTuple
+from itertools import islice
+from typing import Annotated, ClassVar, Final, NamedTuple
+
+from msgspec import Meta
 
 from .. import Refused, Timed, command, query
+from .._objects._formats import Added, added_in
 from ._leases import Seconds
 from ._rows import Rows, pair, unpair
 
@@ -75,12 +83,16 @@ class Dicts(Timed):
     #: Dicts that are not there have the pair `gone`.
     versions: dict[str, tuple[int, int]]
     gone: int
+    #: The range of versions that were assigned to single changes. Both are 0 before the first such write.
+    _first_version: Annotated[int, Added(2, int)]
+    _last_version: Annotated[int, Added(2, int)]
 
     def __init__(self) -> None:
         super().__init__()
         self.items = Items()
         self.changes, self.oldest, self.size = {}, 0, 0
         self.versions, self.gone = {}, 0
+        self._first_version = self._last_version = 0
 
     @command
     def write(
@@ -91,38 +103,80 @@ class Dicts(Timed):
         `ttls` are deleted after so many seconds, unless they are set again."""
         for key, version in sorted(versions.items()):
             item = self.items.get(name, key)
-            if version != (has := 0 if item is None else item.version):
+            has = 0 if item is None else item.version
+            if version != has and not self._is_same_write(version, has):
                 raise Refused(
                     f"{key[:100]!r} has version {has} in the dict {name[:100]!r}, and not {version}: somebody else has changed it",
                     code="changed",
                     data={"version": has},
                 )
-        self._write(name, values, ttls)
-        return self.raft.index
+        return self._write(name, values, ttls)
 
-    def _write(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> None:
-        items, alarms, index = self.items, self.alarms, self.raft.index
+    @added_in(2)
+    @command
+    def write_each(
+        self,
+        name: str,
+        values: dict[str, bytes | None],
+        sizes: list[Annotated[int, Meta(ge=0)]],
+        ttls: dict[str, Seconds],
+    ) -> list[int]:
+        """Makes several unconditional writes, and returns their versions. `sizes` splits `values` among them."""
+        if sum(sizes) != len(values):
+            raise Refused(
+                f"the sizes add up to {sum(sizes)}, but there are {len(values)} values", code="raftify.wrong_call"
+            )
+        write, left = self.write, iter(values.items())
+        return [write(name, dict(islice(left, size)), {}, ttls) for size in sizes]
+
+    def _next_version(self, changes: int) -> int:
+        """Reserves versions for a write with this many changes, and returns the last one."""
+        if not self._first_version:
+            self._last_version = max([self.gone, *(newest for _, newest in self.versions.values())])
+            self._first_version = self._last_version + 1
+        span = 1 << max(changes - 1, 0).bit_length()
+        # Following the log index keeps versions rising after a cluster is restored from a backup.
+        lowest = max(self._last_version, self.raft.index - 1) + span
+        self._last_version = version = lowest + (span - lowest) % (2 * span)
+        return version
+
+    def _is_same_write(self, version: int, of_key: int) -> bool:
+        """Returns whether `version` belongs to a change of the write that gave a key its version."""
+        return 0 < self._first_version <= of_key and of_key - (of_key & -of_key) < version < of_key
+
+    def _write(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> int:
+        items, alarms = self.items, self.alarms
+        version = change_version = self.raft.index
+        step = 0
+        if self.raft._format >= 2:
+            count = len(values)
+            if None in values.values():
+                count = sum(data is not None or items.has(name, key) for key, data in values.items())
+            version = self._next_version(count)
+            change_version, step = version - count, 1
         changes, oldest, size, versions = self.changes, self.oldest, self.size, self.versions
         may_end = bool(alarms.fresh or alarms.times)
         if (changed := self.raft._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
         for key, data in values.items():
             if data is not None:
-                items.put(name, key, Item(data, index))
+                items.put(name, key, Item(data, version))
             elif items.pop(name, key) is None:
                 continue
             if data is not None and key in ttls:
                 alarms.set(pair(name, key), ttls[key])
             elif may_end:
                 alarms.cancel(pair(name, key))
-            change = Change(name, key, data, index)
-            versions[name] = versions.get(name, (self.gone, 0))[0], index
+            change_version += step
+            change = Change(name, key, data, change_version)
+            versions[name] = versions.get(name, (self.gone, 0))[0], change_version
             changes[oldest + len(changes)] = change
             size += change.size
             while len(changes) > _CHANGES or size > _BYTES:
                 size -= self._let_go(changes.pop(oldest))
                 oldest += 1
         self.oldest, self.size = oldest, size
+        return version
 
     def on_alarm(self, name: str) -> None:
         dict_name, key = unpair(name)
@@ -162,7 +216,7 @@ class Dicts(Timed):
                     return Changes(found, found[-1].version)
                 found.append(change)
                 size += change.size
-        return Changes(found, max(version, self.raft.index))
+        return Changes(found, max(version, self.raft.index, self._last_version))
 
     @query
     def newest(self, name: str) -> int:

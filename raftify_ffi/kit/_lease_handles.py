@@ -7,6 +7,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from types import TracebackType
 from typing import Final, TypeVar
 
@@ -14,9 +15,12 @@ from .._errors import InvalidArgument, RaftError, Refused
 from .._scope import CancelScope
 from .._timeouts import DEFAULT, Timeout, seconds
 from .._watch import Watch
-from ._keeper import Claimed, Keeper, LeaseLost, Terms, log
+from ._errors import LeaseLost
+from ._keeper import Claimed, Keeper, Terms
 from ._leases import ANY, LONGEST, Claimant, Holder, Leases
-from ._place import Place, bounded
+from ._place import Place, bounded, watch
+from ._renewal import MIN_TTL_S
+from ._retry import log_failure
 from ._values import Span, result_of, seconds_of
 
 T = TypeVar("T")
@@ -40,14 +44,14 @@ def terms(
         raise InvalidArgument(f"{kind}({name!r}): a name is text")
     length = seconds_of(f"{kind}({name!r})", ttl)
     if not 0 < length <= LONGEST:
-        raise InvalidArgument(f"{kind}({name!r}, ttl={ttl!r}): use a number of seconds above 0")
+        raise InvalidArgument(f"{kind}({name!r}, ttl={ttl!r}): use a number of seconds above 0, up to {LONGEST:,.0f}")
     if value is None:
         value = f"{socket.gethostname()}:{os.getpid()}"
     elif not isinstance(value, str):
         raise InvalidArgument(
             f"{kind}({name!r}, {value!r}): a value is text, such as an address or what json.dumps(…) returns"
         )
-    return Terms(f"{kind}/{name}", length, room, together, value, limit)
+    return Terms(f"{kind}/{name}", max(length, MIN_TTL_S), room, together, value, limit)
 
 
 def count(kind: str, name: str, number: int) -> int:
@@ -94,11 +98,8 @@ class Lease:
     async def __aenter__(self) -> int:
         claimed = await self._claim()
         scope = CancelScope()
-
-        def cancel() -> None:
-            scope.cancel(f"{self._terms.name} was lost")
-
-        self._keeper.tell(claimed, cancel, cancel)
+        claimed.renewal.on_lost[scope] = partial(scope.cancel, f"{self._terms.name} was lost")
+        claimed.renewal.start()
         self._bodies.append((claimed, scope))
         return claimed.token
 
@@ -106,6 +107,7 @@ class Lease:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         claimed, scope = self._bodies.pop(self._last_body())
+        claimed.renewal.on_lost.pop(scope, None)
         was_lost = scope.ends(kind)
         await self._release(claimed)
         if was_lost or (kind is None and claimed.lost):
@@ -133,8 +135,8 @@ class ReadWriteLock:
         self._timeout = timeout
 
     def read(self) -> Lease:
-        """Returns the lock of a reader, for `async with`."""
-        return Lease(self._keeper, replace(self._terms, room=ANY), self._timeout)
+        """Returns the read lock, for `async with`. A task that holds it can take it again."""
+        return Lease(self._keeper, replace(self._terms, room=ANY, is_reentrant=True), self._timeout)
 
     def write(self) -> Lease:
         """Returns the lock of a writer, for `async with`. Readers who come later wait for it."""
@@ -147,16 +149,19 @@ class Election(Lease):
     async def run(self, work: Callable[[int], Awaitable[T]]) -> T:
         """Calls `work(term)` when this program is elected, and again at its next term if the office was lost
         meanwhile. Returns what `work` returns."""
-        election = Election(self._keeper, replace(self._terms, limit=DEFAULT), self._timeout)
+        was_elected = False
         while True:
             try:
-                async with election as term:
+                async with self._candidacy(was_elected) as term:
                     return await result_of(work(term))
             except LeaseLost as error:
                 if error.lease != self._terms.name:
                     raise  # `work` has lost something of its own
-            # The program was elected before, so an outage does not end it.
-            election = Election(self._keeper, self._terms, self._timeout, is_patient=True)
+            was_elected = True
+
+    def _candidacy(self, was_elected: bool) -> Election:
+        """Returns the election for one term of `run`. A former leader waits through outages."""
+        return Election(self._keeper, replace(self._terms, limit=DEFAULT), self._timeout, is_patient=was_elected)
 
     async def leader(self) -> str | None:
         """Returns the value of the program that is elected, or None."""
@@ -164,7 +169,7 @@ class Election(Lease):
 
     def watch(self) -> Watch[str | None]:
         """Returns an async iterator over the same: the present one, and then each change."""
-        return self._keeper.leases.watch(Leases.leader, self._terms.name)
+        return watch(self._keeper.leases, Leases.leader, self._terms.name)
 
 
 class Group:
@@ -193,11 +198,13 @@ class Group:
         try:
             while True:
                 lapsed = asyncio.Event()
-                self._keeper.tell(last[0], None, lapsed.set)
-                await lapsed.wait()
+                last[0].renewal.on_lapsed = lapsed.set
+                if not last[0].renewal.has_lapsed:
+                    await lapsed.wait()
+                self._keeper.forget(last[0])
                 last[0] = await self._keeper.claim(self._terms, is_patient=True)
         except RaftError as error:
-            log(error)  # the node or the client has ended
+            log_failure(error)  # the node or the client has ended
 
     async def members(self) -> list[str]:
         """Returns the values of those who are here, in the order in which they came."""
@@ -205,7 +212,7 @@ class Group:
 
     def watch(self) -> Watch[list[str]]:
         """Returns an async iterator over the same: the present ones, and then each change."""
-        return self._keeper.leases.watch(Leases.members, self._terms.name)
+        return watch(self._keeper.leases, Leases.members, self._terms.name)
 
 
 class Barrier:
@@ -217,7 +224,7 @@ class Barrier:
 
     async def wait(self, *, timeout: float | None = None) -> int:
         """Returns when all are here. The number is the same for all that went on together. Raises
-        `RaftTimeout` after `timeout` seconds; the others then wait for one more."""
+        `NotAcquired` after `timeout` seconds; the others then wait for one more."""
         claimed = await self._keeper.claim(self._terms, seconds(timeout, None))
         await self._keeper.release(claimed)
         return claimed.token

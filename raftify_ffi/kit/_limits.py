@@ -12,7 +12,11 @@ from msgspec import Meta
 
 from .. import Refused, Replicated, command
 
-Rate = Annotated[float, Meta(gt=0, le=1_000_000)]
+#: The range of a rate, per second.
+MIN_RATE: Final = 1e-12
+MAX_RATE: Final = 1_000_000
+
+Rate = Annotated[float, Meta(gt=0, le=MAX_RATE)]
 Count = Annotated[int, Meta(ge=1, le=1_000_000_000)]
 
 #: Times are whole nanoseconds, so that a burst is never one less because a sum was rounded.

@@ -7,10 +7,11 @@ import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import replace
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
 from .._errors import InvalidArgument
-from ._keeper import Keeper, LeaseLost, Terms
+from ._errors import LeaseLost
+from ._keeper import Keeper, Terms
 from ._lease_handles import Group, Lease
 from ._leases import ANY
 from ._values import result_of, text_of
@@ -44,26 +45,26 @@ class Partition:
         me = f"{self._terms.value} {secrets.token_hex(12)}"
         group = Group(self._keeper, replace(self._terms, room=ANY, value=me))
         mine: dict[str, asyncio.Task[None]] = {}
-        #: All that is under way, also for items that have passed on.
-        tasks: set[asyncio.Task[None]] = set()
+        #: All running tasks in the order of their start, including those for items that have moved on.
+        tasks: dict[asyncio.Task[Any], None] = {}
         async with group:
             members = group.watch()
             change = asyncio.ensure_future(anext(members))
             try:
                 while True:
                     done, _ = await asyncio.wait({change, *tasks}, return_when=asyncio.FIRST_COMPLETED)
-                    for task in done & tasks:
-                        tasks.discard(task)
+                    for task in done & tasks.keys():
+                        del tasks[task]
                         if not task.cancelled():
                             task.result()  # raises: it ends in no other way
                     if change not in done:
                         continue
                     now = {item for item, member in divided(self._items, change.result()).items() if member == me}
-                    for item in mine.keys() - now:
+                    for item in sorted(mine.keys() - now):
                         mine.pop(item).cancel()
                     for item in sorted(now - mine.keys()):
                         mine[item] = asyncio.create_task(self._care(item, work))
-                        tasks.add(mine[item])
+                        tasks[mine[item]] = None
                     change = asyncio.ensure_future(anext(members))
             finally:
                 with self._keeper.releases.coming():

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from .._objects._methods import P, Query, R
 from .._objects._part_calls import ClientAt, NodeAt
 from .._timeouts import DEFAULT, Timeout
+from .._watch import Watch
 
 #: A part of the state, with `call`, `within` and `watch`.
 Place = NodeAt | ClientAt
@@ -21,3 +25,8 @@ def bounded(place: Place, limit: Timeout) -> Place:
         )
     within = place._within
     return NodeAt(lambda timeout, session: within(limit if timeout is DEFAULT else timeout, session), place._watch)
+
+
+def watch(place: Place, query: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
+    """Watches a query of the part. It waits through outages, including one that is under way when it starts."""
+    return place.watch(query, *args, **kwargs)._patient()

@@ -4,15 +4,19 @@
 from __future__ import annotations
 
 import asyncio
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from .._abandoned import AbandonedBatches
 from .._errors import RaftError
-from .._log import raft_log
 from .._timeouts import Timeout
 from .._together import ByName
 from ._place import Place, bounded
 from ._queues import Held, New, Queues, Taken, Taker
 from ._releases import Releases
+from ._retry import log_failure
+
+#: How long a waiting worker keeps its place without a call. It calls again after half of that.
+WAIT_S: Final = 20.0
 
 
 class _Done(NamedTuple):
@@ -25,12 +29,12 @@ class _Done(NamedTuple):
 class QueueCalls:
     """Puts jobs into queues, takes them, and says that they are done."""
 
-    def __init__(self, place: Place, releases: Releases) -> None:
+    def __init__(self, place: Place, releases: Releases, abandoned: AbandonedBatches) -> None:
         self.place = place
         self.releases = releases
-        self._puts = ByName(self._put)
-        self._takes = ByName(self._take, beside=self._puts)
-        self._dones = ByName(self._done, beside=self._puts)
+        self._puts = ByName(self._put, abandoned)
+        self._takes = ByName(self._take, abandoned, beside=self._puts)
+        self._dones = ByName(self._done, abandoned, beside=self._puts)
 
     async def put(self, queue: str, job: New, limit: Timeout) -> int:
         return await self._puts.of((queue, limit)).ask(job, len(job.data))
@@ -38,18 +42,18 @@ class QueueCalls:
     async def take(self, queue: str, taker: Taker) -> Taken | None:
         return await self._takes.of(queue).ask(taker)
 
-    def leave(self, queue: str, worker: str, limit: float) -> asyncio.Task[None]:
-        """Takes a worker out of the line, and gives back its job. While no leader is there, that waits for one, up to
-        `limit` seconds."""
-        return self.releases.begin(self._leave(queue, worker, limit))
+    def leave(self, queue: str, worker: str, lease: float) -> asyncio.Task[bool]:
+        """Removes a worker from the wait queue and returns its job. It is retried for as long as the cluster would
+        keep either for the worker. The task returns whether the cluster has confirmed it."""
+        return self.releases.begin(self._leave(queue, worker, max(lease, WAIT_S)))
 
-    async def _leave(self, queue: str, worker: str, limit: float) -> None:
-        await self._takes.ended(queue)  # one of them may still name the worker
+    async def _leave(self, queue: str, worker: str, limit: float) -> bool:
         try:
             await self.place.within(limit).call(Queues.leave, queue, worker)
         except RaftError as error:
-            extra = {"node_id": None, "term": None}
-            raft_log.debug("a worker of the queue %s goes without a word: %s", queue, error, extra=extra)
+            log_failure(error)
+            return False
+        return True
 
     async def done(self, queue: str, job: Held, limit: float) -> bool:
         return await self._dones.of(queue).ask(_Done(job, limit))

@@ -96,13 +96,18 @@ class Dead(NamedTuple):
 
 
 class Counts(NamedTuple):
-    """The numbers of jobs in a queue, and of workers that wait for one."""
+    """The numbers of jobs in a queue, and the number of workers, busy or idle."""
 
     waiting: int
     delayed: int
     taken: int
     dead: int
     workers: int
+
+    @property
+    def idle(self) -> int:
+        """The number of workers that are waiting for a job."""
+        return max(0, self.workers - self.taken)
 
 
 class Jobs(Rows[str, int, Job]):
@@ -308,21 +313,21 @@ class Queues(Timers):
     @command
     def delete(self, queue: str) -> int:
         """Deletes a queue with all its jobs, up to 1,000 in one command. Returns how many are left."""
-        self._check(queue)
+        self._check(queue, with_timers=self.raft._format >= 2)
         for number in list(islice(self.jobs.keys(queue), _TOGETHER)):
             self.remove(queue, number)
         left = self.jobs.count(queue)
         if not left:
-            del self.priorities[queue]
+            self.priorities.pop(queue, None)
         return left
 
     @query
     def counts(self, queue: str) -> Counts:
         self._check(queue)
-        waiting = sum(self.waiting.count((queue, priority)) for priority in self.priorities[queue])
+        waiting = sum(self.waiting.count((queue, priority)) for priority in self.priorities.get(queue, ()))
         taken, dead = self.busy.count(queue), self.dead.count(queue)
         delayed = self.jobs.count(queue) - waiting - taken - dead
-        return Counts(waiting, delayed, taken, dead, self.idle.count(queue))
+        return Counts(waiting, delayed, taken, dead, taken + self.idle.count(queue))
 
     @query
     def dead_letters(self, queue: str, most: Annotated[int, Meta(ge=1)] = 1000) -> list[Dead]:
@@ -337,7 +342,7 @@ class Queues(Timers):
     @query
     def names(self) -> list[str]:
         """Returns the names of all queues."""
-        return sorted(self.priorities)
+        return sorted({*self.priorities, *(timer.queue for timer in self.timers.values())})
 
     # ---- jobs from one state to the next -----------------------------------------------------------------
 
@@ -422,9 +427,12 @@ class Queues(Timers):
         assert job is not None
         return job
 
-    def _check(self, queue: str) -> None:
-        if queue not in self.priorities:
-            there = ", ".join(islice(map(repr, sorted(self.priorities)), 10)) or "none"
+    def _check(self, queue: str, *, with_timers: bool = True) -> None:
+        if queue in self.priorities:
+            return
+        names = self.names() if with_timers else sorted(self.priorities)
+        if queue not in names:
+            there = ", ".join(map(repr, names[:10])) or "none"
             raise Refused(
                 f"there is no queue {queue[:100]!r}; it begins with its first job, worker or timer. There are: {there[:1000]}",
                 code="no_queue",

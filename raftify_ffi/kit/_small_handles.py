@@ -6,13 +6,14 @@ import asyncio
 import time
 from typing import Any
 
-from .._errors import InvalidArgument, RaftTimeout
+from .._errors import InvalidArgument
 from .._timeouts import Timeout, seconds
 from .._watch import Watch
 from ._counters import Counters
 from ._dict_handles import Values
-from ._limits import Limits
-from ._place import Place
+from ._errors import NotAcquired
+from ._limits import MAX_RATE, MIN_RATE, Limits
+from ._place import Place, watch
 from ._sets import Sets
 from ._values import text_of, value_of, written
 
@@ -40,7 +41,7 @@ class Counter:
 
     def watch(self) -> Watch[int]:
         """Returns an async iterator over the number: the present one, and then each change."""
-        return self._place.watch(Counters.value, self.name)
+        return watch(self._place, Counters.value, self.name)
 
 
 class Set:
@@ -71,7 +72,7 @@ class Set:
 
     def watch(self) -> Values[set[Any]]:
         """Returns an async iterator over all members: the present ones, and then each change."""
-        return Values(self._place.watch(Sets.contents, self.name), _members)
+        return Values(watch(self._place, Sets.contents, self.name), _members)
 
 
 def _members(found: list[bytes]) -> set[Any]:
@@ -91,6 +92,10 @@ class Limiter:
     def __init__(self, place: Place, name: str, rate: float, burst: int, limit: Timeout) -> None:
         self._place = place
         self.name = text_of("limiter()", name)
+        if isinstance(rate, (int, float)) and not MIN_RATE <= rate <= MAX_RATE:
+            raise InvalidArgument(
+                f"limiter({name!r}): the rate must be between {MIN_RATE:g} and {MAX_RATE:,} per second"
+            )
         self._rate = rate
         self._burst = burst
         self._limit = seconds(limit, None)
@@ -104,7 +109,7 @@ class Limiter:
         begun = time.monotonic()
         while left := await self._take(count):  # nobody tells when there is room
             if self._limit is not None and time.monotonic() + left > begun + self._limit:
-                raise RaftTimeout(
+                raise NotAcquired(
                     f"the limit {self.name} lets it pass in {left:g} s, and not within {self._limit:g} s",
                     retryable=True,
                 )

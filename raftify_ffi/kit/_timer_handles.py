@@ -7,10 +7,11 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from .._errors import InvalidArgument
+from .._log import raft_log
 from ._cron import times_of
 from ._place import Place
 from ._queues import Queues
-from ._timers import Timer
+from ._timers import DAY_S, MIN_INTERVAL_S, Timer
 from ._values import Span, text_of, time_of, written
 
 
@@ -28,21 +29,31 @@ class Timers:
     async def every(
         self, name: str, span: Span, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
     ) -> bool:
-        """Fires again and again, first after one `span`: seconds, or text such as `"1h"`."""
-        return await self._place.call(
-            Queues.every, name, time_of("every(): span", span), queue, _data(name, value), priority, attempts
-        )
+        """Fires periodically, first after one `span`: at least 0.01 seconds, or text such as `"1h"`."""
+        interval = time_of("every(): span", span)
+        if interval < MIN_INTERVAL_S:
+            raise InvalidArgument(f"every({name!r}, {span!r}): the interval must be at least {MIN_INTERVAL_S} seconds")
+        return await self._place.call(Queues.every, name, interval, queue, _data(name, value), priority, attempts)
 
     async def at(
         self, name: str, date: datetime, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
-    ) -> bool:
-        """Fires once, at this date, or at once if it is over. A date of more than a day ago changes
-        nothing."""
+    ) -> bool | None:
+        """Fires once at this date, or immediately if the date has passed.
+
+        Returns True if the timer was set, and False if it was already set. Returns None and logs a warning if the
+        date is more than a day ago: the timer is not set then, because it may have fired before.
+        """
         if not isinstance(date, datetime) or date.tzinfo is None:
             raise InvalidArgument(
                 f"at({name!r}, {date!r}): give a datetime with a time zone: datetime(…, tzinfo=timezone.utc)"
             )
-        return await self._place.call(Queues.at, name, date.timestamp(), queue, _data(name, value), priority, attempts)
+        if await self._place.call(Queues.at, name, date.timestamp(), queue, _data(name, value), priority, attempts):
+            return True
+        if date.timestamp() >= time.time() - DAY_S:
+            return False
+        text = "timer %r was not set, because its date %s is more than a day ago; use a later date or remove the call"
+        raft_log.warning(text, name, date.isoformat(), extra={"node_id": None, "term": None})
+        return None
 
     async def cron(
         self, name: str, text: str, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5

@@ -22,7 +22,9 @@ _LOOK: Final = 60.0
 #: The alarms of timers with a rhythm begin with this, and their names follow.
 _EVERY: Final = "every "
 #: The seconds for which a timer is remembered that has fired at its date, and will never again.
-_DAY: Final = 86400.0
+DAY_S: Final = 86400.0
+#: The shortest interval of a timer. The leader checks alarms no more often than that.
+MIN_INTERVAL_S: Final = 0.01
 
 #: Seconds since 1970, up to the year 9999.
 Date = Annotated[float, Meta(ge=0, le=253402300799)]
@@ -71,7 +73,7 @@ class Timers(Timed):
     def at(self, name: str, date: Date, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
         """Sets a timer that fires once. One whose date is over fires at once, but not a day later: then it
         may have fired before, and be forgotten."""
-        if date < self.raft.now - _DAY:
+        if date < self.raft.now - DAY_S:
             return False
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, date, None, date, 0))
 
@@ -88,7 +90,21 @@ class Timers(Timed):
     def cancel_timer(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
         self.alarms.cancel(_EVERY + name)
-        return self.timers.pop(name, None) is not None
+        was_set = self.timers.pop(name, None) is not None
+        if self.raft._format >= 2:
+            self._drop_stale_dates()
+        return was_set
+
+    def _drop_stale_dates(self) -> None:
+        """Removes leading dates of cancelled timers, which would keep an idle cluster checking the clock."""
+        while self.dates and self._timer_due_at(*self.dates[0]) is None:
+            heappop(self.dates)
+        if not self.dates:
+            self.alarms.cancel(_DATES)
+
+    def _timer_due_at(self, date: float, name: str) -> Timer | None:
+        timer = self.timers.get(name)
+        return None if timer is None or timer.seconds or timer.next != date else timer
 
     def _set(self, name: str, timer: Timer) -> bool:
         old = self.timers.get(name)
@@ -125,14 +141,14 @@ class Timers(Timed):
 
     def _fire_at(self, date: float, name: str) -> None:
         """Lets a timer with a date fire, if the date still counts."""
-        timer = self.timers.get(name)
-        if timer is None or timer.seconds or timer.next != date:
+        timer = self._timer_due_at(date, name)
+        if timer is None:
             return
         if timer.times is None and timer.job:
             del self.timers[name]  # it has fired a day ago
             return
         now = self.raft.now
-        after = now + _DAY if timer.times is None else next_time(timer.times, now, self.raft._format)
+        after = now + DAY_S if timer.times is None else next_time(timer.times, now, self.raft._format)
         job = self.on_timer(timer)
         if after is None:
             del self.timers[name]
@@ -143,8 +159,9 @@ class Timers(Timed):
     def _fire_again(self, name: str) -> None:
         """Lets a timer with a rhythm fire, and begins its next time where the last one has ended."""
         timer, passed = self.timers[name], self.alarms.passed
-        late = max(0.0, passed - timer.next) % timer.seconds if timer.next else 0.0
-        after = passed - late + timer.seconds
+        interval = max(timer.seconds, MIN_INTERVAL_S) if self.raft._format >= 2 else timer.seconds
+        late = max(0.0, passed - timer.next) % interval if timer.next else 0.0
+        after = passed - late + interval
         self.timers[name] = timer._replace(next=after, job=self.on_timer(timer))
         self.alarms.set_early(_EVERY + name, after - passed)
 

@@ -1,0 +1,275 @@
+"""The kit tells its callers accurately what has happened, for every argument that it accepts."""
+
+import asyncio
+import logging
+import sys
+from datetime import datetime, timedelta, timezone
+
+import pytest
+
+from raftify_ffi import InvalidArgument, NoLeader, RaftServiceClient, RaftTimeout, Refused, Timed, kit
+from raftify_ffi._objects._formats import INTERNAL_PREFIX
+from raftify_ffi._objects._part_calls import Path, beginning_of
+from raftify_ffi._objects._replicated import signature_of
+from raftify_ffi.kit import Queues, SharedState
+
+
+@pytest.fixture
+async def cluster(raft_cluster):
+    return await raft_cluster(SharedState, nodes=1)
+
+
+@pytest.fixture
+async def shared(cluster):
+    async with kit.connect(*cluster.addrs.values()) as shared:
+        await shared.within(60).counter("ready").add()
+        yield shared
+
+
+async def until(is_true):
+    while not await is_true():
+        await asyncio.sleep(0.01)
+
+
+async def test_a_taken_lock_and_an_empty_queue_have_their_own_exceptions(cluster, shared):
+    async with kit.on(cluster[1].raft).lock("report"):
+        for timeout in (0, 1.0):
+            with pytest.raises(kit.NotAcquired, match="lock/report"):
+                await shared.lock("report", timeout=timeout).__aenter__()
+            with pytest.raises(kit.QueueEmpty, match="queue mail"):
+                await shared.queue("mail").take(timeout=timeout)
+    with pytest.raises(kit.NotAcquired, match="barrier/start did not open within 1 s"):
+        await shared.barrier("start", 2).wait(timeout=1.0)
+    assert await shared.locks() == []
+
+
+async def test_an_outage_is_never_reported_as_taken_or_empty(cluster, shared):
+    await shared.queue("mail").put("later", delay="1h")
+    assert await cluster.at("leases").call(kit.Leases.claim, "lock/report", "another client", 3600.0)
+
+    def waits(timeout, of=shared):
+        return [of.lock("report", timeout=timeout).__aenter__(), of.queue("mail").take(timeout=timeout)]
+
+    begun_before = asyncio.gather(*waits(3.0), return_exceptions=True)
+    await until(lambda: cluster.read(lambda state: begun_before.done() or len(state.leases.waiting.items)))
+    await cluster[1].kill()
+    begun_during = asyncio.gather(*waits(0.1), *waits(0, shared.within(0.1)), return_exceptions=True)
+    assert [type(error) for error in await begun_before + await begun_during] == [NoLeader] * 6
+    await cluster.start()
+    await shared.close()
+
+
+async def test_a_watch_that_starts_during_an_outage_waits(raft_cluster, caplog):
+    cluster = await raft_cluster(SharedState, nodes=3, request_timeout=0.2)
+    shared, (_, *others) = kit.on(cluster[1].raft), cluster.nodes
+    version = await shared.within(60).dict("config").set("colour", "blue")
+    for node in others:
+        await node.kill()
+    watches = [
+        shared.dict("config").watch("colour"),
+        shared.counter("visits").watch(),
+        shared.set("seen").watch(),
+        shared.election("mailer").watch(),
+        shared.group("web").watch(),
+        shared.dict("config").changes(),
+    ]
+    *firsts, change = [asyncio.ensure_future(anext(watch)) for watch in watches]
+    while caplog.text.count("a watch is waiting for the cluster") < len(watches):
+        assert not any(first.done() for first in (*firsts, change))
+        await asyncio.sleep(0.01)
+    await cluster.start()
+    assert await asyncio.gather(*firsts) == ["blue", 0, set(), None, []]
+    while not change.done():
+        await shared.within(60).dict("config").set("colour", "red")
+    assert change.result().version > version
+
+
+@pytest.mark.parametrize(("ending", "counts"), [("done", (0, 0)), ("fail", (0, 1)), ("release", (1, 0))])
+async def test_a_job_can_be_settled_inside_its_block(shared, ending, counts):
+    queue = shared.queue("mail")
+    await queue.put("a letter")
+    async with await queue.take() as job:
+        assert await (job.fail(retry_in="1h") if ending == "fail" else getattr(job, ending)()) is not False
+    await until(lambda: has_counts(queue, counts))
+
+
+async def has_counts(queue, counts):
+    return (await queue.counts())[:3] == (*counts, 0)
+
+
+@pytest.mark.parametrize(
+    ("error", "attempt"),
+    [
+        (SystemExit(2), 2),
+        (BaseException("from a library"), 2),
+        (asyncio.CancelledError(), 2),
+        (KeyboardInterrupt(), 1),
+    ],
+)
+async def test_only_a_shutdown_returns_a_job_without_counting_the_attempt(cluster, error, attempt):
+    def do(value):
+        raise error
+
+    def program():
+        with kit.connect_blocking(*cluster.addrs.values()) as shared:
+            queue = shared.within(60).queue("mail")
+            queue.put("a letter", attempts=1)
+            with pytest.raises(type(error)):
+                queue.work(do)
+            return len(queue.dead_letters()) + 1
+
+    assert await asyncio.to_thread(program) == attempt
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.cancelling()")
+async def test_a_job_that_awaits_a_cancelled_task_fails_and_its_worker_goes_on(shared):
+    queue, stop = shared.queue("mail"), asyncio.Event()
+
+    async def do(value):
+        if value == "good":
+            stop.set()
+        else:
+            cancelled = asyncio.Future()
+            cancelled.cancel()
+            await cancelled
+
+    await queue.put("bad", attempts=1)
+    await queue.put("good")
+    await queue.work(do, until=stop)
+    assert [(letter.value, letter.reason) for letter in await queue.dead_letters()] == [("bad", "CancelledError: ")]
+
+
+async def test_a_reader_can_take_its_lock_again_while_a_writer_waits(shared):
+    prices = shared.rwlock("prices")
+    async with prices.read() as token:
+        writer = asyncio.ensure_future(write(prices))
+        while len(await shared.locks("prices")) < 2:
+            await asyncio.sleep(0.01)
+        async with shared.rwlock("prices").read() as again:
+            assert again == token
+        assert [holder.token for holder in await prices.read().holders()] == [token]
+    assert await writer > token
+
+
+async def write(lock):
+    async with lock.write() as token:
+        return token
+
+
+async def test_counts_include_busy_workers_and_queues_that_have_only_a_timer(shared):
+    await shared.timers.every("cleanup", "1h", queue="jobs")
+    queue = shared.queue("jobs")
+    assert (await queue.counts(), await queue.dead_letters()) == ((0, 0, 0, 0, 0), [])
+    await queue.delete()
+    await queue.put("a job")
+    async with await queue.take():
+        counts = await queue.counts()
+        assert (counts.taken, counts.workers, counts.idle) == (1, 1, 0)
+
+
+async def test_a_date_that_is_too_old_is_not_reported_as_already_set(shared, caplog):
+    now = datetime.now(timezone.utc)
+    dates = [now + timedelta(days=1), now + timedelta(days=1), now - timedelta(days=2)]
+    with caplog.at_level(logging.WARNING):
+        assert [await shared.timers.at("launch", date, queue="jobs") for date in dates] == [True, False, None]
+    assert caplog.text.count("timer 'launch' was not set, because its date") == 1
+
+
+async def test_the_ends_of_each_range_work(cluster, shared):
+    queue = shared.queue("mail")
+    for lease in (1e-9, 1e9):
+        await queue.put("a letter", priority=-(2**63), attempts=1_000_000)
+        before = cluster[1].raft.status.applied_index
+        try:
+            await (await queue.take(lease=lease, timeout=0)).done()
+        except kit.LeaseLost:  # calls may take longer than the shortest lease on a busy machine
+            assert lease < 1
+        assert cluster[1].raft.status.applied_index - before < 20
+    async with shared.lock("report", ttl=1e9, timeout=1e308):
+        pass
+    for rate in (1e-12, 1e6):
+        assert await shared.limiter(f"limit {rate}", rate, burst=10**9).allows(10**9)
+    assert await shared.timers.every("rare", 1e9, queue="mail")
+    assert await shared.timers.every("frequent", 0.01, queue="mail") and await shared.timers.cancel("frequent")
+    await shared.dict("codes").set("brief", 1, ttl=1e-9)
+    await cluster[1].raft.snapshot()
+
+
+async def test_the_backoff_of_a_job_with_many_attempts_is_capped(cluster, shared):
+    await shared.queue("mail").put("a letter", attempts=1_000_000)
+    job = await shared.queue("mail").take()
+    job.attempt = 999_999
+    assert await job.fail()
+    alarms = await cluster.read(lambda state: [seconds for _, seconds in state.queues.alarms.fresh.values()])
+    assert alarms == [600]
+
+
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda shared: shared.timers.every("busy", 1e-9, queue="jobs"), "at least 0.01 seconds"),
+        (lambda shared: shared.limiter("mail", 1e-300).allows(), "between 1e-12 and 1,000,000 per second"),
+        (lambda shared: shared.limiter("mail", float("nan")).allows(), "between 1e-12 and 1,000,000 per second"),
+        (lambda shared: shared.queue("mail").put(1, attempts=10**7), "<= 1000000"),
+        (lambda shared: shared.queue("mail").put(1, priority=2**64), "priority"),
+        (lambda shared: shared.queue("mail").take(lease=1e10), "up to 1,000,000,000"),
+        (lambda shared: shared.lock("report", ttl=float("inf")), "up to 1,000,000,000"),
+    ],
+)
+async def test_an_argument_outside_its_range_is_rejected(call, message):
+    async with kit.connect("127.0.0.1:1") as shared:
+        with pytest.raises(InvalidArgument, match=message):
+            await call(shared)
+
+
+async def test_a_change_feed_resumes_after_any_change(shared):
+    orders = shared.dict("orders")
+    since = await orders.set("first", 0)
+    versions = await asyncio.gather(*(orders.set(f"order {number}", number) for number in range(5)))
+    await orders.update({"a": 1, "b": 2, "c": 3}, ttl=0.01)
+    changes = []
+    for _ in range(11):
+        changes.append(await anext(orders.changes(since=since)))
+        since = changes[-1].version
+    assert {change.key: change.version for change in changes[:5]} == {f"order {n}": versions[n] for n in range(5)}
+    assert [(change.key, change.deleted) for change in changes[5:]] == [
+        (key, is_deleted) for is_deleted in (False, True) for key in "abc"
+    ]
+
+
+async def test_no_client_can_advance_the_timers(cluster, shared):
+    codes = shared.dict("codes")
+    await codes.set("for a day", 1, ttl="1d")
+    await codes.set("brief", 1, ttl=0.01)
+    async for value in codes.watch("brief"):
+        if value is None:
+            break
+    arguments = cluster[1].raft.status.term, 1e9, 2**60
+    entry = beginning_of("Dicts", 1, "pass_time") + signature_of(Timed.pass_time).write(arguments, {})
+    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+        for caller in (client, cluster[1].raft):
+            with pytest.raises(Refused, match="pass_time"):
+                await caller.at("queues").call(Queues.pass_time, *arguments)
+        with pytest.raises(Refused, match="Dicts has no command 'pass_time'"):
+            await client.propose(entry + Path(("dicts",)).data)
+        with pytest.raises(InvalidArgument):
+            await client.propose(INTERNAL_PREFIX + entry + Path(("dicts",)).data)
+    assert await codes.get("for a day") == 1
+
+
+async def test_a_command_waits_for_a_batch_that_contains_a_cancelled_write(cluster):
+    async with kit.connect(*cluster.addrs.values()) as shared:
+        config = shared.within(60).dict("config")
+        await config.set("status", "first")
+        await cluster[1].kill()
+        alone, kept, cancelled = (asyncio.ensure_future(config.set(key, "old")) for key in ("x", "y", "status"))
+        await asyncio.sleep(0.05)
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+        with pytest.raises(RaftTimeout, match="an earlier write that was cancelled") as held_back:
+            await shared.within(0.05).counter("other").add()
+        assert held_back.value.committed is False
+        newer = asyncio.ensure_future(config.set("status", "new"))
+        await cluster.start()
+        await asyncio.gather(alone, kept, newer)
+        assert await config.contents() == {"status": "new", "x": "old", "y": "old"}
