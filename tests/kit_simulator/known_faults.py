@@ -1,0 +1,88 @@
+"""Faults that the kit once had. Each can be put back, to show that the simulator finds it."""
+
+from __future__ import annotations
+import __future__
+
+import inspect
+import textwrap
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple
+
+from raftify_ffi import _scope, kit
+from raftify_ffi._abandoned import AbandonedBatches
+from raftify_ffi.kit import _keeper
+from raftify_ffi.kit._renewal import Renewal
+
+from .dicts import Dicts
+from .locks import Barriers, Locks
+from .queues import Queues
+
+_SWALLOW = (
+    "except asyncio.CancelledError:\n        if not task.done() or task.cancelled():\n            raise\n    finally:"
+)
+_NEW_CLAIM = "self.forget(claimed)\n                claimed = Claimed(terms, whose, self._renew_due)"
+_SAME_CLAIM = "claimed.renewal._was_lost, claimed.renewal._has_lapsed = claimed.renewal.has_lapsed, False"
+
+
+class KnownFault(NamedTuple):
+    workload: type
+    #: A regular expression for the failure that it must cause.
+    symptom: str
+    #: The edits that put it back: a function, a piece of its source, and the replacement.
+    edits: list[tuple[Callable, str, str]]
+
+
+KNOWN_FAULTS = {
+    "timekeeper_swallows_cancellation": KnownFault(Queues, "not within", [(_scope.finishes, "finally:", _SWALLOW)]),
+    "cancelled_write_overtakes": KnownFault(
+        Dicts, "applied after a later write", [(AbandonedBatches.add, "not batch.done()", "False")]
+    ),
+    "changes_share_a_version": KnownFault(
+        Dicts, "a change was skipped|has not risen", [(kit.Dicts._write, "self.raft._format >= 2", "False")]
+    ),
+    "transaction_reads_twice": KnownFault(
+        Dicts,
+        "not serializable",
+        [
+            (kit.Transaction.get, "key not in self._reads", "self._reads.pop(key, None) or True"),
+            (kit.Transaction.get, "[key] = 0 if", "[key] = self._versions[key] if key in self._versions else 0 if"),
+        ],
+    ),
+    "worker_is_cancelled_late": KnownFault(
+        Queues, "being worked on|two workers", [(Renewal.confirm, "self.ttl * _TRUSTED", "self.ttl + 0.069")]
+    ),
+    "waiter_reuses_lapsed_claim": KnownFault(
+        Locks, "lost as soon as|needlessly", [(_keeper.Keeper.claim, _NEW_CLAIM, _SAME_CLAIM)]
+    ),
+    "renewals_share_shortest_deadline": KnownFault(
+        Locks,
+        "needlessly",
+        [
+            (_keeper._magnitude, "math.frexp(ttl)[1]", "0"),
+            (_keeper.Keeper._renew_in_background, "max(", "min("),
+            (_keeper.Keeper._renew_in_background, "* CALL_DEADLINE", "/ 4"),
+        ],
+    ),
+    "far_waiter_misses_its_expiry": KnownFault(
+        Barriers, "stays closed", [(_keeper.Keeper._wait_for_token, "turn.cancel", "None")]
+    ),
+}
+
+
+@contextmanager
+def put_back(name: str) -> Iterator[None]:
+    """Replaces the code of the affected functions with edited copies of their source."""
+    sources: dict[object, str] = {}
+    for function, old, new in KNOWN_FAULTS[name].edits:
+        source = sources.get(function) or inspect.getsource(function)
+        assert source.count(old) == 1, f"{function.__qualname__} has changed; update the known fault {name}"
+        sources[function] = source.replace(old, new)
+    with ExitStack() as stack:
+        for function, source in sources.items():
+            code = compile(textwrap.dedent(source), f"<{name}>", "exec", __future__.annotations.compiler_flag)
+            edited: dict[str, object] = {}
+            exec(code, function.__globals__, edited)
+            stack.callback(setattr, function, "__code__", function.__code__)
+            function.__code__ = edited[function.__name__].__code__
+        yield

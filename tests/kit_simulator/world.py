@@ -1,0 +1,207 @@
+"""One simulated run: its random profile, its clients, and the faults that are injected into it."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import random
+import sys
+from dataclasses import dataclass
+
+from raftify_ffi import InvalidArgument, RaftError, Refused, kit
+from raftify_ffi._objects._formats import NEWEST_FORMAT
+
+from .cluster import Cluster
+from .loop import Process, VirtualLoop
+from .network import RETRY_S, Link, SimulatedClient
+
+FAULTS = ("election", "outage", "cut", "pause", "kill", "cancel", "clock", "pause_node")
+#: The time within which a cancelled call must end: it may wait one second each for a few releases.
+CANCEL_GRACE_S = 4.0
+
+
+@dataclass(frozen=True)
+class Profile:
+    """The conditions of a run. Each run enables a random subset of the faults, so that none masks the others."""
+
+    duration: float
+    min_latency: float
+    max_latency: float
+    faults: tuple[str, ...]
+    fault_interval: float
+    error_chance: float
+    cancel_chance: float
+    depose_chance: float
+    restore_chance: float
+    max_index_gap: int
+    first_format: int
+
+    @classmethod
+    def draw(cls, rng: random.Random) -> Profile:
+        faults = tuple(fault for fault in FAULTS if rng.random() < 0.55)
+        if rng.random() < 0.3:  # the typical way to lose a lease while others carry on
+            faults = ("cut",)
+        low, high = rng.choice([(0, 0.001), (0, 0.001), (0.001, 0.02), (0, 0.15), (0.14, 0.16)])
+        return cls(
+            duration=rng.choice([8, 12, 20]),
+            min_latency=low,
+            max_latency=high,
+            faults=faults,
+            fault_interval=rng.choice([0.7, 1.5, 4]),
+            error_chance=rng.choice([0, 0, 0.01, 0.05]),
+            cancel_chance=rng.choice([0.02, 0.15]) if "cancel" in faults else 0,
+            depose_chance=0.04 if "election" in faults else 0,
+            restore_chance=rng.choice([0, 0, 0.01, 0.03]),
+            max_index_gap=rng.choice([1, 200]),
+            first_format=rng.choice([1, *[NEWEST_FORMAT] * 4]),
+        )
+
+
+class Client(Process):
+    """An application process with its own connection and kit."""
+
+    def __init__(self, world: World, name: str) -> None:
+        super().__init__(world.loop, name)
+        self.link = Link(world.cluster, self)
+        self.shared = kit.on(SimulatedClient(self.link))
+        self.is_killed = False
+        #: The calls that the simulator may cancel.
+        self.calls: list[asyncio.Task] = []
+        #: The start, the end and the kind (outage or not) of everything that has disturbed this client.
+        self.disruptions: list[tuple[float, float, bool]] = []
+
+
+class World:
+    def __init__(self, loop: VirtualLoop, seed: int, *, is_verbose: bool) -> None:
+        self.loop, self.random, self._is_verbose = loop, random.Random(seed), is_verbose
+        self.profile = Profile.draw(self.random)
+        self.digest = hashlib.sha256()
+        #: Runs the network and the faults. It is never paused.
+        self.outside = Process(loop, "network")
+        self.is_healed = False
+        self.clients: list[Client] = []
+        self.cluster = Cluster(self)
+        self.trace("%s", self.profile)
+
+    @property
+    def now(self) -> float:
+        return self.loop.now
+
+    def trace(self, text: str, *facts: object) -> None:
+        self.digest.update(self.now.hex().encode())
+        if self._is_verbose:
+            print(f"{self.now:.6f} {text % facts}")
+
+    def new_client(self) -> Client:
+        self.clients.append(client := Client(self, f"client {len(self.clients)}"))
+        return client
+
+    @property
+    def live_clients(self) -> list[Client]:
+        return [client for client in self.clients if not client.is_killed]
+
+    async def think(self, most: float) -> None:
+        """Sleeps for a random time, which is often none at all."""
+        await asyncio.sleep(self.random.choice([0, most / 10, most, most]) * self.random.random())
+
+    async def attempt(self, client: Client, call) -> None:
+        """Runs a coroutine that the simulator may cancel, and that may fail as calls to a cluster do."""
+        client.calls.append(task := asyncio.ensure_future(call))
+        try:
+            await asyncio.wait([task])
+        finally:
+            client.calls.remove(task)
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
+            self.trace("%s gets %r", client.name, error)
+            if not isinstance(error, RaftError) or isinstance(error, (InvalidArgument, Refused)):
+                raise error
+
+    def cancel(self, client: Client, task: asyncio.Task) -> None:
+        self.trace("%s cancels a call", client.name)
+        if task.cancel():
+            client.call_later(CANCEL_GRACE_S, self._check_cancelled, client, task, self.now)
+
+    def _check_cancelled(self, client: Client, task: asyncio.Task, cancelled_at: float) -> None:
+        # Python 3.10 merges two cancellations of the same turn, such as this one and that of a lost lease.
+        if sys.version_info < (3, 11):
+            self.cancel(client, task)
+        elif client.resumed_at < cancelled_at:
+            assert task.done(), f"{client.name} has swallowed a cancellation: {task}"
+
+    # ---- what clients may rely on
+
+    def record_disruption(self, process: Process, seconds: float, *, is_outage: bool) -> None:
+        process.disruptions.append((self.now, self.now + seconds, is_outage))
+
+    def may_lose_lease(self, client: Client, ttl: float) -> bool:
+        """Returns whether the documentation allows a lease with this TTL to be lost now."""
+        round_trip = 2 * self.profile.max_latency
+        recent = [one for one in client.disruptions if one[1] > self.now - 2 * ttl]
+        if not recent:
+            return round_trip > ttl / 3
+        (start, end, is_outage), *others = recent
+        recovery = 2 * (round_trip + RETRY_S)
+        return bool(others) or not is_outage or recovery > 0.3 * ttl or end - start + recovery > 0.75 * ttl
+
+    # ---- faults
+
+    def after_reply(self, process: Process) -> None:
+        calls = getattr(process, "calls", None)
+        if calls and not self.is_healed and self.random.random() < self.profile.cancel_chance:
+            self.loop.after_turns(self.random.randrange(6), self.cancel, process, self.random.choice(calls))
+
+    def after_entry(self) -> None:
+        if not self.is_healed and self.random.random() < self.profile.depose_chance:
+            self._outage(self.random.uniform(0, 0.05))
+
+    def _outage(self, seconds: float) -> None:
+        if self.cluster.leader is not None:
+            self.trace("no leader for %.3f s", seconds)
+            for client in self.clients:
+                self.record_disruption(client, seconds, is_outage=True)
+            self.cluster.depose()
+            self.outside.call_later(seconds, self.cluster.elect)
+
+    async def inject_faults(self, start_client) -> None:
+        """Disturbs the run for its duration, then heals everything. `start_client` replaces a killed client."""
+        rng, end = self.random, self.now + self.profile.duration
+        self.outside.call_later(rng.uniform(0, self.profile.duration), self.cluster.upgrade)
+        calm_at = end
+        while self.now < end:
+            await asyncio.sleep(min(rng.expovariate(1 / self.profile.fault_interval), end - self.now))
+            if self.profile.faults and self.now < end:
+                seconds = rng.choice([0.3, 2, 7]) * rng.random()
+                self._inject(rng.choice(self.profile.faults), rng.choice(self.live_clients), seconds, start_client)
+                calm_at = max(calm_at, self.now + seconds)
+        self.is_healed = True
+        await asyncio.sleep(calm_at - self.now + 0.1)
+
+    def _inject(self, fault: str, client: Client, seconds: float, start_client) -> None:
+        self.trace("fault: %s, %s, %.3f s", fault, client.name, seconds)
+        if fault in ("election", "outage"):
+            self._outage(seconds if fault == "outage" else seconds / 20)
+        elif fault == "cut" and not client.link.is_cut:
+            client.link.is_cut = True
+            self.record_disruption(client, seconds, is_outage=True)
+            self.outside.call_later(seconds, setattr, client.link, "is_cut", False)
+        elif fault == "pause" and not client.is_paused:
+            client.is_paused = True
+            self.record_disruption(client, seconds, is_outage=False)
+            self.outside.call_later(seconds, lambda: client.is_killed or client.resume())
+        elif fault == "pause_node" and not (node := self.random.choice(self.cluster.nodes)).is_paused:
+            node.is_paused = True
+            self.outside.call_later(seconds, node.resume)
+        elif fault == "kill" and self.cluster.leader is not None:
+            client.is_paused = client.is_killed = True
+            start_client(self.new_client())
+        elif fault == "cancel" and client.calls:
+            client.call_later(0, self.cancel, client, self.random.choice(client.calls))
+        elif fault == "clock":
+            self.cluster.clock_skew = self.random.choice([-3600, 0, 3600])
+
+    async def eventually(self, is_true, seconds: float, promise: str) -> None:
+        deadline = self.now + seconds
+        while not is_true():
+            assert self.now < deadline, f"not within {seconds:g} s: {promise}"
+            await asyncio.sleep(0.5)
