@@ -24,6 +24,8 @@ from raftify_ffi import (
     cli_main,
 )
 from raftify_ffi._store import StoreMethods
+from raftify_ffi.testing import _recording
+from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 
 
 class Recorder:
@@ -112,7 +114,7 @@ async def test_rolling_upgrade_under_load_switches_at_one_index(
 
 
 @pytest.mark.parametrize("kind", [Recorder, BatchRecorder])
-async def test_replay_restore_and_recover_keep_the_format_of_each_command(
+async def test_replay_rehearse_restore_and_recover_keep_the_format_of_each_command(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: type[Recorder]
 ) -> None:
     addr = free_addrs(1)[0]
@@ -126,6 +128,10 @@ async def test_replay_restore_and_recover_keep_the_format_of_each_command(
     async with node("source", 2) as raft:
         await format_status(raft, lambda format: format.active == 2)
         await raft.propose(b"new")
+    rehearsed = kind(2)
+    with _recording.recorded(tmp_path / "source") as log:
+        await replay_log(lambda: rehearsed, ReplayLog(log, log.count))
+    assert rehearsed.commands == expected
     peers = f"--peers=1={addr}"
     await cli(capsys, "recover", tmp_path / "source" / "node-1", "--into", tmp_path / "recovered", peers, "--yes")
     async with node("source", 2) as raft:

@@ -24,7 +24,10 @@ from ._session_table import SessionTable, fields_of
 #: The head of a command: index, term, microseconds since 1970, size.
 _COMMAND: Final = struct.Struct("<QQQI")
 #: The newest format of snapshot files that is known.
-_FORMAT: Final = 3
+_FORMAT: Final = 4
+#: The fields of `ClusterState` with the changes of the state machine version and of the library format.
+_VERSIONS_FIELD: Final = 15
+_FORMATS_FIELD: Final = 19
 #: The number of entries that are read at a time.
 _PART: Final = 20_000
 #: The number of tries to read a directory whose node removes entries meanwhile.
@@ -45,6 +48,12 @@ class Recording(msgspec.Struct):
     #: The version of the state machine at the beginning, and the changes since: index and version.
     version: int = 1
     changes: list[tuple[int, int]] = []
+    #: The library formats, each with the index after which it is active.
+    formats: list[tuple[int, int]] = []
+
+    def format_at(self, index: int) -> int:
+        """Returns the library format of the entry at this index."""
+        return max((format for since, format in self.formats if since < index), default=1)
 
     def state(self) -> Iterator[bytes]:
         """Yields the state of the snapshot in pieces."""
@@ -104,7 +113,7 @@ def _read(stack: ExitStack, directory: Path) -> Recording | None:
     if path is None and report["first_index"] > 2:
         return None
     index = state_size = 0
-    snapshot, table, version = -1, b"", 1
+    snapshot, table, version, format = -1, b"", 1, 1
     if path is not None:
         try:
             file = stack.enter_context(path.open("rb"))
@@ -114,19 +123,20 @@ def _read(stack: ExitStack, directory: Path) -> Recording | None:
         with _mapped(snapshot) as data:
             state_size = size - _sessions_size(data)
             table = b"".join(_content(data, state_size, size))
-            version = _version_of(data)
+            version, format = _newest_in_header(data, _VERSIONS_FIELD), _newest_in_header(data, _FORMATS_FIELD)
     commands = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
     changes: list[tuple[int, int]] = []
-    count = _copy(directory, max(index + 1, 2), commands, SessionTable(table), version, changes)
+    formats = [(index, format)]
+    count = _copy(directory, max(index + 1, 2), commands, SessionTable(table), version, changes, formats)
     if count is None:
         return None
-    return Recording(index, snapshot, state_size, commands.fileno(), count, version, changes)
+    return Recording(index, snapshot, state_size, commands.fileno(), count, version, changes, formats)
 
 
-def _version_of(data: mmap.mmap) -> int:
-    """Returns the version of the state machine that the header of a snapshot names."""
+def _newest_in_header(data: mmap.mmap, field: int) -> int:
+    """Returns the state machine version or the library format that the header of a snapshot names."""
     body = dict(fields_of(data[16 : 16 + int.from_bytes(data[12:16], "little")]))
-    numbers = [dict(fields_of(value)).get(1, 0) for tag, value in fields_of(body.get(3, b"")) if tag == 15]
+    numbers = [dict(fields_of(value)).get(1, 0) for tag, value in fields_of(body.get(3, b"")) if tag == field]
     return max(numbers, default=1)
 
 
@@ -148,9 +158,10 @@ def _copy(
     sessions: SessionTable,
     version: int,
     changes: list[tuple[int, int]],
+    formats: list[tuple[int, int]],
 ) -> int | None:
-    """Writes the commands that are applied, and notes the changes of the version. Returns the number
-    of commands, or None if some are gone."""
+    """Writes the commands that are applied, and notes the changes of the version and the library
+    format. Returns the number of commands, or None if some are gone."""
     count = 0
     while start is not None:
         part = inspect(directory, start, _PART)
@@ -162,6 +173,8 @@ def _copy(
                 data = bytes.fromhex(entry["data"])
                 commands.write(_COMMAND.pack(entry["index"], entry["term"], entry["time_us"] or 0, len(data)) + data)
                 count += 1
+            elif entry["kind"] == "set_format":
+                formats.append((entry["index"], _version_set(entry)))
             elif (number := _version_set(entry)) and (entry["kind"] == "founding" or number - version in (0, 1)):
                 version = number
                 changes.append((entry["index"], number))
@@ -171,8 +184,8 @@ def _copy(
 
 
 def _version_set(entry: dict[str, Any]) -> int:
-    """Returns the version of the state machine that an entry sets, or 0 (docs/disk-format.md)."""
-    if entry["kind"] not in ("founding", "set_version"):
+    """Returns the state machine version or the library format that an entry sets, or 0 (docs/disk-format.md)."""
+    if entry["kind"] not in ("founding", "set_version", "set_format"):
         return 0
     fields = dict(fields_of(bytes.fromhex(entry["data"])))
     if entry["kind"] == "founding":

@@ -59,6 +59,9 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
     if reason := alone.lacks(request.recording.version):
         done.stopped = reason
         return done
+    if (format := request.recording.format_at(sys.maxsize)) > alone.methods.format:
+        done.stopped = f"the log uses library format {format}, but this store only supports {alone.methods.format}"
+        return done
     if request.recording.snapshot >= 0:
         try:
             await alone.restore(request.recording.state())
@@ -89,10 +92,12 @@ async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
         if number > request.until:
             break
         while change[0] < applied.index:
+            alone.format = request.recording.format_at(change[0])
             if reason := await alone.enter(*change):
                 done.stopped, done.index = reason, change[0]
                 return
             change = next(changes)
+        alone.format = request.recording.format_at(applied.index)
         last = request.details and number == request.until
         if last:
             before = await alone.state()
