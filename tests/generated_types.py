@@ -76,7 +76,7 @@ SCALARS = st.sampled_from(
         Typed(uuid.UUID, st.uuids()),
         *(Typed(kind, st.sampled_from(kind)) for kind in (Colour, Status, Level)),
         Typed(Literal["x", 7], st.sampled_from(["x", 7])),
-        Typed(Annotated[int, msgspec.Meta(ge=0)], st.integers(0, 9)),
+        Typed(Annotated[str, msgspec.Meta(max_length=10)], TEXT),
         Typed(Annotated[float, msgspec.Meta(title="ratio")], st.floats(0, 1)),
     ]
 )

@@ -8,7 +8,7 @@ import functools
 import logging
 import re
 from collections import OrderedDict
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
@@ -21,6 +21,8 @@ from machines import Replica, holder_of
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument, Raft, Replicated, command, query
+from raftify_ffi._objects._codec import Codec
+from raftify_ffi._objects._types import look
 
 T = TypeVar("T")
 TOKYO_NIGHT = datetime(2030, 1, 1, 0, 30, tzinfo=timezone(timedelta(hours=9)))
@@ -204,6 +206,24 @@ async def test_a_restore_gives_back_the_stored_value(annotation: Any, value: Any
     assert fingerprint(replica.state.values["a"]) == fingerprint(value if expected is None else expected)
 
 
+def attempts_class(default: int) -> Any:
+    tries = dataclasses.field(init=False, default=default)
+    return dataclasses.make_dataclass("Attempts", [("delay", float), ("tries", int, tries)])
+
+
+async def test_a_default_that_init_does_not_assign_is_stored_and_sent() -> None:
+    before, after = attempts_class(3), attempts_class(5)
+    holder = holder_of(before)
+    replica = Replica(holder)
+    replica.call(holder.put, before(0.5))
+    replica.state.values["b"] = before(0.5)
+    restarted = Replica(holder_of(after))
+    restarted.machine.restore(await replica.snapshot())
+    assert [one.tries for one in restarted.state.values.values()] == [3, 3]
+    # Older releases left the field out.
+    assert Codec(look(before)).restore(msgpack.encode({"delay": 1})).tries == 3
+
+
 async def test_a_dict_whose_keys_once_had_another_type_can_be_saved() -> None:
     replica = Replica(holder_of(dict[str | None, int]))
     owners = replica.state.values["a"] = {None: 1}
@@ -218,7 +238,7 @@ LOST_IN_A_CALL = [
     (Job, job_with(tries=3), r"the attribute Job\.tries"),
     (User, {"name": "ann", "mail": "a@b"}, "the key 'mail'"),
     (list[int], type("Stack", (list,), {})([1]), "Stack"),
-    (list[float], [2**53 + 1], "int"),
+    (time, time(1, tzinfo=SeasonalZone()), r"datetime\.time"),
 ]
 
 
@@ -246,6 +266,7 @@ def test_an_existing_cluster_still_returns_a_subclass_as_its_base(options: dict[
     [
         (list[Decimal], (0, "1.5"), [Decimal(0), Decimal("1.5")]),
         (Job, {"name": "mail", "status": "done"}, Job("mail", Status.DONE)),
+        (Job, {"name": "mail"}, Job("mail")),
         (list[str], [Status.DONE], ["done"]),
         (dict[str, float], OrderedDict(a=1), {"a": 1.0}),
         (set[int], [2, 1, 2], {1, 2}),

@@ -70,8 +70,8 @@ class Codec:
         return self._stored[keep_ints].decode(data)
 
     def encode(self, value: Any) -> bytes:
-        """Encodes a value without validating it. Large ints and UTC offsets are preserved."""
-        if not (self._kind.dates and has_offsets(value)):
+        """Encodes a value without validating it. Large ints, UTC offsets and defaults are preserved."""
+        if not (self._kind.unassigned or (self._kind.dates and has_offsets(value))):
             with suppress(OverflowError):
                 return _encode(value)
         return _encode(ordered(value, digits=True, offsets=True))
@@ -131,9 +131,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
         if type(value) in flat:
             try:
                 data, back = codec.round_trip_in_format_1(value)
-                if isinstance(value, tuple) or len(getattr(value, "__dict__", ())) == len(
-                    getattr(back, "__dict__", ())
-                ):
+                if isinstance(value, tuple) or getattr(value, "__dict__", None) == getattr(back, "__dict__", None):
                     return data
             except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
                 pass  # the slow path says what is wrong, with the same text in every release
@@ -155,7 +153,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
                 if strict:
                     raise TypeError(f"it contains {lost}")
                 return in_format_1(value)
-            data = codec.encode(back)
+            data = _encode(ordered(back, digits=True, offsets=True)) if kind.sparse else codec.encode(back)
         return _encode(ordered(back, digits=True, offsets=True)) if kind.sets else data
 
     def in_format_1(value: Any) -> bytes:

@@ -146,7 +146,7 @@ def _has_extra_attributes(cls: type[Any], records: list[Any]) -> bool:
 
 
 def _extra_attributes(record: Any) -> dict[str, Any]:
-    """Returns the attributes that are not fields, except for those that Python uses as a cache."""
+    """Returns the attributes that are not fields, except for Python's own caches."""
     cls = type(record)
     ignored = (*(field_names(cls) or ()), "__orig_class__")
     found = {name: getattr(record, name) for name in _extra_slots(cls) if hasattr(record, name)}
@@ -218,8 +218,7 @@ class _Walk:
 
 
 def _attribute_differs(value: Any, decoded: Any) -> bool:
-    """`__post_init__` may derive an attribute of any type. Those that have no usable `==` get the benefit of the
-    doubt."""
+    """`__post_init__` may derive an attribute of any type. A value without a usable `==` counts as unchanged."""
     kind: Any = type(value)
     if kind is not type(decoded):
         return True
@@ -230,7 +229,7 @@ def _attribute_differs(value: Any, decoded: Any) -> bool:
 
 
 def _clock(value: datetime | time, exact: bool) -> tuple[Any, ...]:
-    reading = value.replace(tzinfo=None), value.utcoffset()
+    reading = value.replace(tzinfo=None), value.utcoffset(), value.tzinfo is None
     if not exact:
         return reading
     # `utcoffset(None)` is None for a zone whose offset depends on the date.
@@ -272,8 +271,8 @@ def _loses_its_class(value: Any, decoded: Any) -> bool:
 
 
 def _converts_to(value: Any, decoded: Any) -> bool:
-    if type(value) is int and type(decoded) in (float, str):
-        return bool(value == decoded)
+    if type(value) is int and type(decoded) is str:
+        return False  # a large int, in a union with str
     if isinstance(value, enum.Enum) and isinstance(decoded, enum.Enum):
         return type(decoded).__members__.get(value.name, decoded) is decoded  # the enum of another version
     try:

@@ -4,6 +4,7 @@ such a class that the log and the snapshots depend on."""
 from __future__ import annotations
 
 import hashlib
+import inspect
 import types
 import typing
 from collections.abc import Callable, Iterator
@@ -238,7 +239,9 @@ def _ours(cls: type[Any]) -> TypeError:
 
 
 def _methods_of(cls: type[Any]) -> dict[str, Method[Any, Any, Any]]:
-    return {name: found for name in dir(cls) if isinstance(found := getattr(cls, name, None), Method)}
+    # Not `getattr`: on Python 3.14 it would evaluate `__annotations__`, whose names may not be defined yet.
+    found = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}
+    return {name: method for name, method in found.items() if isinstance(method, Method)}
 
 
 class Replicated:

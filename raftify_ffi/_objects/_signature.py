@@ -88,6 +88,7 @@ class Signature:
         #: The positions of the arguments that decoding could change. All others are plain scalars.
         self._compared = [number for number, kind in enumerate(kinds.values()) if not kind.scalar]
         self._dates = any(kind.dates for kind in kinds.values())
+        self._unassigned = any(kind.unassigned for kind in kinds.values())
         self._answer = answering(result)
         #: Reads a result.
         self.result = Codec(result).read_result
@@ -117,7 +118,8 @@ class Signature:
 
     def _write_compared(self, call: Any) -> bytes:
         """Encodes the arguments, and raises if one of them would lose data on its way to the nodes."""
-        data = self._encode(call)
+        # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require every field.
+        data = _encode(ordered(call, offsets=True)) if self._unassigned else self._encode(call)
         read = self._decode(data)
         sent, received = _values_of(call), _values_of(read)
         for number in self._compared:
@@ -131,7 +133,7 @@ class Signature:
                     "; __post_init__ runs again on each node and must leave the fields unchanged" if kind.hooks else ""
                 )
                 raise TypeError(f"{name} contains {lost}{hint}")
-        return self._encode(read) if self._exactly else data
+        return _encode(ordered(read, offsets=True)) if self._exactly else data
 
     def _encode(self, call: Any) -> bytes:
         return _encode(ordered(call, offsets=True) if self._dates and has_offsets(call) else call)

@@ -135,8 +135,11 @@ def _construct(cls: type[Any], fields: dict[str, Any]) -> Any:
     if issubclass(cls, msgspec.Struct):
         return cls(**fields)
     built = object.__new__(cls)
-    for name, value in fields.items():
-        object.__setattr__(built, name, value)
+    for field in dataclasses.fields(cls):
+        value = fields[field.name]
+        if value is msgspec.UNSET:  # it was not stored
+            value = field.default_factory() if callable(field.default_factory) else field.default
+        object.__setattr__(built, field.name, value)
     if hasattr(built, "__post_init__"):
         built.__post_init__()
     return built

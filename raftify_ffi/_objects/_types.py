@@ -4,6 +4,7 @@ back as they were, and the text by which nodes compare them in a state's head.""
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import enum
 import json
 import types
@@ -83,6 +84,9 @@ class Kind(NamedTuple):
     dates: bool
     #: Whether it contains a class with `__post_init__`, which msgspec calls on each object that it decodes.
     hooks: bool
+    #: Whether it contains a dataclass field with `init=False`. msgspec leaves out such a field while only the class
+    #: holds its default.
+    unassigned: bool
     #: The enums in it, by their path within the type. Each maps member names to values as JSON.
     enums: dict[str, dict[str, str]]
     #: The reasons why a new cluster rejects the type. Existing clusters only log a warning.
@@ -107,7 +111,9 @@ class _Look:
 
     def __init__(self) -> None:
         self.fixed = True
-        self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = False
+        self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = (
+            self.unassigned
+        ) = False
         self.enums: dict[str, dict[str, str]] = {}
         self.problems: list[str] = []
         #: The classes whose fields are being looked at.
@@ -200,6 +206,7 @@ class _Look:
                     "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"
                 )
             self.sparse = True
+            self.unassigned |= not all(field.init for field in dataclasses.fields(cls))
             self.fixed &= cls.__dataclass_params__.frozen
         elif isinstance(kind, seen.TypedDictType):
             self.fixed = False
@@ -284,6 +291,7 @@ def look(annotation: Any) -> Kind:
         sparse=found.sparse,
         dates=found.dates,
         hooks=found.hooks,
+        unassigned=found.unassigned,
         enums=found.enums,
         problems=tuple(found.problems),
         scalar=all(type(bare(part)) in _EXACT for part in parts),
