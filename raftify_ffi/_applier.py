@@ -343,12 +343,12 @@ class Applier:
     async def _enter_version(self, batch: ApplyRequest) -> None:
         """Lets the store go over to the version that comes into force. If it cannot, the library tells
         whoever has set the version, and compares that between nodes like the failure of a command."""
-        request, _, _, version, index, _ = batch
+        request, _, _, version, index, format = batch
         outcomes = b""
         if self._methods.upgrade is not None and version:
             self.turns.busy = True
             try:
-                await self._methods.upgrade(version, index)
+                await self._methods.upgrade(version, index, format)
             except Exception as error:
                 if is_of_this_node(error):
                     self._machine_failed(request, index, "upgrade", error)

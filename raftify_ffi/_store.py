@@ -149,8 +149,8 @@ class StoreMethods(NamedTuple):
     versions: tuple[tuple[int, str], ...] = ()
     #: Whether the next version comes into force as soon as every member knows it.
     activates: bool = False
-    #: Called when a version comes into force, with it and the index.
-    upgrade: Callable[[int, int], Awaitable[None]] | None = None
+    #: Called when a version comes into force, with the version, the index and the library format.
+    upgrade: Callable[[int, int, int], Awaitable[None]] | None = None
     #: Answers a query. None if the store answers none.
     query: Callable[..., Any] | None = None
     #: Whether `query` is called on a thread, while nothing is applied. Its second argument is a function, which

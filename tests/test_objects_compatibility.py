@@ -11,11 +11,11 @@ from typing import Annotated, Any, NamedTuple
 import attrs
 import pydantic
 import pytest
-from cluster import one_node
+from cluster import one_node, quick_config
 from machines import Replica, holder_of
 from msgspec import Meta, msgpack
 
-from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
+from raftify_ffi import ApplyError, InvalidArgument, InvalidConfig, Raft, Refused, Replicated, WrongDirectory, command
 from raftify_ffi._objects._machine import Machine
 from raftify_ffi._objects._replicated import interface_of
 from raftify_ffi.testing import CheckFailed, check
@@ -160,6 +160,16 @@ async def test_a_new_version_is_rejected_except_in_an_old_log(format: int, versi
         with pytest.raises(TypeError, match=r"version 1 of Hall stays active: .* pydantic"):
             await replica.upgrade(2)
     assert replica.machine.interface.version == version
+
+
+async def test_set_version_reports_why_a_new_version_is_rejected(tmp_path: Path) -> None:
+    async with one_node(tmp_path, HallV1()) as raft:
+        await raft.read(timeout=60)
+    async with Raft.build(1, raft.addr, Hall(), quick_config(tmp_path)) as again:
+        await again.read(timeout=60)
+        with pytest.raises(ApplyError, match=r"version 1 of Hall stays active: .* pydantic"):
+            await again.set_version(2, timeout=60)
+        assert await again.within(60.0).call(Hall.count) == 0
 
 
 class Cart(Replicated):

@@ -209,7 +209,7 @@ def assert_too_high(error: Any) -> None:
 async def test_a_subclass_of_refused_arrives_as_that_class(tmp_path: Path) -> None:
     async with one_node(tmp_path, Counted()) as raft, RaftServiceClient.connect(raft.addr) as client:
         for caller in (raft, client):
-            for method in (Counted.check,):
+            for method in (Counted.add, Counted.check):
                 with pytest.raises(Refused) as caught:
                     await caller.within(60.0).call(method, 11)
                 assert_too_high(caught.value)

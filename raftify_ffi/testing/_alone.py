@@ -103,7 +103,7 @@ class Alone:
         if self.methods.upgrade is not None:
             # A failure is the outcome on every node, and leaves the state as it was.
             with suppress(Exception):
-                await self.methods.upgrade(version, index)
+                await self.methods.upgrade(version, index, self.format)
         return ""
 
     def versions(self) -> tuple[int, int]:
@@ -116,7 +116,9 @@ class Alone:
         the reason if that fails."""
         assert self.machine is not None
         try:
-            await self.machine.upgrade(max(self.machine.interfaces), self.machine.state.raft.index + 1)
+            await self.machine.upgrade(
+                max(self.machine.interfaces), self.machine.state.raft.index + 1, self.methods.format
+            )
         except Exception as error:
             return text_of(error)
         return ""
