@@ -95,7 +95,7 @@ bench-parts: $(INSTALLED) ## the core alone, without disk and network; the log e
 	@$(RELEASE_LIB)/examples/bench_log --dir benches/out $(BENCH)
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/bridge.py $(BENCH)
 
-plots: $(TOOLS) ## curves of what bench-scale and bench-stress measured, in docs/plots
+plots: $(TOOLS) ## curves of what bench-scale and bench-stress measured, in docs/reference/plots
 	@$(BIN)/pip install --quiet --disable-pip-version-check --requirement benches/requirements.txt
 	@$(BIN)/python benches/plots.py $(BENCH)
 

@@ -1,4 +1,4 @@
-"""`make plots`: draws the curves of docs/plots from the figures that `make bench-scale` and
+"""`make plots`: draws the curves of docs/reference/plots from the figures that `make bench-scale` and
 `make bench-stress` left in benches/out.
 
     make plots BENCH="[--from DIR] [--to DIR]"
@@ -249,7 +249,7 @@ def catching_up(stress: list[Row], to: Path) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--from", dest="source", type=Path, default=OUT, help="where scale.jsonl and stress.jsonl are")
-    parser.add_argument("--to", type=Path, default=HERE.parent / "docs" / "plots")
+    parser.add_argument("--to", type=Path, default=HERE.parent / "docs" / "reference" / "plots")
     parser.add_argument("--median", action="store_true", help="of all measurements of a cell, not the newest alone")
     args = parser.parse_args()
     scale, stress = rows(args.source / "scale.jsonl"), rows(args.source / "stress.jsonl")

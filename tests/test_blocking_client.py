@@ -501,7 +501,7 @@ def test_threads_that_are_none_are_refused_by_name(tmp_path: Path) -> None:
 
 
 def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:
-    page = {block.directive: block for block in blocks(ROOT / "docs" / "clients.md")}
+    page = {block.directive: block for block in blocks(ROOT / "docs" / "guides" / "clients.md")}
     program, shell = page["save colours.py"], page["run beside the cluster"]
     place = place_in(tmp_path)
     (tmp_path / program.directive.removeprefix("save ")).write_text(place.adapt(program.text))

@@ -1,4 +1,4 @@
-"""The table of docs/coming-from.md: each line of code in it does what its row says."""
+"""The table of docs/guides/coming-from.md: each line of code in it does what its row says."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftify_ffi import kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "coming-from.md"
+PAGE = Path(__file__).resolve().parent.parent / "docs" / "guides" / "coming-from.md"
 #: The first column, and the code of the last one.
 ROWS = {
     row.split(" | ")[0].strip("| "): re.findall("`(.+?)`", row.split(" | ")[2])

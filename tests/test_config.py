@@ -184,7 +184,7 @@ def test_a_language_is_one_line_that_can_be_shown(language: str) -> None:
 
 def test_the_settings_are_documented_with_their_defaults() -> None:
     root = Path(__file__).resolve().parent.parent
-    rows = re.findall(r"^\| (`.+?) \| (.+?) \| .+ \|$", (root / "docs" / "settings.md").read_text(), re.M)
+    rows = re.findall(r"^\| (`.+?) \| (.+?) \| .+ \|$", (root / "docs" / "reference" / "settings.md").read_text(), re.M)
     documented: dict[str, str] = {}
     for names, defaults in rows:
         listed, values = re.findall(r"`(\w+)`", names), defaults.replace("`", "").split(", ")

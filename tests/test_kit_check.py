@@ -1,4 +1,4 @@
-"""The ready parts come to the same on every node: the test kit says so (docs/testing-your-store.md)."""
+"""The ready parts come to the same on every node: the test kit says so (docs/guides/testing-your-store.md)."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""`within`: calls of what programs share that end by a deadline of their own (docs/kit.md)."""
+"""`within`: calls of what programs share that end by a deadline of their own (docs/kit/kit.md)."""
 
 from __future__ import annotations
 

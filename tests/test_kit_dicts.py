@@ -1,4 +1,4 @@
-"""Dicts, counters, sets and limits, without a cluster (docs/dicts.md)."""
+"""Dicts, counters, sets and limits, without a cluster (docs/kit/dicts.md)."""
 
 import random
 

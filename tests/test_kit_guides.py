@@ -1,4 +1,4 @@
-"""Runs the blocks of the guides to what programs share (docs/kit.md, locks.md, queues.md and dicts.md) beside a node
+"""Runs the blocks of the guides to what programs share (docs/kit/kit.md, locks.md, queues.md and dicts.md) beside a node
 of `raftify_cli serve`, and the commands of `raftify_cli` for dicts and queues."""
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
 def of(page: str) -> dict[str, list[Block]]:
     """Returns the blocks of a guide by what the comments before them say."""
     found: dict[str, list[Block]] = {}
-    for block in blocks(ROOT / "docs" / page):
+    for block in blocks(ROOT / "docs" / "kit" / page):
         assert block.directive, f"{page}:{block.line}: say in a comment before it how to run this block"
         found.setdefault(re.sub("save .*", "save", block.directive), []).append(block)
     return found

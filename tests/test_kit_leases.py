@@ -1,4 +1,4 @@
-"""Leases: who has a name for a while, and who is next (docs/locks.md)."""
+"""Leases: who has a name for a while, and who is next (docs/kit/locks.md)."""
 
 from raftify_ffi.kit import Leases, SharedState
 from raftify_ffi.kit._leases import ANY, Claimant

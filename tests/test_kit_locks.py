@@ -1,4 +1,4 @@
-"""Locks and the like, with real nodes (docs/locks.md)."""
+"""Locks and the like, with real nodes (docs/kit/locks.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Items that programs divide among themselves (docs/locks.md)."""
+"""Items that programs divide among themselves (docs/kit/locks.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Queues of jobs, without a cluster: who gets which job, and what becomes of it (docs/queues.md)."""
+"""Queues of jobs, without a cluster: who gets which job, and what becomes of it (docs/kit/queues.md)."""
 
 import random
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Dicts, counters, sets and limits with real nodes and many clients (docs/dicts.md)."""
+"""Dicts, counters, sets and limits with real nodes and many clients (docs/kit/dicts.md)."""
 
 from __future__ import annotations
 

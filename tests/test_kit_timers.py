@@ -1,4 +1,4 @@
-"""Timers, without a cluster: when they fire, and how often (docs/queues.md)."""
+"""Timers, without a cluster: when they fire, and how often (docs/kit/queues.md)."""
 
 from datetime import datetime, timezone
 

@@ -27,8 +27,8 @@ from raftify_ffi import NoLeader, PeerStatus, Raft, Role, Status
 from raftify_ffi._measures import Durations
 from raftify_ffi._metrics import metrics_of
 
-PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operating.md")}
-DASHBOARD = json.loads((ROOT / "docs" / "grafana.json").read_text())
+PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "operating.md")}
+DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())
 PATIENCE = 60.0
 
 

@@ -1,4 +1,4 @@
-"""The format of calls, answers and states, as docs/objects-format.md describes it to programs in other languages."""
+"""The format of calls, answers and states, as docs/internals/objects-format.md describes it to programs in other languages."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ from raftify_ffi._objects._machine import Machine
 from raftify_ffi._objects._replicated import interface_of
 from raftify_ffi._objects._state import whole
 
-PAGE = ROOT / "docs" / "objects-format.md"
-GUIDE = ROOT / "docs" / "objects.md"
+PAGE = ROOT / "docs" / "internals" / "objects-format.md"
+GUIDE = ROOT / "docs" / "guides" / "objects.md"
 
 
 @pytest.fixture

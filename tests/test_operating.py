@@ -1,5 +1,5 @@
 """What an operator is promised: the log in an outage, the status, the replacement of a machine,
-probes, and the commands of docs/operating.md."""
+probes, and the commands of docs/operations/operating.md."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.cli._status import View, look
 from raftify_ffi.cli._watch import History, look_later
 
-PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operating.md")}
+PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "operating.md")}
 PATIENCE = 60.0
 
 

@@ -26,7 +26,7 @@ from raftify_ffi import WrongDirectory, compat
 from raftify_ffi._also import OTHER_NAMES
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGE = (ROOT / "docs" / "raftify-py.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "guides" / "raftify-py.md").read_text(encoding="utf-8")
 RECORDED = ROOT / "tests" / "data" / "raftify-py"
 PATIENCE = 60.0
 

@@ -58,7 +58,9 @@ def test_the_python_names_of_what_can_change_are_those_of_the_library() -> None:
 
 
 def test_a_signal_makes_a_program_read_its_settings_again(tmp_path: Path) -> None:
-    (block,) = [block.text for block in blocks(ROOT / "docs" / "settings.md") if block.directive == "in a node"]
+    (block,) = [
+        block.text for block in blocks(ROOT / "docs" / "reference" / "settings.md") if block.directive == "in a node"
+    ]
     place = place_in(tmp_path)
     (tmp_path / "node.toml").write_text("request_timeout = 60\n")
     (tmp_path / "program.py").write_text(

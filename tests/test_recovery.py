@@ -1,4 +1,4 @@
-"""The commands of docs/recovery.md, run as written, but with free ports: on a cluster of processes
+"""The commands of docs/operations/recovery.md, run as written, but with free ports: on a cluster of processes
 that are stopped and killed."""
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from processes import run_command
 from test_example_python import eventually
 from test_readme import ROOT, Place, place_in, three_in
 
-PAGE = (ROOT / "docs" / "recovery.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "operations" / "recovery.md").read_text(encoding="utf-8")
 PATIENCE = 60.0
 
 

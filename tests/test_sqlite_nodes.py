@@ -249,7 +249,7 @@ async def run_block(text: str, db: Any, names: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("action", ["CASCADE", "SET NULL", "RESTRICT", "NO ACTION"])
 async def test_the_table_rebuild_of_the_page_keeps_child_rows(tmp_path: Path, action: str) -> None:
-    (rebuild,) = (block for block in blocks(ROOT / "docs" / "sqlite.md") if "DROP TABLE" in block.text)
+    (rebuild,) = (block for block in blocks(ROOT / "docs" / "guides" / "sqlite.md") if "DROP TABLE" in block.text)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         db = SqliteStore.on(raft)
         await db.executescript(f"""
@@ -269,7 +269,7 @@ async def test_the_table_rebuild_of_the_page_keeps_child_rows(tmp_path: Path, ac
 async def test_the_blocks_of_the_page_work(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    program, *in_a_node = (block for block in blocks(ROOT / "docs" / "sqlite.md") if block.directive)
+    program, *in_a_node = (block for block in blocks(ROOT / "docs" / "guides" / "sqlite.md") if block.directive)
     assert [program.directive, *(one.directive for one in in_a_node)] == ["save stock.py", *["in a node"] * 3]
     (tmp_path / "stock.py").write_text(program.text.replace(":7001", f":{free_ports(1)[0]}"))
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""The state machines of docs/stores.md, as written: each alone with a clock of the test, and in a
+"""The state machines of docs/guides/stores.md, as written: each alone with a clock of the test, and in a
 node that is killed and comes back."""
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftify_ffi.testing import RaftClusters
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
-GUIDE = blocks(ROOT / "docs" / "stores.md")
+GUIDE = blocks(ROOT / "docs" / "guides" / "stores.md")
 
 
 def module_of(path: Path, text: str) -> ModuleType:

@@ -1,4 +1,4 @@
-"""docs/raftify.proto matches what the Rust code sends and stores: the same messages, fields,
+"""docs/internals/raftify.proto matches what the Rust code sends and stores: the same messages, fields,
 numbers and types."""
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent.parent
-PROTO = HERE / "docs" / "raftify.proto"
+PROTO = HERE / "docs" / "internals" / "raftify.proto"
 
 #: The fields of a message by number: (label or oneof, type, name). The values of an enum by number: ("", "", name).
 Fields = dict[int, tuple[str, str, str]]

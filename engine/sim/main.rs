@@ -1,5 +1,5 @@
 //! Simulated clusters: random ones by seed, kept scripts of runs that once failed, and named
-//! scenarios for the rules of docs/rules.md. docs/testing.md says how to add a fault, a scenario or
+//! scenarios for the rules of docs/internals/rules.md. docs/internals/simulator.md says how to add a fault, a scenario or
 //! a known bug.
 //!
 //! These variables change the random runs:

@@ -1,4 +1,4 @@
-//! One named scenario for each rule of docs/rules.md that is easy to stage. The oracle checks all
+//! One named scenario for each rule of docs/internals/rules.md that is easy to stage. The oracle checks all
 //! rules besides.
 
 use std::time::Duration;

@@ -4,7 +4,7 @@
  *
  *   call.js HOST:PORT[,HOST:PORT...] METHOD [NAME=VALUE ...]
  *
- * The cluster says itself what methods there are. docs/objects-format.md describes the bytes.
+ * The cluster says itself what methods there are. docs/internals/objects-format.md describes the bytes.
  */
 import { decode, encode } from '@msgpack/msgpack';
 import { Client, RaftifyError } from './raftify.js';

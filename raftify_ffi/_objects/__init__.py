@@ -1,4 +1,4 @@
-"""State machines that are written as classes, on top of the bytes interface (docs/objects.md).
+"""State machines that are written as classes, on top of the bytes interface (docs/guides/objects.md).
 
 - `_replicated.py`: the base class, and the facts that are found out about a class when it is defined.
 - `_generics.py`: classes with type parameters. `_hints.py`: resolving annotations.

@@ -1,4 +1,4 @@
-"""The bytes of a command or a query, as docs/objects-format.md describes them."""
+"""The bytes of a command or a query, as docs/internals/objects-format.md describes them."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@ there:
 
     from raftify_ffi.compat import Config, Peer, Peers, Raft, RaftConfig, Slogger
 
-The names of earlier versions are in `raftify_ffi` itself. docs/raftify-py.md says which program
+The names of earlier versions are in `raftify_ffi` itself. docs/guides/raftify-py.md says which program
 needs which, and what behaves differently.
 """
 

@@ -12,7 +12,7 @@ from .. import _config, _raft_config
 from .._peers import Peers
 from ._enums import ReadOnlyOption
 
-#: The values that apply to options that were not given, for the accessors (docs/settings.md). The
+#: The values that apply to options that were not given, for the accessors (docs/reference/settings.md). The
 #: others are 0.
 _DEFAULTS: Final[Mapping[str, Any]] = {
     "election_tick": 10,

@@ -1,4 +1,4 @@
-"""Helpers for the tests of programs that use this library (docs/testing-your-store.md).
+"""Helpers for the tests of programs that use this library (docs/guides/testing-your-store.md).
 
 - `_cluster.py`: clusters in one process. `_links.py`: their links, which can be cut. `_clusters.py`:
   the value of the pytest fixture.

@@ -78,7 +78,7 @@ def _mapped(descriptor: int) -> mmap.mmap:
 
 
 def _content(data: mmap.mmap, first: int, end: int) -> Iterator[bytes]:
-    """Yields the content of a snapshot's file from one byte to another (docs/disk-format.md)."""
+    """Yields the content of a snapshot's file from one byte to another (docs/internals/disk-format.md)."""
     at, place = 20 + int.from_bytes(data[12:16], "little"), 0
     while place < end:
         size = int.from_bytes(data[at : at + 4], "little")
@@ -184,7 +184,7 @@ def _copy(
 
 
 def _version_set(entry: dict[str, Any]) -> int:
-    """Returns the state machine version or the library format that an entry sets, or 0 (docs/disk-format.md)."""
+    """Returns the state machine version or the library format that an entry sets, or 0 (docs/internals/disk-format.md)."""
     if entry["kind"] not in ("founding", "set_version", "set_format"):
         return 0
     fields = dict(fields_of(bytes.fromhex(entry["data"])))

@@ -2,7 +2,7 @@
 is applied once.
 
 The rules are those of `engine/core/src/apply/sessions.rs`. The table begins as the snapshot has it
-(docs/disk-format.md).
+(docs/internals/disk-format.md).
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""A deterministic simulator for the kit. docs/testing.md explains what it checks and how to run it."""
+"""A deterministic simulator for the kit. docs/internals/simulator.md explains what it checks and how to run it."""

@@ -1,4 +1,4 @@
-"""A workload for docs/dicts.md, and the model that checks its promises.
+"""A workload for docs/kit/dicts.md, and the model that checks its promises.
 
 Every written value is unique, so the log shows when each write took effect. A history is linearizable if each write
 took effect during its call, and each read returned a state that existed during its call.

@@ -1,4 +1,4 @@
-"""Workloads for docs/locks.md, and the model that checks its promises."""
+"""Workloads for docs/kit/locks.md, and the model that checks its promises."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A workload for docs/queues.md, and the model that checks its promises."""
+"""A workload for docs/kit/queues.md, and the model that checks its promises."""
 
 from __future__ import annotations
 
