@@ -87,6 +87,11 @@ class Process:
     def wait(self, timeout: float) -> int:
         return self._process.wait(timeout)
 
+    def send_line(self, line: str) -> None:
+        assert self._process.stdin is not None
+        self._process.stdin.write(f"{line}\n")
+        self._process.stdin.flush()
+
     def close_input(self) -> None:
         """Ends the program's standard input."""
         if self._process.stdin is not None:

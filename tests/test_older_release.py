@@ -1,56 +1,51 @@
-"""Nodes and clients of the release 6caa62d and of today work together. `make test-older` builds that
-release out of the repository's history; elsewhere these tests are skipped."""
+"""Clusters of earlier releases are upgraded one node at a time, while old and new clients use them.
+
+`make test-older` builds those releases from the repository's history. Elsewhere these tests are skipped.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import signal
+import sqlite3
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cluster import free_addrs
-from processes import Process
+from processes import Process, run_command
 from skips import not_applicable
 from test_seed_program import environment
 
-from raftify_ffi import InvalidArgument, connect_blocking
+from raftify_ffi import InvalidArgument, connect_blocking, kit
 from raftify_ffi._library import PATH_VARIABLE
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 PATIENCE = 90.0
+pytestmark = pytest.mark.hangs_after(600)
 
 
-@pytest.fixture(scope="module")
-def older() -> dict[str, str]:
-    """The environment in which a program uses the older release."""
-    place = os.environ.get("RAFTIFY_OLDER")
-    if not place:
-        not_applicable("make test-older builds the older release")
-    (library,) = (Path(place) / "target" / "debug").glob("libraftify_capi.[sd][oy]*")
-    return {**os.environ, "PYTHONPATH": str(Path(place) / "source"), PATH_VARIABLE: str(library)}
+def older_environment(commit: str) -> dict[str, str]:
+    """Returns the environment variables with which a program uses that release."""
+    releases = os.environ.get("RAFTIFY_OLDER")
+    if not releases:
+        not_applicable("make test-older builds the older releases")
+    package = Path(releases, commit, "raftify_ffi")
+    (library,) = package.glob("libraftify_capi.*")
+    older = {**os.environ, "PYTHONPATH": str(package.parent), PATH_VARIABLE: str(library)}
+    imported = run_command([sys.executable, "-c", "import raftify_ffi; print(*raftify_ffi.__path__)"], PROGRAMS, older)
+    assert imported.stdout.strip() == str(package), imported.stderr
+    return older
 
 
-class Speaker:
-    """A client in a process of its own."""
-
-    def __init__(self, process: Process) -> None:
-        self._process = process
-
-    def propose(self, text: str) -> Iterator[int]:
-        """Proposes a command twice, and yields the numbers that it got."""
-        stdin = self._process._process.stdin
-        assert stdin is not None
-        stdin.write(f"{text}\n")
-        stdin.flush()
-        for _ in range(2):
-            yield int(self._process.wait_for_line(f" {text}", PATIENCE).partition(" ")[0])
-
-
-@pytest.mark.hangs_after(600)
-def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, older: dict[str, str]) -> None:
+@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16"])
+def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commit: str) -> None:
+    older = older_environment(commit)
     peers = dict(enumerate(free_addrs(3), start=1))
 
     def node(node_id: int, release: dict[str, str]) -> Process:
@@ -62,21 +57,22 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, older
         for process in nodes.values():
             process.wait_for_line("up", PATIENCE)
         program = [sys.executable, str(PROGRAMS / "older_client.py"), *peers.values()]
-        clients = [
-            Speaker(running.enter_context(Process(program, tmp_path, release))) for release in (older, environment())
-        ]
+        clients = [running.enter_context(Process(program, tmp_path, release)) for release in (older, environment())]
         blocking = running.enter_context(connect_blocking(*peers.values()))
         numbers: list[int] = []
 
         def everybody_writes(when: str) -> None:
             for client in clients:
-                numbers.extend(client.propose(when))
+                # The client proposes each line twice: with a session, and without one.
+                client.send_line(when)
+                numbers.extend(int(client.wait_for_line(f" {when}", PATIENCE).partition(" ")[0]) for _ in range(2))
             numbers.append(int(blocking.propose(when.encode(), timeout=PATIENCE).partition(b" ")[0]))
             assert blocking.status(timeout=PATIENCE).voters == (1, 2, 3)
 
         everybody_writes("before")
-        with pytest.raises(InvalidArgument, match="does not know the request; it may be of an older version"):
-            blocking.query(b"newest", timeout=PATIENCE)
+        if commit == "6caa62d":
+            with pytest.raises(InvalidArgument, match="does not know the request; it may be of an older version"):
+                blocking.query(b"newest", timeout=PATIENCE)
         for node_id in peers:
             nodes[node_id].close_input()
             assert nodes[node_id].wait(PATIENCE) == 0, nodes[node_id].text()
@@ -85,3 +81,160 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, older
             everybody_writes(f"with-{node_id}")
     # Each command was applied once, in the order of the answers.
     assert numbers == list(range(1, 21))
+
+
+# ---- the kit and SQL, under load
+
+
+def wait_for_format(addr: str, active: int, waiting_for: list[int]) -> None:
+    """Waits until this node reports the library format, and the members that block a newer one."""
+    deadline = time.monotonic() + PATIENCE
+    with connect_blocking(addr) as client:
+        while True:
+            found = client.status(timeout=PATIENCE).format
+            assert found is None or found.active <= active
+            if found is not None and (found.active, list(found.waiting_for)) == (active, waiting_for):
+                return
+            assert time.monotonic() < deadline, found
+            time.sleep(0.1)
+
+
+@contextmanager
+def upgraded_under_load(
+    directory: Path,
+    service: str,
+    peers: dict[int, str],
+    command: Callable[[int], list[str]],
+    prepare: Callable[[], object] = lambda: None,
+) -> Iterator[dict[str, dict[str, Any]]]:
+    """Upgrades a cluster of 5ebaf16 while an old and a new client write to it.
+
+    Yields the answers to all writes, by their kind and key, while the upgraded cluster runs.
+    """
+    releases = {"old": older_environment("5ebaf16"), "new": environment()}
+    with ExitStack() as running:
+        nodes: dict[int, Process] = {}
+
+        def start(node_id: int, release: str) -> None:
+            if node := nodes.get(node_id):
+                node.interrupt(signal.SIGTERM)
+                assert node.wait(PATIENCE) == 0, node.text()
+                wait_for_writes()
+            nodes[node_id] = running.enter_context(Process(command(node_id), directory, releases[release]))
+
+        def wait_for_writes() -> None:
+            for client in clients:
+                client.send_line("")
+            for client in clients:
+                client.wait_for_line("progress", PATIENCE)
+
+        def restart(node_id: int, release: str) -> None:
+            start(node_id, release)
+            nodes[node_id].wait_for_line("serves at", PATIENCE)
+            wait_for_writes()
+
+        def snapshot(node_id: int) -> None:
+            with connect_blocking(peers[node_id]) as client:
+                client.snapshot(timeout=PATIENCE)
+
+        for node_id in peers:
+            start(node_id, "old")
+        for node in nodes.values():
+            node.wait_for_line("serves at", PATIENCE)
+        prepare()
+        load = [sys.executable, str(PROGRAMS / "older_load.py"), service]
+        clients = [
+            running.enter_context(Process([*load, name, *peers.values()], directory, release))
+            for name, release in releases.items()
+        ]
+        wait_for_writes()
+
+        # Node 1 starts from a snapshot of the old release, and the others replay their whole logs.
+        snapshot(1)
+        restart(1, "new")
+        wait_for_format(peers[1], 1, waiting_for=[2, 3])
+        # While format 1 is active, the old release can read what the new one wrote.
+        snapshot(1)
+        restart(1, "old")
+        restart(1, "new")
+        restart(2, "new")
+        wait_for_format(peers[2], 1, waiting_for=[3])
+        restart(3, "new")
+        for addr in peers.values():
+            wait_for_format(addr, 2, waiting_for=[])
+        # Node 1 restarts from a snapshot in the new format, and node 2 replays across the change of format.
+        snapshot(1)
+        restart(1, "new")
+        restart(2, "new")
+
+        results: dict[str, dict[str, Any]] = {}
+        for client in clients:
+            client.close_input()
+        for client in clients:
+            for kind, answers in json.loads(client.wait_for_line("results {", PATIENCE).partition(" ")[2]).items():
+                results.setdefault(kind, {}).update(answers)
+        yield results
+
+
+def is_sequence(numbers: Any) -> bool:
+    """Returns whether the numbers are 1, 2, 3 and so on in any order, with no gap and no duplicate."""
+    return sorted(numbers) == list(range(1, len(numbers) + 1))
+
+
+def test_a_kit_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
+    peers = dict(enumerate(free_addrs(3), start=1))
+    listed = ",".join(f"{node_id}={addr}" for node_id, addr in peers.items())
+    serve = [sys.executable, "-m", "raftify_ffi.cli", "serve", "--peers", listed, "--id"]
+    with upgraded_under_load(tmp_path, "kit", peers, lambda node_id: [*serve, str(node_id)]) as results:
+        assert is_sequence(results["counter"].values())
+        # Each job was put once and processed once, by either client.
+        assert sorted(results["queue"].values()) == sorted(results["queue"])
+        counts, tokens = zip(*sorted(results["lock"].values()))
+        assert is_sequence(counts)
+        assert list(tokens) == sorted(set(tokens))
+        for addr in peers.values():
+            with kit.connect_blocking(addr) as unlimited:
+                shared = unlimited.within(PATIENCE)
+                assert shared.counter("total").value() == len(results["counter"])
+                assert shared.dict("guarded").get("count") == len(counts)
+                assert not any(shared.queue("jobs").counts())
+                keys = shared.dict("keys")
+                assert keys.contents().keys() == results["dict"].keys()
+                # A write that was applied twice would have a later version than the acknowledged one.
+                for key, version in results["dict"].items():
+                    assert keys.entry(key) == (key.upper(), version)
+
+
+SCHEMA = """
+CREATE TABLE events (id INTEGER PRIMARY KEY AUTOINCREMENT, key TEXT, drawn INTEGER);
+CREATE INDEX events_by_key ON events (key);
+CREATE TABLE total (count INTEGER);
+CREATE TABLE ledger (count INTEGER, key TEXT);
+INSERT INTO total VALUES (0);
+"""
+
+
+def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
+    peers = dict(enumerate(free_addrs(3), start=1))
+
+    def command(node_id: int) -> list[str]:
+        return [sys.executable, str(PROGRAMS / "older_sql_node.py"), str(node_id), json.dumps(peers)]
+
+    def create_tables() -> None:
+        with connect_blocking(*peers.values()) as client:
+            kit.SqliteStore.on(client).executescript(SCHEMA, timeout=PATIENCE)
+
+    with upgraded_under_load(tmp_path, "sql", peers, command, create_tables) as results:
+        events = sorted((number, key, drawn) for key, (number, drawn) in results["insert"].items())
+        ledger = sorted((count, key) for key, count in results["transaction"].items())
+        assert is_sequence([row[0] for row in events])
+        assert is_sequence([row[0] for row in ledger])
+        for node_id, addr in peers.items():
+            with connect_blocking(addr) as client:
+                database = kit.SqliteStore.on(client)
+                assert database.query("SELECT * FROM events ORDER BY id", timeout=PATIENCE) == events, node_id
+                assert database.query("SELECT * FROM ledger ORDER BY count", timeout=PATIENCE) == ledger, node_id
+                assert database.query("SELECT * FROM total", timeout=PATIENCE) == [(len(ledger),)], node_id
+    for node_id in peers:
+        with closing(sqlite3.connect(tmp_path / f"{node_id}.db")) as file:
+            assert file.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
