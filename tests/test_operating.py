@@ -411,7 +411,8 @@ def completed(shell: str, home: Path, environment: dict[str, str]) -> str:
         return run_command(["bash", "--norc", "-c", script], home, environment).stdout
     if shell == "fish":
         return run_command(["fish", "-c", "complete -C 'raftify_cli memb'"], home, environment).stdout
-    (home / ".zshrc").write_text("PS1='ready> '\nfpath+=~/.zfunc\nautoload -U compinit\ncompinit -u\n")
+    zshrc = home / ".zshrc"
+    zshrc.write_text(f"PS1='ready> '\nautoload -U compinit\ncompinit -u\n{zshrc.read_text()}")
     child, terminal = pty.fork()
     if child == 0:
         os.chdir(home)
