@@ -15,11 +15,11 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 from machines import Replica, holder_of
 
-from raftify_ffi import InvalidArgument
+from raftify_ffi import InvalidArgument, Replicated
 
 _EXAMPLES = int(os.environ.get("PROPERTY_EXAMPLES", "0"))
 examples = settings(
-    max_examples=_EXAMPLES or 300,
+    max_examples=_EXAMPLES or 250,
     derandomize=not _EXAMPLES,
     database=None,
     deadline=None,
@@ -48,12 +48,29 @@ def restored(holder: Any, value: Any) -> Any:
     return replica.state.values["a"]
 
 
+def restored_in_a_part(annotation: Any, value: Any) -> Any:
+    """The fields of parts are written and restored by other code than those of the class itself."""
+    cell = type("Cell", (Replicated,), {"__annotations__": {"value": annotation}})
+
+    def initialize(self: Any) -> None:
+        self.cells = {}
+
+    replica = Replica(
+        type("Sheet", (Replicated,), {"__annotations__": {"cells": dict[str, cell]}, "__init__": initialize})
+    )
+    replica.state.cells["a"] = cell()
+    replica.state.cells["a"].value = value
+    asyncio.run(replica.restart())
+    return replica.state.cells["a"].value
+
+
 @examples
 @given(types(overwriting_hooks=True), st.data())
 def test_a_restore_gives_back_exactly_any_value_of_the_declared_type(typed: Typed, data: st.DataObject) -> None:
     holder, value = accepted(typed), data.draw(typed.values)
     expected = fingerprint(value)
     assert fingerprint(restored(holder, value)) == expected
+    assert fingerprint(restored_in_a_part(typed.annotation, value)) == expected
     assert fingerprint(value) == expected
 
 

@@ -182,6 +182,14 @@ async def test_the_snapshots_of_an_existing_cluster_keep_working_and_warn_once(
     assert re.match(f"Holder.values holds {message}", warning)
 
 
+@pytest.mark.parametrize(("annotation", "value"), [(int | str, 2**70), (Job, UrgentJob("mail"))])
+async def test_an_existing_cluster_still_fails_the_snapshots_that_it_failed_before(annotation: Any, value: Any) -> None:
+    replica = Replica(holder_of(annotation), legacy=True)
+    replica.state.values["a"] = value
+    with pytest.raises(TypeError, match="which would come back as something else"):
+        await replica.snapshot()
+
+
 def with_cached_title() -> Job:
     job = Job("mail")
     assert job.title == "Mail"
@@ -196,7 +204,7 @@ def with_cached_title() -> Job:
         (Box[int], Box[int](1), Box(1)),
         (Job, with_cached_title(), Job("mail")),
         (datetime, TOKYO_NIGHT, None),
-        (tuple[int, float], (2**70, float("nan")), None),
+        (tuple[int, float, float, str | None], (2**70, float("nan"), 1, "null"), None),
     ],
 )
 async def test_a_restore_gives_back_the_stored_value(annotation: Any, value: Any, expected: Any) -> None:

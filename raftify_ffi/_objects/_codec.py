@@ -83,7 +83,7 @@ class Codec:
         try:
             decoded = self._strict(data)
         except msgspec.ValidationError:
-            if not _has_large_ints(value):
+            if not has_large_ints(value):
                 raise
             decoded = self.read(data)
         return data, self._as_stored(data, decoded, keep_ints)
@@ -111,7 +111,7 @@ def has_offsets(value: Any) -> bool:
     return any(kind is datetime and any(map(datetime.utcoffset, found)) for kind, found in contents(value))
 
 
-def _has_large_ints(value: Any) -> bool:
+def has_large_ints(value: Any) -> bool:
     return any(kind is int and not -(1 << 63) <= min(found) <= max(found) < 1 << 64 for kind, found in contents(value))
 
 

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ._codec import types_in
+from ._codec import has_large_ints, types_in
 from ._compare import difference, loss
 from ._layout import Field
 from ._replicated import Interface
@@ -17,7 +17,7 @@ class ReadBack:
 
     - `strict`: `encode` raises.
     - `lenient`: for class versions that an older release activated, whose snapshots must keep working. The
-      change is noted in `changes`, and `encode` only raises for a type that would disappear entirely.
+      change is noted in `changes`, and `encode` only raises where that release did.
     - `initial`: like `lenient`, for the initial state. All nodes decode it from the log, so lossless
       conversions to the declared type are harmless.
     """
@@ -40,7 +40,7 @@ class ReadBack:
             changed = difference(value, restored)
             if not changed:
                 return data
-            fails = self._mode == "strict" or bool(types_in(value) - types_in(codec.read(data)) - {int})
+            fails = self._mode == "strict" or _every_release_rejects(value, codec.read(data))
             if not fails and self._mode == "initial":
                 changed = loss(value, restored)
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
@@ -53,3 +53,8 @@ class ReadBack:
         if changed:
             self._changes.setdefault(field.name, text)
         return data
+
+
+def _every_release_rejects(value: Any, decoded: Any) -> bool:
+    """Whether a type has disappeared entirely, or a large int has become text."""
+    return bool(types_in(value) - types_in(decoded) - {int}) or (has_large_ints(value) and value != decoded)

@@ -23,8 +23,6 @@ State = dict[str, str]
 
 #: Types whose text says all of a value.
 _TEXT: Final = (str, bytes, int, float, complex, type(None))
-#: Whole numbers below this are the same as `float` and as `int`.
-_EXACT: Final = 2**53
 #: The number of characters that are shown of a value.
 _SHOWN: Final = 200
 #: The depth up to which objects within each other are looked into.
@@ -39,8 +37,7 @@ def without_addresses(text: str) -> str:
 def places(where: str, value: Any, deep: int = 0) -> Iterator[tuple[str, str]]:
     """Yields each value within another, with the place where it stands.
 
-    Values that a snapshot may bring back in another form, as `5.0` for `5`, have the same text. The
-    order of a dictionary counts, because the next loop goes by it; that of a set does not.
+    The order of a dictionary counts, because the next loop goes by it; that of a set does not.
     """
     if deep > _DEEP:
         yield where, "…"
@@ -64,10 +61,8 @@ def places(where: str, value: Any, deep: int = 0) -> Iterator[tuple[str, str]]:
     elif isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
             yield from places(f"{where}.{name}", getattr(value, name, None), deep + 1)
-    elif type(value) is float and value.is_integer() and abs(value) < _EXACT:
-        yield where, repr(int(value))
     elif isinstance(value, datetime.datetime) and value.tzinfo is not None:
-        yield where, repr(value.astimezone(datetime.timezone.utc))
+        yield where, value.isoformat()  # a restore turns ZoneInfo("UTC") into timezone.utc
     elif isinstance(value, _TEXT):
         yield where, repr(value)
     else:
