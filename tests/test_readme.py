@@ -1,5 +1,5 @@
-"""Runs the README. Every fenced block is run as written, but with free ports, and with longer
-deadlines, since a loaded machine may miss those of the README.
+"""Runs the README and the tutorial. Every fenced block runs as written, except that it gets free
+ports and longer deadlines, so that it also passes on a loaded machine.
 
 A comment before a block says how to run it (`<!-- test: ... -->`). A block that no test here knows
 how to run is a failure.
@@ -26,6 +26,7 @@ from processes import Process, free_ports, run_command
 
 ROOT = Path(__file__).resolve().parent.parent
 README = ROOT / "README.md"
+TUTORIAL = ROOT / "docs" / "tutorial.md"
 DOCUMENTS = [
     README,
     ROOT / "CONTRIBUTING.md",
@@ -67,12 +68,15 @@ def blocks(path: Path) -> list[Block]:
 
 
 def directed(directive: str) -> list[Block]:
-    found = [block for block in blocks(README) if block.directive == directive]
-    assert found, f"README.md has no block for: {directive}"
+    found = [block for page in (README, TUTORIAL) for block in blocks(page) if block.directive == directive]
+    assert found, f"neither the README nor the tutorial has a block for: {directive}"
     return found
 
 
 KNOWN = {
+    "save counter.py",
+    "serve",
+    "run while it serves",
     "save kv.py",
     "three processes",
     "run while the three processes run",
@@ -83,13 +87,14 @@ KNOWN = {
 }
 
 
-def test_every_block_is_one_that_these_tests_run() -> None:
-    for block in blocks(README):
+@pytest.mark.parametrize("page", [README, TUTORIAL], ids=lambda path: path.name)
+def test_every_block_is_one_that_these_tests_run(page: Path) -> None:
+    for block in blocks(page):
         if block.directive:
-            assert block.directive in KNOWN, f"README.md:{block.line}: nothing runs {block.directive!r}"
+            assert block.directive in KNOWN, f"{page.name}:{block.line}: nothing runs {block.directive!r}"
         else:
             # The other blocks are the set-up commands, which the next test checks.
-            assert block.language == "sh", f"README.md:{block.line}: say in a comment before it how to run this block"
+            assert block.language == "sh", f"{page.name}:{block.line}: say in a comment before it how to run this block"
 
 
 def make_targets(document: Path) -> set[str]:
@@ -117,12 +122,12 @@ def test_every_link_between_the_documents_leads_somewhere(document: Path) -> Non
 
 def test_setup_demo_and_test_are_the_commands_shown_first() -> None:
     shown = [line for block in blocks(README) if not block.directive for line in block.text.splitlines()]
-    assert shown == ["make setup", "make demo", "make test"]
+    assert [line.partition("#")[0].strip() for line in shown] == ["make setup", "make demo", "make test"]
 
 
 @dataclass(frozen=True)
 class Place:
-    """A directory with the README's kv.py in it, and the ports that replace those of the documents."""
+    """A directory with the tutorial's kv.py in it, and the ports that replace those of the documents."""
 
     directory: Path
     ports: dict[str, str]
@@ -173,6 +178,28 @@ def three(place: Place) -> Iterator[list[Process]]:
         yield nodes
 
 
+def test_the_counter_of_the_readme_keeps_its_value_across_runs(place: Place) -> None:
+    (program,) = directed("save counter.py")
+    text = program.text.replace("raft.call(", "raft.within(60).call(")
+    (place.directory / "counter.py").write_text(place.adapt(text))
+    for expected in ("1\n", "2\n"):
+        done = run_command([sys.executable, "counter.py"], place.directory, place.environment())
+        assert (done.returncode, done.stdout) == (0, expected), done.stderr
+
+
+def test_the_kit_commands_of_the_readme_work_against_serve(place: Place) -> None:
+    (serve,), (commands,) = directed("serve"), directed("run while it serves")
+    printed = []
+    # --peers moves the node from its default address to a free port.
+    with place.start(f"{serve.text} --peers 1=127.0.0.1:7001") as node:
+        node.wait_for_line("serves at", START_TIMEOUT)
+        for line in commands.text.splitlines():
+            done = run_command(shlex.split(place.adapt(line)), place.directory, place.environment())
+            assert done.returncode == 0, f"{line}\n{done.stderr}"
+            printed.append(done.stdout.strip())
+    assert printed[1:] == ['"blue"', "only one process runs this at a time"]
+
+
 def test_the_first_program_runs_in_three_processes_and_outlives_one(place: Place, three: list[Process]) -> None:
     three[0].kill()
     (block,) = directed("three processes")
@@ -220,7 +247,7 @@ def run_python(place: Place, text: str) -> None:
 STORE = "from kv import Store\nfrom raftify_ffi import Config, Raft\n"
 
 
-@pytest.mark.parametrize("number", range(len([b for b in blocks(README) if b.directive == "in a node"])))
+@pytest.mark.parametrize("number", range(len(directed("in a node"))))
 def test_what_is_shown_inside_a_node_runs_inside_a_node(place: Place, number: int) -> None:
     body = directed("in a node")[number].text
     run_python(
