@@ -33,7 +33,7 @@ setup: $(INSTALLED) ## create .venv, build the package and install it with every
 	@echo "ready: make demo, make test, or . $(VENV)/bin/activate"
 
 PREFIX ?= /usr/local
-SHARED_LIB ?= "$$($(BIN)/python -I -c 'import raftify_ffi._library as it; print(it.library_path())')"
+SHARED_LIB ?= "$$($(BIN)/python -I -c 'import raftify_ffi._ffi.library as it; print(it.library_path())')"
 # The static library, for systems with the linker of GNU. Without it: make install STATIC=no
 STATIC ?= $(if $(filter Linux,$(shell uname)),yes,no)
 STATIC_LIB ?= $(CARGO_TARGET_DIR)/static/libraftify_capi.a
@@ -263,7 +263,7 @@ wheel: $(INSTALLED) ## build and install the wheel; import it from elsewhere tha
 	$(BIN)/raftify_cli version
 
 symbols: $(INSTALLED) ## nothing of the code in Cargo.lock that must not ship is in the library
-	interop/check_symbols.sh "$$($(BIN)/python -I -c 'import raftify_ffi._library as it; print(it.library_path())')" \
+	interop/check_symbols.sh "$$($(BIN)/python -I -c 'import raftify_ffi._ffi.library as it; print(it.library_path())')" \
 		$(wildcard $(RELEASE_LIB)/libraftify_capi.so)
 
 py-lint: $(TOOLS) ## ruff

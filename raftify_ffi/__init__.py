@@ -20,19 +20,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from ._blocking import BlockingClient, connect_blocking
-from ._client import RaftServiceClient
-from ._config import Config
-from ._deserializers import (
-    set_confchange_context_deserializer,
-    set_confchangev2_context_deserializer,
-    set_entry_context_deserializer,
-    set_entry_data_deserializer,
-    set_fsm_deserializer,
-    set_log_entry_deserializer,
-    set_message_context_deserializer,
-    set_snapshot_data_deserializer,
-)
+from ._client.blocking import BlockingClient, connect_blocking
+from ._client.client import RaftServiceClient
 from ._errors import (
     ApplyError,
     Closed,
@@ -71,7 +60,34 @@ from ._errors import (
     WrongArgumentError,
     WrongDirectory,
 )
-from ._events import (
+from ._ffi.library import version as _version
+from ._legacy.deserializers import (
+    set_confchange_context_deserializer,
+    set_confchangev2_context_deserializer,
+    set_entry_context_deserializer,
+    set_entry_data_deserializer,
+    set_fsm_deserializer,
+    set_log_entry_deserializer,
+    set_message_context_deserializer,
+    set_snapshot_data_deserializer,
+)
+from ._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
+from ._legacy.messages import (
+    ConfChangeRequest,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+    ConfChangeV2,
+    ConfState,
+    Entry,
+    EntryType,
+    Message,
+    MessageType,
+    Snapshot,
+    SnapshotMetadata,
+)
+from ._model.config import Config
+from ._model.events import (
     DiskHung,
     DiskRecovered,
     Event,
@@ -90,33 +106,17 @@ from ._events import (
     UnknownEvent,
     VersionChanged,
 )
-from ._handle import RaftNode
-from ._leadership import Leadership
-from ._library import version as _version
-from ._loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
-from ._node import Raft, wait_for_termination
-from ._objects import Command, Query, Replicated, Timed, command, query
-from ._peers import InitialRole, Peer, Peers
-from ._raft_config import RaftConfig, ReadOnlyOption
-from ._run import run
-from ._status import LibraryFormat, PeerStatus, Role, SnapshotInfo, Status, Versions
-from ._store import Applied, StateMachine
-from ._ticket import ClusterJoinTicket
-from ._tls import TlsConfig
-from ._types import (
-    ConfChangeRequest,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Entry,
-    EntryType,
-    Message,
-    MessageType,
-    Snapshot,
-    SnapshotMetadata,
-)
+from ._model.peers import InitialRole, Peer, Peers
+from ._model.raft_config import RaftConfig, ReadOnlyOption
+from ._model.status import LibraryFormat, PeerStatus, Role, SnapshotInfo, Status, Versions
+from ._model.store import Applied, StateMachine
+from ._model.ticket import ClusterJoinTicket
+from ._model.tls import TlsConfig
+from ._node.leadership import Leadership
+from ._node.legacy_handle import RaftNode
+from ._node.raft import Raft, wait_for_termination
+from ._node.run import run
+from ._replicated import Command, Query, Replicated, Timed, command, query
 from .cli import cli_main
 from .compat import AbstractLogEntry, AbstractStateMachine
 

@@ -36,7 +36,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from ._ordered import ordered
+from ._util.canonical import ordered
 
 E = TypeVar("E", bound="RaftError")
 

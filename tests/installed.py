@@ -9,7 +9,7 @@ from pathlib import Path
 from processes import run_command
 from skips import need
 
-from raftify_ffi._library import library_path
+from raftify_ffi._ffi.library import library_path
 
 ROOT = Path(__file__).resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))

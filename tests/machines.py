@@ -8,11 +8,11 @@ from typing import Any, cast
 from msgspec import msgpack
 
 from raftify_ffi import Replicated, command
-from raftify_ffi._objects._machine import Machine
-from raftify_ffi._objects._pieces import row
-from raftify_ffi._objects._replicated import signature_of
-from raftify_ffi._objects._state import head_of
-from raftify_ffi._store import placed
+from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.replicated import signature_of
+from raftify_ffi._replicated.snapshot import head_of
+from raftify_ffi._replicated.snapshot_chunks import row
 
 
 def as_older_release(state: bytes) -> bytes:

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from raftify_ffi import Applied, Refused
-from raftify_ffi._faults import is_of_this_node
-from raftify_ffi._sql import SqliteStore
-from raftify_ffi._sql._format import read_answers, read_rows, write_command, write_query
-from raftify_ffi._store import placed
+from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._model.store import placed
+from raftify_ffi.kit._sqlite import SqliteStore
+from raftify_ffi.kit._sqlite.format import read_answers, read_rows, write_command, write_query
 
 #: Some day in 2033.
 TIME = 2_000_000_000.25

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftify_ffi import InvalidConfig, Replicated, Timed, command, query
-from raftify_ffi._objects._machine import Machine
-from raftify_ffi._objects._timekeeping import _when
+from raftify_ffi._node.alarm_clock import _when
+from raftify_ffi._replicated.machine import Machine
 from raftify_ffi.testing import Cluster, RaftClusters, call, check
 from raftify_ffi.testing._alone import Alone
 

@@ -8,11 +8,12 @@ import struct
 
 import pytest
 
-from raftify_ffi import _applier, _turns
-from raftify_ffi._applier import Applier
-from raftify_ffi._requests import ApplyRequest
-from raftify_ffi._store import inspect_store
-from raftify_ffi._waiters import Waiters
+from raftify_ffi._apply import applier as _applier
+from raftify_ffi._apply import scheduler as _turns
+from raftify_ffi._apply.applier import Applier
+from raftify_ffi._bridge.completions import Waiters
+from raftify_ffi._model.store import inspect_store
+from raftify_ffi._model.store_requests import ApplyRequest
 
 ENTRY = struct.Struct("=QQQQIIQ")
 

@@ -34,7 +34,7 @@ from raftify_ffi import (
     connect_blocking,
     query,
 )
-from raftify_ffi._offline import check, rebuild
+from raftify_ffi._ffi.offline import check, rebuild
 from raftify_ffi.cli._exit import ExitCode
 
 

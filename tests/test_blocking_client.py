@@ -45,9 +45,9 @@ from raftify_ffi import (
     connect_blocking,
     query,
 )
-from raftify_ffi._blocking import BlockingAt, BlockingClient, BlockingMembers, BlockingWithin
-from raftify_ffi._members import MemberChanges
-from raftify_ffi._objects._part_calls import ClientAt, ClientWithin
+from raftify_ffi._client.blocking import BlockingAt, BlockingClient, BlockingMembers, BlockingWithin
+from raftify_ffi._model.members import MemberChanges
+from raftify_ffi._replicated.part_calls import ClientAt, ClientWithin
 from raftify_ffi.testing import RaftClusters
 
 PATIENCE = 60.0

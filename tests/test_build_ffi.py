@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftify_ffi import _library
 from raftify_ffi._build_ffi import HEADER, HeaderError, declarations
-from raftify_ffi._library import check_library, ffi, lib
+from raftify_ffi._ffi import library as _library
+from raftify_ffi._ffi.library import check_library, ffi, lib
 
 SAMPLE = """
 /* text with #define INSIDE 1 */

@@ -26,10 +26,10 @@ from test_seed_program import environment
 from typing_extensions import NotRequired, TypedDict
 
 from raftify_ffi import Refused, Replicated, command, query
-from raftify_ffi._objects._description import MethodDescription, description_of
-from raftify_ffi._objects._replicated import interface_of
-from raftify_ffi._objects._type_text import type_of
-from raftify_ffi._objects._types import look
+from raftify_ffi._replicated.codec.annotations import look
+from raftify_ffi._replicated.codec.type_text import type_of
+from raftify_ffi._replicated.description import MethodDescription, description_of
+from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.cli import _calls
 from raftify_ffi.cli._exit import CliError, ExitCode
 from raftify_ffi.testing import RaftClusters

@@ -16,7 +16,7 @@ from cluster import free_addrs, quick_config
 
 import raftify_ffi
 from raftify_ffi import ApplyError, MachineFailed, NoLeader, RaftServiceClient, compat
-from raftify_ffi._log import loggers_of
+from raftify_ffi._ffi.logs import loggers_of
 from raftify_ffi.compat import (
     AbstractLogEntry,
     AbstractStateMachine,

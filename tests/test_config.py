@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, RaftConfig, ReadOnlyOption
-from raftify_ffi._settings import NativeConfig
+from raftify_ffi._model.native_config import NativeConfig
 
 BAD: list[tuple[str, dict[str, Any]]] = [
     ("tick_interval", {"tick_interval": 0.0}),

@@ -12,7 +12,8 @@ import pytest
 from cluster import leader_of, nodes_in_one_loop, quick_config
 from stores import KeyValue, Rows
 
-from raftify_ffi import Applied, ApplyError, NodeDiverged, Raft, RaftError, StateDiverged, _opening
+from raftify_ffi import Applied, ApplyError, NodeDiverged, Raft, RaftError, StateDiverged
+from raftify_ffi._bridge import open_node as _opening
 from raftify_ffi.cli._status import View
 from raftify_ffi.testing import RaftClusters
 

@@ -1,4 +1,4 @@
-"""Work begun ahead of its task ends as if the task had awaited it from the start (`_eager.py`)."""
+"""Work begun ahead of its task ends as if the task had awaited it from the start (`_util/eager_step.py`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 from skips import not_applicable
 
-from raftify_ffi._eager import EagerStep
+from raftify_ffi._util.eager_step import EagerStep
 
 if sys.version_info < (3, 11):
     not_applicable("tasks cannot share a context before Python 3.11")

@@ -31,13 +31,13 @@ from raftify_ffi import (
     Role,
     SnapshotFailed,
     Status,
-    _bridge,
-    _bridges,
-    _running,
 )
-from raftify_ffi._events import EventStream
-from raftify_ffi._library import lib
-from raftify_ffi._pointer import Pointer
+from raftify_ffi._bridge import bridge as _bridge
+from raftify_ffi._bridge import registry as _bridges
+from raftify_ffi._ffi.library import lib
+from raftify_ffi._ffi.pointer import Pointer
+from raftify_ffi._model.events import EventStream
+from raftify_ffi._node import lifecycle as _running
 
 #: A time longer than anything here takes.
 SOON = 20.0

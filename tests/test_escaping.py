@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from rich.text import Text
 
-from raftify_ffi import _log, kit
+from raftify_ffi import kit
+from raftify_ffi._ffi import logs as _log
 from raftify_ffi.cli import _render
 from raftify_ffi.cli._app import execute
 from raftify_ffi.testing import RaftClusters

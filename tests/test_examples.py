@@ -24,7 +24,7 @@ from processes import Process, free_ports, run_command
 from skips import need
 from turns import in_turns
 
-from raftify_ffi._library import library_path
+from raftify_ffi._ffi.library import library_path
 
 ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "examples"

@@ -13,7 +13,7 @@ import pytest
 from interface import changes
 from processes import free_ports, run_command
 
-from raftify_ffi._library import library_path
+from raftify_ffi._ffi.library import library_path
 
 ROOT = Path(__file__).resolve().parent.parent
 RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))

@@ -16,7 +16,7 @@ from processes import Process, free_ports, run_command
 from raftify_ffi import connect_blocking
 from raftify_ffi.cli import _kit
 from raftify_ffi.kit import Leases
-from raftify_ffi.kit._leases import ANY
+from raftify_ffi.kit._leases.state import ANY
 
 PATIENCE = 60.0
 CLI = (sys.executable, "-m", "raftify_ffi.cli")

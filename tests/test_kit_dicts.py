@@ -6,10 +6,10 @@ import pytest
 from kit_clock import later
 
 from raftify_ffi import Refused
-from raftify_ffi.kit import _dicts
 from raftify_ffi.kit._counters import Counters
-from raftify_ffi.kit._dicts import Change, Dicts, Item
-from raftify_ffi.kit._limits import Limits
+from raftify_ffi.kit._dicts import state as _dicts
+from raftify_ffi.kit._dicts.state import Change, Dicts, Item
+from raftify_ffi.kit._limiters import Limits
 from raftify_ffi.kit._sets import Sets
 
 

@@ -15,7 +15,10 @@ import pytest
 from processes import Process
 
 from raftify_ffi import kit
-from raftify_ffi.kit import Shared, SharedState, _keeper, _queue_handles, _releases
+from raftify_ffi.kit import Shared, SharedState
+from raftify_ffi.kit._common import releases as _releases
+from raftify_ffi.kit._leases import keeper as _keeper
+from raftify_ffi.kit._queues import handles as _queue_handles
 from raftify_ffi.testing import Cluster, RaftClusters
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}

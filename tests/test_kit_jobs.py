@@ -15,9 +15,10 @@ from typing import Any
 import pytest
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftTimeout, Refused, kit
-from raftify_ffi.kit import Queues, SharedState, _queue_handles
-from raftify_ffi.kit._retry import patiently
-from raftify_ffi.kit._values import written
+from raftify_ffi.kit import Queues, SharedState
+from raftify_ffi.kit._common.retry import patiently
+from raftify_ffi.kit._common.values import written
+from raftify_ffi.kit._queues import handles as _queue_handles
 from raftify_ffi.testing import Cluster, RaftClusters
 
 #: The jobs of the test in which workers and leaders die: `JOBS=10000 pytest …` takes longer.

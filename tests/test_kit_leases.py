@@ -1,7 +1,7 @@
 """Leases: who has a name for a while, and who is next (docs/kit/locks.md)."""
 
 from raftify_ffi.kit import Leases, SharedState
-from raftify_ffi.kit._leases import ANY, Claimant
+from raftify_ffi.kit._leases.state import ANY, Claimant
 from raftify_ffi.testing import call, check
 
 

@@ -20,8 +20,8 @@ from programs.locked_writer import Ledger
 from skips import need
 
 from raftify_ffi import InvalidArgument, NoLeader, RaftServiceClient, RaftTimeout, connect_blocking, kit
-from raftify_ffi._queue import Answer
-from raftify_ffi._watch import Watch
+from raftify_ffi._ffi.event_queue import Answer
+from raftify_ffi._model.watch import Watch
 from raftify_ffi.kit import LeaseLost, Leases, SharedState
 from raftify_ffi.testing import Cluster, RaftClusters, free_ports
 

@@ -13,12 +13,12 @@ from kit_clock import later
 
 from raftify_ffi import Refused, Replicated
 from raftify_ffi.kit import Leases
-from raftify_ffi.kit import _dicts as dicts
 from raftify_ffi.kit._counters import Counters
-from raftify_ffi.kit._dicts import Dicts
-from raftify_ffi.kit._leases import ANY
-from raftify_ffi.kit._limits import Limits
-from raftify_ffi.kit._queues import New, Queues, Taker
+from raftify_ffi.kit._dicts import state as dicts
+from raftify_ffi.kit._dicts.state import Dicts
+from raftify_ffi.kit._leases.state import ANY
+from raftify_ffi.kit._limiters import Limits
+from raftify_ffi.kit._queues.state import New, Queues, Taker
 from raftify_ffi.kit._sets import Sets
 
 NAMES = ["a", "b"]

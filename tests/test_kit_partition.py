@@ -11,7 +11,7 @@ import pytest
 
 from raftify_ffi import InvalidArgument, kit
 from raftify_ffi.kit import Leases, SharedState
-from raftify_ffi.kit._partition import divided
+from raftify_ffi.kit._leases.partition import divided
 from raftify_ffi.testing import RaftClusters
 
 ITEMS = [f"shard {number}" for number in range(7)]

@@ -7,8 +7,8 @@ import pytest
 from kit_clock import later
 
 from raftify_ffi import Refused
-from raftify_ffi.kit._queues import Counts, Queues, Taken
-from raftify_ffi.kit._rows import Rows
+from raftify_ffi.kit._common.rows import Rows
+from raftify_ffi.kit._queues.state import Counts, Queues, Taken
 
 
 class Texts(Rows[str, int, str]):

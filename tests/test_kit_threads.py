@@ -9,7 +9,10 @@ from contextlib import ExitStack
 import pytest
 
 from raftify_ffi import kit
-from raftify_ffi.kit import Leases, SharedState, _blocking_dicts, _blocking_leases, _blocking_queues
+from raftify_ffi.kit import Leases, SharedState
+from raftify_ffi.kit._dicts import blocking as _blocking_dicts
+from raftify_ffi.kit._leases import blocking as _blocking_leases
+from raftify_ffi.kit._queues import blocking as _blocking_queues
 
 BLOCKING = {
     name.removeprefix("Blocking"): cls

@@ -6,9 +6,9 @@ import pytest
 from kit_clock import later
 
 from raftify_ffi import InvalidArgument, Refused
-from raftify_ffi.kit._cron import times_of
-from raftify_ffi.kit._queues import Queues
-from raftify_ffi.kit._times import Times, next_time
+from raftify_ffi.kit._queues.cron import times_of
+from raftify_ffi.kit._queues.schedule import Times, next_time
+from raftify_ffi.kit._queues.state import Queues
 
 HOUR = 3600.0
 

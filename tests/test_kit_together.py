@@ -1,4 +1,4 @@
-"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/_together.py`)."""
+"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/kit/_common/batcher.py`)."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, _together, kit
-from raftify_ffi._abandoned import AbandonedBatches
-from raftify_ffi._together import Together, Traffic
+from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, kit
+from raftify_ffi._client.abandoned_batches import AbandonedBatches
 from raftify_ffi.kit import SharedState
+from raftify_ffi.kit._common import batcher as _together
+from raftify_ffi.kit._common.batcher import Together, Traffic
 from raftify_ffi.testing import RaftClusters
 
 

@@ -23,7 +23,7 @@ from raftify_ffi import (
     RaftServiceClient,
     cli_main,
 )
-from raftify_ffi._store import StoreMethods
+from raftify_ffi._model.store import StoreMethods
 from raftify_ffi.testing import _recording
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 

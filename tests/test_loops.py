@@ -19,7 +19,10 @@ from cluster import free_addrs, one_node, quick_config
 from stores import KeyValue
 
 import raftify_ffi
-from raftify_ffi import Raft, Role, _bridge, _bridges, _threads
+from raftify_ffi import Raft, Role
+from raftify_ffi._bridge import bridge as _bridge
+from raftify_ffi._bridge import registry as _bridges
+from raftify_ffi._util import threads as _threads
 
 TESTS = Path(__file__).resolve().parent
 PACKAGE = Path(raftify_ffi.__file__).resolve().parent
@@ -221,7 +224,7 @@ sys.path[:0] = [{str(TESTS)!r}, {str(PACKAGE.parent)!r}]
 from pathlib import Path
 from cluster import free_addrs, quick_config
 from raftify_ffi import *
-from raftify_ffi._waiters import TOKENS
+from raftify_ffi._bridge.completions import TOKENS
 from stores import KeyValue
 tmp = Path({str(tmp_path)!r})
 def build():

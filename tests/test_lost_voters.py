@@ -11,7 +11,7 @@ import pytest
 from stores import KeyValue
 
 from raftify_ffi import Config, InvalidConfig, PeerStatus, Role, Status
-from raftify_ffi._lost_voters import LostVoters, Replacement
+from raftify_ffi._node.voter_replacement import LostVoters, Replacement
 from raftify_ffi.testing import Cluster
 
 LIMIT = 100.0

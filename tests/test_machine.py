@@ -30,10 +30,10 @@ from raftify_ffi import (
     SnapshotFailed,
     WrongDirectory,
 )
-from raftify_ffi._bridge import Bridge
-from raftify_ffi._bridges import reap_closed_loops
-from raftify_ffi._library import lib
-from raftify_ffi._pointer import Pointer
+from raftify_ffi._bridge.bridge import Bridge
+from raftify_ffi._bridge.registry import reap_closed_loops
+from raftify_ffi._ffi.library import lib
+from raftify_ffi._ffi.pointer import Pointer
 
 
 async def test_apply_may_return_any_buffer_or_none(tmp_path: Path) -> None:

@@ -15,12 +15,12 @@ from stores import KeyValue
 from test_applier_turns import ENTRY, Clock, Node, Store, batch
 
 from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
-from raftify_ffi._applier import Applier
-from raftify_ffi._elsewhere import Errand
-from raftify_ffi._readers import Readers
-from raftify_ffi._requests import ApplyRequest
-from raftify_ffi._store import inspect_store
-from raftify_ffi._waiters import Waiters
+from raftify_ffi._apply.applier import Applier
+from raftify_ffi._bridge.completions import Waiters
+from raftify_ffi._bridge.cross_loop import Errand
+from raftify_ffi._bridge.reads import Readers
+from raftify_ffi._model.store import inspect_store
+from raftify_ffi._model.store_requests import ApplyRequest
 
 PATIENCE = 60.0
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import raftify_ffi as r
-from raftify_ffi._eraftpb import encode_message
+from raftify_ffi._legacy.eraftpb import encode_message
 
 # The field numbers and wire types of eraftpb.Message, written out by hand.
 ENCODED = [

@@ -24,8 +24,8 @@ from test_example_python import eventually
 from test_readme import ROOT, blocks, place_in
 
 from raftify_ffi import NoLeader, PeerStatus, Raft, Role, Status
-from raftify_ffi._measures import Durations
-from raftify_ffi._metrics import metrics_of
+from raftify_ffi._telemetry.histograms import Durations
+from raftify_ffi._telemetry.metrics import metrics_of
 
 PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "operating.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())

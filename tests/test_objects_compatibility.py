@@ -16,8 +16,8 @@ from machines import Replica, holder_of
 from msgspec import Meta, msgpack
 
 from raftify_ffi import ApplyError, InvalidArgument, InvalidConfig, Raft, Refused, Replicated, WrongDirectory, command
-from raftify_ffi._objects._machine import Machine
-from raftify_ffi._objects._replicated import interface_of
+from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.testing import CheckFailed, check
 
 Status = enum.Enum("Status", "OPEN PAID CANCELLED")

@@ -16,10 +16,10 @@ import msgspec
 import pytest
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Raft, Refused, Replicated, Timed, command, query
-from raftify_ffi._objects._codec import Codec, answering
-from raftify_ffi._objects._random import EntryRandom
-from raftify_ffi._objects._replicated import interface_of
-from raftify_ffi._objects._types import look
+from raftify_ffi._replicated.codec.annotations import look
+from raftify_ffi._replicated.codec.values import Codec, answering
+from raftify_ffi._replicated.random import EntryRandom
+from raftify_ffi._replicated.replicated import interface_of
 
 
 class Colour(enum.Enum):

@@ -21,11 +21,11 @@ from test_readme import ROOT, blocks
 from test_stores_guide import module_of
 
 from raftify_ffi import Applied, FormatTooNew, RaftServiceClient, Refused, Replicated, cli_main, command
-from raftify_ffi._faults import is_of_this_node
-from raftify_ffi._inspect import inspect
-from raftify_ffi._objects._machine import Machine
-from raftify_ffi._objects._replicated import interface_of
-from raftify_ffi._objects._state import whole
+from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._ffi.log_inspection import inspect
+from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.snapshot import whole
 
 PAGE = ROOT / "docs" / "internals" / "objects-format.md"
 GUIDE = ROOT / "docs" / "guides" / "objects.md"

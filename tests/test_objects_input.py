@@ -18,8 +18,8 @@ from cluster import nodes_in_one_loop
 from msgspec import msgpack
 
 from raftify_ffi import Applied, ApplyError, Refused, Replicated, command
-from raftify_ffi._faults import is_of_this_node
-from raftify_ffi._objects._machine import Machine
+from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._replicated.machine import Machine
 
 BERLIN = datetime.timezone(datetime.timedelta(hours=2))
 

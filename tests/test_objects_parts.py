@@ -25,7 +25,7 @@ from raftify_ffi import (
     command,
     query,
 )
-from raftify_ffi._objects._replicated import interface_of
+from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.testing import CheckFailed, RaftClusters, at, call, check
 
 

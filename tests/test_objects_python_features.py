@@ -19,7 +19,7 @@ from machines import Replica
 
 from raftify_ffi import RaftServiceClient, Refused, Replicated, command, query
 from raftify_ffi._errors import apply_error
-from raftify_ffi._objects._replicated import interface_of
+from raftify_ffi._replicated.replicated import interface_of
 
 
 class Door(Replicated):

@@ -14,7 +14,7 @@ from cluster import one_node, quick_config
 from msgspec import msgpack
 
 from raftify_ffi import Applied, Raft, Replicated, command, query
-from raftify_ffi._objects._machine import Machine
+from raftify_ffi._replicated.machine import Machine
 
 
 @dataclasses.dataclass

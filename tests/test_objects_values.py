@@ -21,8 +21,8 @@ from machines import Replica, holder_of
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument, Raft, Replicated, command, query
-from raftify_ffi._objects._codec import Codec
-from raftify_ffi._objects._types import look
+from raftify_ffi._replicated.codec.annotations import look
+from raftify_ffi._replicated.codec.values import Codec
 
 T = TypeVar("T")
 TOKYO_NIGHT = datetime(2030, 1, 1, 0, 30, tzinfo=timezone(timedelta(hours=9)))

@@ -23,7 +23,7 @@ from skips import not_applicable
 from test_seed_program import environment
 
 from raftify_ffi import InvalidArgument, connect_blocking, kit
-from raftify_ffi._library import PATH_VARIABLE
+from raftify_ffi._ffi.library import PATH_VARIABLE
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 PATIENCE = 90.0

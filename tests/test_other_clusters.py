@@ -11,7 +11,7 @@ from cluster import free_addrs, quick_config
 from stores import Purses
 
 from raftify_ffi import ClusterMismatch, NoLeader, Raft, RaftServiceClient
-from raftify_ffi._offline import rebuild
+from raftify_ffi._ffi.offline import rebuild
 
 
 @asynccontextmanager

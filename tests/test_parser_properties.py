@@ -18,14 +18,15 @@ from hypothesis import strategies as st
 from kit_clock import later
 
 from raftify_ffi import InvalidArgument
-from raftify_ffi._sql import _calls, _statements
-from raftify_ffi._sql._scripts import statements_of
-from raftify_ffi._timeouts import milliseconds
+from raftify_ffi._ffi.timeouts import milliseconds
 from raftify_ffi.cli._app import Seconds
-from raftify_ffi.kit._cron import times_of
-from raftify_ffi.kit._queues import Queues
-from raftify_ffi.kit._times import next_time
-from raftify_ffi.kit._values import seconds_of, time_of
+from raftify_ffi.kit._common.values import seconds_of, time_of
+from raftify_ffi.kit._queues.cron import times_of
+from raftify_ffi.kit._queues.schedule import next_time
+from raftify_ffi.kit._queues.state import Queues
+from raftify_ffi.kit._sqlite import calls as _calls
+from raftify_ffi.kit._sqlite import statements as _statements
+from raftify_ffi.kit._sqlite.scripts import statements_of
 
 repeatable = settings(
     derandomize=True, database=None, deadline=None, max_examples=200, suppress_health_check=list(HealthCheck)

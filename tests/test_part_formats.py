@@ -4,11 +4,11 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Timed, command
-from raftify_ffi._objects._description import description_of_part
-from raftify_ffi._objects._machine import Machine
-from raftify_ffi._objects._replicated import interface_of
-from raftify_ffi._objects._state import head_of
-from raftify_ffi._store import placed
+from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.description import description_of_part
+from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.snapshot import head_of
 from raftify_ffi.kit import Dicts, SharedState
 
 

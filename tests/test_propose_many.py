@@ -12,8 +12,8 @@ from cluster import nodes_in_one_loop, one_node
 from stores import AsyncKeyValue, KeyValue, Scripted
 
 from raftify_ffi import ApplyError, Closed, InvalidArgument, ProposalTooLarge, RaftServiceClient, RaftTimeout
-from raftify_ffi._outbox import Outbox
-from raftify_ffi._waiters import TOKENS, Batch, Waiters
+from raftify_ffi._bridge.completions import TOKENS, Batch, Waiters
+from raftify_ffi._bridge.proposals import Outbox
 
 
 async def test_a_command_that_fails_is_told_in_its_place_or_raised_when_all_are_done(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from processes import Process, free_ports, run_command
 
 import raftify_ffi
 from raftify_ffi import WrongDirectory, compat
-from raftify_ffi._also import OTHER_NAMES
+from raftify_ffi._legacy.aliases import OTHER_NAMES
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = (ROOT / "docs" / "guides" / "raftify-py.md").read_text(encoding="utf-8")

@@ -14,7 +14,7 @@ from stores import KeyValue
 from test_readme import ROOT, blocks, place_in
 
 from raftify_ffi import InvalidConfig, NoLeader, Raft
-from raftify_ffi._config import _CHANGEABLE
+from raftify_ffi._model.config import _CHANGEABLE
 
 
 async def test_deadlines_and_conditions_of_snapshots_change_while_the_node_runs(tmp_path: Path) -> None:

@@ -14,11 +14,14 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import PresentState, Role, _events, _latch, _waiters
-from raftify_ffi._events import EventHub, EventStream, LeaderChanged
-from raftify_ffi._latch import Latch
-from raftify_ffi._status import Status
-from raftify_ffi._waiters import TOKENS, Batch, Waiters
+from raftify_ffi import PresentState, Role
+from raftify_ffi._bridge import completions as _waiters
+from raftify_ffi._bridge.completions import TOKENS, Batch, Waiters
+from raftify_ffi._model import events as _events
+from raftify_ffi._model.events import EventHub, EventStream, LeaderChanged
+from raftify_ffi._model.status import Status
+from raftify_ffi._util import latch as _latch
+from raftify_ffi._util.latch import Latch
 
 #: The modules that have the locks.
 FILES = {module.__file__ for module in (_events, _latch, _waiters)}

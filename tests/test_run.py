@@ -23,7 +23,7 @@ from stores import KeyValue
 from test_seed_program import environment
 
 from raftify_ffi import PeerStatus, Raft, Role, Status, run
-from raftify_ffi._awaited import awaited
+from raftify_ffi._node.wait_reason import awaited
 
 PROGRAM = Path(__file__).resolve().parent / "programs" / "run_node.py"
 PATIENCE = 60.0

@@ -81,7 +81,7 @@ def test_a_loop_that_is_closed_while_a_thread_of_the_package_wakes_it_does_not_e
     A thread of the package takes no signal at all."""
     program = """
 import asyncio, signal, socket
-from raftify_ffi._threads import in_thread
+from raftify_ffi._util.threads import in_thread
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 
 async def main():
@@ -113,11 +113,11 @@ def test_the_programs_own_thread_may_tell_a_loop_that_is_being_closed(tmp_path: 
     program = """
 import asyncio, signal, socket
 from raftify_ffi import Role
-from raftify_ffi._bridge import Bridge
-from raftify_ffi._events import EventHub, EventStream, LeaderChanged
-from raftify_ffi._latch import Latch
-from raftify_ffi._status import Status
-from raftify_ffi._waiters import in_loop
+from raftify_ffi._bridge.bridge import Bridge
+from raftify_ffi._model.events import EventHub, EventStream, LeaderChanged
+from raftify_ffi._util.latch import Latch
+from raftify_ffi._model.status import Status
+from raftify_ffi._bridge.completions import in_loop
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 
 home, other = asyncio.new_event_loop(), asyncio.new_event_loop()

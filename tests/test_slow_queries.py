@@ -14,18 +14,9 @@ from typing import Any
 import pytest
 from cluster import leader_of, nodes_in_one_loop, one_node
 
-from raftify_ffi import (
-    Raft,
-    RaftServiceClient,
-    RaftTimeout,
-    Refused,
-    Replicated,
-    _query_threads,
-    command,
-    connect_blocking,
-    query,
-)
-from raftify_ffi._query_threads import ADVICE
+from raftify_ffi import Raft, RaftServiceClient, RaftTimeout, Refused, Replicated, command, connect_blocking, query
+from raftify_ffi._apply import query_threads as _query_threads
+from raftify_ffi._apply.query_threads import ADVICE
 
 PATIENCE = 60.0
 

@@ -18,11 +18,14 @@ import pytest
 from sqlite_store import TIME, Alone, applied, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
-from raftify_ffi._faults import is_of_this_node
-from raftify_ffi._sql import Rows, SqliteStore, _commands, _copies, _queries
-from raftify_ffi._sql._format import read_command, read_rows, write_command, write_query
-from raftify_ffi._sql._scripts import statements_of
-from raftify_ffi._sql._statements import Statements
+from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi.kit._sqlite import Rows, SqliteStore
+from raftify_ffi.kit._sqlite import commands as _commands
+from raftify_ffi.kit._sqlite import copies as _copies
+from raftify_ffi.kit._sqlite import queries as _queries
+from raftify_ffi.kit._sqlite.format import read_command, read_rows, write_command, write_query
+from raftify_ffi.kit._sqlite.scripts import statements_of
+from raftify_ffi.kit._sqlite.statements import Statements
 
 LAST = 2**63 - 1
 
@@ -459,7 +462,7 @@ async def test_other_programs_read_the_file_and_cannot_write_to_it(db: Alone, tm
 
 
 def _file_patience(seconds: float) -> None:
-    from raftify_ffi._sql import _file
+    from raftify_ffi.kit._sqlite import file as _file
 
     _file.connect.__defaults__ = (seconds,)
 
@@ -489,8 +492,8 @@ async def test_a_database_with_tables_of_its_own_is_left_alone(tmp_path: Path) -
 async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
     checkpoints = db.store._opened.commands._checkpoints
     monkeypatch.setattr(checkpoints, "_limit", 100)
-    monkeypatch.setattr("raftify_ffi._sql._checkpoints._LARGE", 100)
-    monkeypatch.setattr("raftify_ffi._sql._checkpoints._SHORT", 1000.0)
+    monkeypatch.setattr("raftify_ffi.kit._sqlite.checkpoints._LARGE", 100)
+    monkeypatch.setattr("raftify_ffi.kit._sqlite.checkpoints._SHORT", 1000.0)
     await db.run("CREATE TABLE t (v)")
     sizes = []
     for _ in range(5):
@@ -505,7 +508,7 @@ async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_i
 ) -> None:
     checkpoints = db.store._opened.commands._checkpoints
     for name, value in {"_LARGE": 100, "_HUGE": 600, "_SHORT": 0.0, "_TRIES": 3}.items():
-        monkeypatch.setattr(f"raftify_ffi._sql._checkpoints.{name}", value)
+        monkeypatch.setattr(f"raftify_ffi.kit._sqlite.checkpoints.{name}", value)
     await db.run("CREATE TABLE t (v)")
     made = []
     monkeypatch.setattr(checkpoints, "make", lambda make=checkpoints.make: made.append(make()))

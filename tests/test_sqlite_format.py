@@ -11,9 +11,9 @@ import pytest
 from cluster import free_addrs, quick_config
 
 from raftify_ffi import FormatTooNew, Raft, Refused, cli_main
-from raftify_ffi._sql import _store
-from raftify_ffi._sql._file import remove
 from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import store as _store
+from raftify_ffi.kit._sqlite.file import remove
 from raftify_ffi.testing import RaftClusters
 
 PATIENCE = 60.0

@@ -28,8 +28,8 @@ from raftify_ffi import (
     Refused,
     connect_blocking,
 )
-from raftify_ffi._sql import _commands
 from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import commands as _commands
 from raftify_ffi.testing import RaftClusters
 
 # It is reached only if something is wrong: a busy machine takes a minute to start a program.

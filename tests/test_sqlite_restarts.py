@@ -16,10 +16,11 @@ import pytest
 from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
-from raftify_ffi._faults import is_of_this_node
-from raftify_ffi._sql import _commands, _rules
-from raftify_ffi._sql._format import joined, write_command, write_statement
+from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import commands as _commands
+from raftify_ffi.kit._sqlite import rules as _rules
+from raftify_ffi.kit._sqlite.format import joined, write_command, write_statement
 from raftify_ffi.testing import RaftClusters
 
 LAST = 2**63 - 1

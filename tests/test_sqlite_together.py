@@ -1,4 +1,4 @@
-"""Commands that the tasks of one program send to an `SqliteStore` at the same time, and that go as one (`raftify_ffi/_sql/_calls.py`)."""
+"""Commands that the tasks of one program send to an `SqliteStore` at the same time, and that go as one (`raftify_ffi/kit/_sqlite/calls.py`)."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from sqlite_store import Alone, applied, opened
 from test_sqlite_nodes import rows_of, stores
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
-from raftify_ffi._abandoned import AbandonedBatches
-from raftify_ffi._sql import _calls
-from raftify_ffi._sql._database import Database
-from raftify_ffi._sql._format import SHARED, joined, read_command, write_command, write_statement
+from raftify_ffi._client.abandoned_batches import AbandonedBatches
 from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import calls as _calls
+from raftify_ffi.kit._sqlite.database import Database
+from raftify_ffi.kit._sqlite.format import SHARED, joined, read_command, write_command, write_statement
 from raftify_ffi.testing import RaftClusters
 
 

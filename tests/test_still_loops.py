@@ -14,7 +14,8 @@ import pytest
 from cluster import free_addrs, one_node, quick_config
 from stores import KeyValue
 
-from raftify_ffi import Closed, Raft, RaftError, RaftServiceClient, RaftTimeout, _bridges
+from raftify_ffi import Closed, Raft, RaftError, RaftServiceClient, RaftTimeout
+from raftify_ffi._bridge import registry as _bridges
 
 Calls = dict[str, Callable[[Raft[Any]], Coroutine[Any, Any, Any]]]
 

@@ -14,7 +14,7 @@ from strange import raises_nothing_but, texts
 
 from raftify_ffi import ApplyError, ClusterJoinTicket, Config, InvalidArgument, InvalidConfig, RaftError
 from raftify_ffi._errors import error_from_json
-from raftify_ffi._events import Event, event_from_json
+from raftify_ffi._model.events import Event, event_from_json
 
 CASES = 2000
 TICKET = ClusterJoinTicket(4, "a:1", "b:2", {1: "b:2", 2: "c:3"}, 1, "ab").to_dict()  # type: ignore[arg-type]

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from raftify_ffi import ApplyError, Replicated, command, kit, query
-from raftify_ffi._objects._encoded_call import name_of_call
-from raftify_ffi._queries import Queries
+from raftify_ffi._apply.queries import Queries
+from raftify_ffi._model.call_format import name_of_call
 from raftify_ffi.kit import Leases, SharedState
 from raftify_ffi.kit._counters import Counters
 from raftify_ffi.testing import RaftClusters

@@ -12,8 +12,8 @@ from cluster import free_addrs, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, Raft, RaftTimeout
-from raftify_ffi._threads import join_all
-from raftify_ffi._turns import Turns
+from raftify_ffi._apply.scheduler import Turns
+from raftify_ffi._util.threads import join_all
 
 
 class Slow(KeyValue):

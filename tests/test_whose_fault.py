@@ -20,7 +20,7 @@ from skips import not_applicable
 from stores import Rows
 
 from raftify_ffi import MachineFailed, Raft
-from raftify_ffi._faults import is_of_this_node
+from raftify_ffi._apply.faults import is_of_this_node
 
 FULL = OSError(errno.ENOSPC, "No space left on device")
 MISSING = FileNotFoundError(errno.ENOENT, "No such file or directory", "ann.txt")

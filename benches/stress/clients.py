@@ -18,7 +18,7 @@ from .report import Report
 def program() -> Path:
     """Builds the client program with the library that the nodes in Python use."""
     python = os.environ.get("BENCH_PYTHON", sys.executable)
-    ask = "import raftify_ffi._library as it; print(it.library_path())"
+    ask = "import raftify_ffi._ffi.library as it; print(it.library_path())"
     library = subprocess.run([python, "-c", ask], check=True, capture_output=True, text=True).stdout.strip()
     folder = OUT / "clients"
     folder.mkdir(parents=True, exist_ok=True)

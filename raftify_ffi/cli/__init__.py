@@ -2,7 +2,7 @@
 changes a cluster.
 
 This package has the arguments, tables, JSON output and exit codes. It has nothing that knows the
-disk format or the network protocol. That is in the library, reached through `raftify_ffi._inspect`,
+disk format or the network protocol. That is in the library, reached through `raftify_ffi._ffi.log_inspection`,
 `_import` and `_offline` (offline) and `RaftServiceClient` (online).
 
 Invariants:
@@ -24,7 +24,7 @@ import sys
 import threading
 from collections.abc import Sequence
 
-from .._also import also
+from .._legacy.aliases import also
 
 __all__ = ["cli_main", "main"]
 

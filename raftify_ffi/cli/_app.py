@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import click
 
 from .._errors import ApplyError, Refused
-from .._escape import escape, escape_traceback
+from .._util.escape import escape, escape_traceback
 from . import (
     _arguments,
     _backups,

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from .._paths import expand_path
+from .._model.paths import expand_path
 
 
 class ShowHelp(Exception):

@@ -13,8 +13,8 @@ from typing import Any
 import click
 
 from .._errors import FormatTooNew, InvalidConfig, RaftError
-from .._objects._state import head_of
-from .._status import SnapshotInfo
+from .._model.status import SnapshotInfo
+from .._replicated.snapshot import head_of
 from . import _arguments, _backup_streams, _cluster, _persisted, _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._import import parse_peers
@@ -329,7 +329,7 @@ def look(path: str) -> dict[str, Any]:
     """Returns what the library says of a directory or backup."""
     if not Path(path).exists():
         raise CliError(f"{path}: there is no such file or directory; check the path", ExitCode.USAGE)
-    from .._offline import check
+    from .._ffi.offline import check
 
     return check(path)
 
@@ -341,7 +341,7 @@ def rebuilt(
         raise CliError(f"{source}: there is no such file or directory; check the path", ExitCode.USAGE)
     if token and node_id is None:
         raise CliError("--token belongs to one directory; name its node with --id", ExitCode.USAGE)
-    from .._offline import rebuild
+    from .._ffi.offline import rebuild
 
     try:
         return rebuild(source, into, members, node_id=node_id or 0, token=token, skip=skip)

@@ -19,14 +19,14 @@ import msgspec
 from msgspec import inspect, json, msgpack
 
 from .._errors import ApplyError, InvalidArgument, Refused
-from .._escape import escape_json
-from .._objects._description import Description, MethodDescription, ParameterDescription
-from .._objects._type_text import type_of
+from .._replicated.codec.type_text import type_of
+from .._replicated.description import Description, MethodDescription, ParameterDescription
+from .._util.escape import escape_json
 from . import _cluster, _decode, _render
 from ._exit import CliError, ExitCode, one_line
 
 if TYPE_CHECKING:
-    from .._client import RaftServiceClient
+    from .._client.client import RaftServiceClient
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from .._scope import within_seconds
+from .._util.cancel_scope import within_seconds
 from . import _render
 from ._exit import CliError, ExitCode, one_line
 

@@ -78,7 +78,7 @@ def import_(
             f"where is node {node_id} reached? Name it in --peers ({node_id}=host:port), or with --addr", ExitCode.USAGE
         )
     parse_addr(raft_addr)
-    from raftify_ffi._import import import_directory
+    from raftify_ffi._ffi.log_import import import_directory
 
     report = import_directory(old, log_dir, node_id=node_id, raft_addr=raft_addr, peers=members, cluster_id=cluster_id)
     if _render.wants_json(output):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from .._errors import StorageError
-from .._paths import expand_path
+from .._model.paths import expand_path
 from . import _arguments, _cluster, _render
 from ._exit import CliError, ExitCode
 from ._import import parse_peers
@@ -89,7 +89,7 @@ def _check_default_peers(log_dir: str, node_id: int) -> None:
 
     A node announces the address it was started with to its cluster, so a default must never replace a stored one.
     """
-    from .._inspect import inspect
+    from .._ffi.log_inspection import inspect
 
     own = f"node-{node_id}"
     parent = Path(expand_path("log_dir", log_dir, holding=own))

@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from .._deserializers import get_deserializer
-from .._objects._shown import shown as objects_entry
+from .._legacy.deserializers import get_deserializer
+from .._replicated.display import shown as objects_entry
 from . import _decode, _render
 from ._exit import CliError, ExitCode
 
@@ -43,7 +43,7 @@ def report(directory: str, start: int, limit: int) -> dict[str, Any]:
         ) from error
     if empty:
         raise CliError(f"{directory}: the directory is empty: no node has been started there; check the path")
-    from raftify_ffi._inspect import inspect
+    from raftify_ffi._ffi.log_inspection import inspect
 
     return inspect(path, start, limit)
 

@@ -17,7 +17,7 @@ from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
-from .._escape import escape, escape_json
+from .._util.escape import escape, escape_json
 from ._decode import TABLE_WIDTH
 
 #: A width that no table reaches.

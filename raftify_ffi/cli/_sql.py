@@ -15,7 +15,7 @@ from ._exit import CliError, ExitCode
 if TYPE_CHECKING:
     from raftify_ffi import RaftServiceClient
 
-    from .._sql import Rows
+    from ..kit._sqlite import Rows
 
 #: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
 _NARROW: Final = 12
@@ -24,9 +24,9 @@ _NARROW: Final = 12
 def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
-    from .._sql import SqliteStore
-    from .._sql._rules import CHANGES
-    from .._sql._scripts import statements_of
+    from ..kit._sqlite import SqliteStore
+    from ..kit._sqlite.rules import CHANGES
+    from ..kit._sqlite.scripts import statements_of
 
     statements = statements_of(sql)
     if len(statements) > 1 and parameters:

@@ -9,7 +9,15 @@ needs which, and what behaves differently.
 
 from __future__ import annotations
 
-from .._deserializers import (
+from .._errors import (
+    ApplyError,
+    DecodingError,
+    EncodingError,
+    RestoreError,
+    SnapshotError,
+    WrongArgumentError,
+)
+from .._legacy.deserializers import (
     set_confchange_context_deserializer,
     set_confchangev2_context_deserializer,
     set_entry_context_deserializer,
@@ -19,16 +27,8 @@ from .._deserializers import (
     set_message_context_deserializer,
     set_snapshot_data_deserializer,
 )
-from .._errors import (
-    ApplyError,
-    DecodingError,
-    EncodingError,
-    RestoreError,
-    SnapshotError,
-    WrongArgumentError,
-)
-from .._loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
-from .._types import ConfChangeRequest, ConfState
+from .._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
+from .._legacy.messages import ConfChangeRequest, ConfState
 from ..cli import cli_main
 from ._abstract import AbstractLogEntry, AbstractStateMachine
 from ._client import RaftServiceClient

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import json
 
-from .. import _client
-from .._also import also
-from .._ticket import ClusterJoinTicket
-from .._timeouts import DEFAULT, Timeout
+from .._client import client as _client
+from .._ffi.timeouts import DEFAULT, Timeout
+from .._legacy.aliases import also
+from .._model.ticket import ClusterJoinTicket
 from ._enums import InitialRole
 from ._messages import Bytes, as_bytes
 from ._peers import as_ticket

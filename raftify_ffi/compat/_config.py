@@ -8,8 +8,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final
 
-from .. import _config, _raft_config
-from .._peers import Peers
+from .._model import config as _config
+from .._model import raft_config as _raft_config
+from .._model.peers import Peers
 from ._enums import ReadOnlyOption
 
 #: The values that apply to options that were not given, for the accessors (docs/reference/settings.md). The

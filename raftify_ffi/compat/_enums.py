@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import enum
 
-from .. import _peers, _raft_config, _types
+from .._legacy import messages as _types
+from .._model import peers as _peers
+from .._model import raft_config as _raft_config
 
 
 class _Named(enum.IntEnum):

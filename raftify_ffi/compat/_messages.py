@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from .. import _types
 from .._errors import InvalidArgument
-from .._store import Buffer
+from .._legacy import messages as _types
+from .._model.store import Buffer
 from ._enums import ConfChangeTransition, ConfChangeType, EntryType, MessageType
 
 #: The types that the compiled module accepts as bytes.

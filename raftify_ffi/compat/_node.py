@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from .. import _handle
-from .._also import also
-from .._timeouts import DEFAULT, Timeout
+from .._ffi.timeouts import DEFAULT, Timeout
+from .._legacy.aliases import also
+from .._node import legacy_handle as _handle
 from ._enums import InitialRole
 from ._messages import Bytes, as_bytes
 from ._peers import Peer, Peers

@@ -6,8 +6,9 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from .. import _peers, _ticket
-from .._address import checked_address
+from .._model import peers as _peers
+from .._model import ticket as _ticket
+from .._model.address import checked_address
 from ._enums import InitialRole
 
 

@@ -8,14 +8,14 @@ import os
 from collections.abc import Generator, Mapping
 from typing import Any, TypeVar, cast
 
-from .. import _node
-from .._also import also
-from .._call import Call
-from .._config import Config
-from .._log import loggers_of
-from .._peers import Peers
-from .._timeouts import DEFAULT, Timeout
-from .._tls import TlsConfig
+from .._ffi.logs import loggers_of
+from .._ffi.timeouts import DEFAULT, Timeout
+from .._legacy.aliases import also
+from .._model.config import Config
+from .._model.peers import Peers
+from .._model.tls import TlsConfig
+from .._node import raft as _node
+from .._util.lazy_call import Call
 from ._node import RaftNode
 from ._peers import ClusterJoinTicket, as_ticket, ticket_for
 

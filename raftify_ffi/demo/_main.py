@@ -10,7 +10,7 @@ import webbrowser
 from pathlib import Path
 from typing import Final
 
-from raftify_ffi._signals import EndSignals
+from raftify_ffi._node.signals import EndSignals
 
 from ._chaos import Chaos
 from ._cluster import CannotDo, Cluster

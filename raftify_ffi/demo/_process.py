@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from raftify_ffi import RaftError
-from raftify_ffi._inspect import inspect
+from raftify_ffi._ffi.log_inspection import inspect
 
 #: The seconds without a report after which a node counts as silent, as one that is paused.
 SILENT: Final = 1.5

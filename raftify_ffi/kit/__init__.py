@@ -2,31 +2,31 @@
 
     async with kit.connect("10.0.0.1:4001", "10.0.0.2:4001") as shared:
 
-Each part is a state machine (`_leases.py`), with handles for its users (`_lease_handles.py`). All of them
+Each part is a state machine (`kit/_leases/state.py`), with handles for its users (`kit/_leases/handles.py`). All of them
 stand in `SharedState`, and each can stand in a state machine of your own. `SqliteStore` is a store by itself.
 """
 
 from __future__ import annotations
 
-from .._sql import BlockingDatabase, Database, Rows, SqliteStore
 from ._blocking_shared import BlockingShared, connect_blocking
+from ._common.errors import LeaseLost, NotAcquired, QueueEmpty
 from ._connect import Shared, connect
 from ._counters import Counters
-from ._dict_handles import BeginAgain, Dict, Transaction
-from ._dicts import Dicts
-from ._errors import LeaseLost, NotAcquired, QueueEmpty
-from ._jobs import Job
-from ._lease_handles import Barrier, Election, Group, Lease, ReadWriteLock
-from ._leases import Leases
-from ._limits import Limits
+from ._dicts.handles import BeginAgain, Dict, Transaction
+from ._dicts.state import Dicts
+from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
+from ._leases.partition import Partition
+from ._leases.state import Leases
+from ._limiters import Limits
 from ._on import on
-from ._partition import Partition
-from ._queue_handles import Queue
-from ._queues import Queues
+from ._queues.handles import Queue
+from ._queues.jobs import Job
+from ._queues.state import Queues
+from ._queues.timer_handles import Timers
 from ._sets import Sets
 from ._shared import SharedState
 from ._small_handles import Counter, Limiter, Set
-from ._timer_handles import Timers
+from ._sqlite import BlockingDatabase, Database, Rows, SqliteStore
 
 __all__ = [
     "Barrier",

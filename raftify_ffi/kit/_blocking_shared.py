@@ -5,23 +5,23 @@ from __future__ import annotations
 from copy import copy
 from types import TracebackType
 
-from .._blocking import BlockingClient
-from .._blocking import connect_blocking as connect_client
-from .._tls import TlsConfig
-from ._blocking import Runner
-from ._blocking_dicts import BlockingCounter, BlockingDict, BlockingLimiter, BlockingSet
-from ._blocking_leases import (
+from .._client.blocking import BlockingClient
+from .._client.blocking import connect_blocking as connect_client
+from .._model.tls import TlsConfig
+from ._common.runner import Runner
+from ._common.values import Span
+from ._connect import Paths
+from ._dicts.blocking import BlockingCounter, BlockingDict, BlockingLimiter, BlockingSet
+from ._leases.blocking import (
     BlockingBarrier,
     BlockingElection,
     BlockingGroup,
     BlockingLease,
     BlockingReadWriteLock,
 )
-from ._blocking_queues import BlockingQueue, BlockingTimers
-from ._connect import Paths
-from ._lease_handles import TTL, Lease
-from ._leases import Claimant
-from ._values import Span
+from ._leases.handles import TTL, Lease
+from ._leases.state import Claimant
+from ._queues.blocking import BlockingQueue, BlockingTimers
 
 
 class BlockingShared:

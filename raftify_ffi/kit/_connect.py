@@ -7,26 +7,26 @@ from copy import copy
 from types import TracebackType
 from typing import Any, TypeVar
 
-from .._client import RaftServiceClient
+from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument
-from .._node import Raft
-from .._objects._replicated import layout_of
-from .._timeouts import DEFAULT, Timeout, milliseconds
-from .._tls import TlsConfig
-from ._dict_calls import DictCalls
-from ._dict_handles import Dict
-from ._keeper import Keeper
-from ._lease_handles import TTL, Barrier, Election, Group, Lease, ReadWriteLock, claimants, count, terms
-from ._leases import ANY, Claimant
-from ._partition import Partition
-from ._place import Place, bounded
-from ._queue_calls import QueueCalls
-from ._queue_handles import Queue
-from ._releases import Releases
+from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from .._model.tls import TlsConfig
+from .._node.raft import Raft
+from .._replicated.replicated import layout_of
+from ._common.part import Place, bounded
+from ._common.releases import Releases
+from ._common.values import Span, text_of
+from ._dicts.calls import DictCalls
+from ._dicts.handles import Dict
+from ._leases.handles import TTL, Barrier, Election, Group, Lease, ReadWriteLock, claimants, count, terms
+from ._leases.keeper import Keeper
+from ._leases.partition import Partition
+from ._leases.state import ANY, Claimant
+from ._queues.calls import QueueCalls
+from ._queues.handles import Queue
+from ._queues.timer_handles import Timers
 from ._shared import SharedState
 from ._small_handles import Counter, Limiter, Set
-from ._timer_handles import Timers
-from ._values import Span, text_of
 
 S = TypeVar("S", bound="Shared")
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, overload
 
-from .._blocking import BlockingClient
-from .._client import RaftServiceClient
-from .._node import Raft
+from .._client.blocking import BlockingClient
+from .._client.client import RaftServiceClient
+from .._node.raft import Raft
 from ._blocking_shared import BlockingShared
 from ._connect import Shared
 

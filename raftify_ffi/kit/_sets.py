@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from .. import Replicated, command, query
-from ._rows import Rows
+from ._common.rows import Rows
 
 
 class Members(Rows[str, bytes, None]):

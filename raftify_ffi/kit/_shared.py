@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from .. import Replicated
 from ._counters import Counters
-from ._dicts import Dicts
-from ._leases import Leases
-from ._limits import Limits
-from ._queues import Queues
+from ._dicts.state import Dicts
+from ._leases.state import Leases
+from ._limiters import Limits
+from ._queues.state import Queues
 from ._sets import Sets
 
 

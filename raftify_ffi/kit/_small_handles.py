@@ -7,15 +7,15 @@ import time
 from typing import Any
 
 from .._errors import InvalidArgument
-from .._timeouts import Timeout, seconds
-from .._watch import Watch
+from .._ffi.timeouts import Timeout, seconds
+from .._model.watch import Watch
+from ._common.errors import NotAcquired
+from ._common.part import Place, watch
+from ._common.values import text_of, value_of, written
 from ._counters import Counters
-from ._dict_handles import Values
-from ._errors import NotAcquired
-from ._limits import MAX_RATE, MIN_RATE, Limits
-from ._place import Place, watch
+from ._dicts.handles import Values
+from ._limiters import MAX_RATE, MIN_RATE, Limits
 from ._sets import Sets
-from ._values import text_of, value_of, written
 
 #: What a member of a set may be. Others would be equal in Python, and not in the state: 1 and 1.0.
 Member = str | int | bytes

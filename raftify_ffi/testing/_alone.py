@@ -9,12 +9,12 @@ from typing import Any
 
 from msgspec import msgpack
 
-from .._answers import text_of
+from .._apply.replies import text_of
 from .._errors import InvalidArgument
-from .._objects._calls import machine_of
-from .._objects._places import Place
-from .._objects._replicated import signature_of
-from .._store import Applied, inspect_store, placed
+from .._model.store import Applied, inspect_store, placed
+from .._node.call import machine_of
+from .._replicated.part_paths import Place
+from .._replicated.replicated import signature_of
 from ._states import State, snapshot_of, state_of_object
 
 

@@ -9,9 +9,9 @@ from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
 from .._errors import InvalidArgument
-from .._objects import Replicated
-from .._objects._machine import Machine
-from .._store import inspect_store
+from .._model.store import inspect_store
+from .._replicated import Replicated
+from .._replicated.machine import Machine
 from ._process import PLACES, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference

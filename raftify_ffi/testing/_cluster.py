@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
-from .._config import Config
 from .._errors import (
     Closed,
     ConnectionFailed,
@@ -20,16 +19,17 @@ from .._errors import (
     RaftError,
     RaftTimeout,
 )
-from .._introspect import signature
-from .._node import Raft
-from .._objects import Query
-from .._objects._calls import Within
-from .._objects._methods import Method, P, R
-from .._objects._part_calls import At
-from .._raft_config import RaftConfig
-from .._status import Role, Status
-from .._timeouts import DEFAULT, Timeout
-from .._types import Message, MessageType
+from .._ffi.timeouts import DEFAULT, Timeout
+from .._legacy.messages import Message, MessageType
+from .._model.config import Config
+from .._model.raft_config import RaftConfig
+from .._model.status import Role, Status
+from .._node.call import Within
+from .._node.raft import Raft
+from .._replicated import Query
+from .._replicated.methods import Method, P, R
+from .._replicated.part_calls import At
+from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links
 from ._ports import free_ports

@@ -17,8 +17,8 @@ from typing import IO, Any, Final
 import msgspec
 
 from .._errors import FormatTooNew, InvalidArgument
-from .._inspect import inspect
-from .._store import Applied
+from .._ffi.log_inspection import inspect
+from .._model.store import Applied
 from ._session_table import SessionTable, fields_of
 
 #: The head of a command: index, term, microseconds since 1970, size.

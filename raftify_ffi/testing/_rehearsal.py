@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from .._errors import InvalidArgument
-from .._objects._shown import shown
+from .._replicated.display import shown
 from ._process import PLACES, Process
 from ._recording import Recording, recorded
 from ._replay_log import Replayed, ReplayLog

@@ -7,10 +7,10 @@ import hashlib
 from collections.abc import Callable
 from typing import Any
 
-from .._answers import text_of
+from .._apply.faults import is_of_this_node
+from .._apply.replies import text_of
 from .._errors import Refused
-from .._faults import is_of_this_node
-from .._store import Applied
+from .._model.store import Applied
 from ._alone import Alone
 from ._clock import LOG_CLOCK_START
 from ._script import Answer, Fault, Record, Request

@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from .._answers import text_of
+from .._apply.faults import is_of_this_node
+from .._apply.replies import text_of
 from .._errors import Refused
-from .._faults import is_of_this_node
 from ._alone import Alone
 from ._recording import Recording
 from ._states import State

@@ -8,12 +8,12 @@ from typing import Any, Final, Generic
 import msgspec
 
 from .._errors import InvalidArgument
-from .._objects import Query, Replicated
-from .._objects._formats import NEWEST_FORMAT, prefix_for
-from .._objects._methods import Command, Method, P, R, S
-from .._objects._part_calls import Path, beginning_of
-from .._objects._replicated import Interface, interface_of, signature_of
-from .._store import contiguous_bytes
+from .._model.store import contiguous_bytes
+from .._replicated import Query, Replicated
+from .._replicated.formats import NEWEST_FORMAT, prefix_for
+from .._replicated.methods import Command, Method, P, R, S
+from .._replicated.part_calls import Path, beginning_of
+from .._replicated.replicated import Interface, interface_of, signature_of
 
 
 class Call(Generic[S]):

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from .._objects import Replicated
-from .._objects._moment import OURS
+from .._replicated import Replicated
+from .._replicated.context import OURS
 
 if TYPE_CHECKING:
-    from .._store import StoreMethods
+    from .._model.store import StoreMethods
 
 #: The parts of a state as text, by their places.
 State = dict[str, str]

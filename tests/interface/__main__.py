@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from raftify_ffi._library import PATH_VARIABLE, library_path
+from raftify_ffi._ffi.library import PATH_VARIABLE, library_path
 
 from . import RECORDED, ROOT, commands, header, python, write
 

@@ -8,7 +8,7 @@ from typing import Any
 from cffi import FFI
 
 from raftify_ffi._build_ffi import declarations
-from raftify_ffi._library import library_path
+from raftify_ffi._ffi.library import library_path
 
 
 def facts(header: str) -> dict[str, str]:

@@ -16,11 +16,11 @@ from typing import Any
 from msgspec import msgpack
 
 from raftify_ffi import LeadershipLost, Refused
-from raftify_ffi._objects._formats import INTERNAL_PREFIX, NEWEST_FORMAT
-from raftify_ffi._objects._machine import Machine
-from raftify_ffi._objects._timekeeping import keep_time
-from raftify_ffi._scope import CancelScope
-from raftify_ffi._store import placed
+from raftify_ffi._model.store import placed
+from raftify_ffi._node.alarm_clock import keep_time
+from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT
+from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
 
 from .loop import Process

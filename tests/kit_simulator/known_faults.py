@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
-from raftify_ffi import _scope, kit
-from raftify_ffi._abandoned import AbandonedBatches
-from raftify_ffi.kit import _keeper
-from raftify_ffi.kit._renewal import Renewal
+from raftify_ffi import kit
+from raftify_ffi._client.abandoned_batches import AbandonedBatches
+from raftify_ffi._util import cancel_scope as _scope
+from raftify_ffi.kit._common.renewal import Renewal
+from raftify_ffi.kit._leases import keeper as _keeper
 
 from .dicts import Dicts
 from .locks import Barriers, Locks

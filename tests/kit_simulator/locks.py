@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from raftify_ffi import kit
-from raftify_ffi.kit._blocking_leases import Held
+from raftify_ffi.kit._leases.blocking import Held
 
 from .cluster import Entry
 from .holders import Holder, Holders

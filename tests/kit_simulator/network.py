@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import dataclass
 
 from raftify_ffi import NoLeader, Overloaded, RaftServiceClient, RaftTimeout, Refused, ResultLost, SessionExpired
-from raftify_ffi._queue import Answer
-from raftify_ffi._timeouts import seconds, span
+from raftify_ffi._ffi.event_queue import Answer
+from raftify_ffi._ffi.timeouts import seconds, span
 
 #: How often a request tries again while the cluster is unreachable.
 RETRY_S = 0.1

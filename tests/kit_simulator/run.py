@@ -11,7 +11,7 @@ import time
 from contextlib import ExitStack
 from unittest.mock import patch
 
-from raftify_ffi.kit import _dicts
+from raftify_ffi.kit._dicts import state as _dicts
 
 from .cluster import EPOCH
 from .dicts import KEPT_CHANGES, Dicts

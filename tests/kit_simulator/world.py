@@ -9,7 +9,7 @@ import sys
 from dataclasses import dataclass
 
 from raftify_ffi import InvalidArgument, RaftError, Refused, kit
-from raftify_ffi._objects._formats import NEWEST_FORMAT
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
 
 from .cluster import Cluster
 from .loop import Process, VirtualLoop

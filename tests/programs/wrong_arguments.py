@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftify_ffi._build_ffi import declarations
-from raftify_ffi._library import ffi, lib
+from raftify_ffi._ffi.library import ffi, lib
 
 INVALID, CLOSED = lib.RAFTIFY_ERR_INVALID_ARGUMENT, lib.RAFTIFY_ERR_CLOSED
 TOO_LONG = 2**64 - 1

@@ -1,0 +1,1 @@
+"""Runs a store's commands, queries and snapshots on the event loop."""

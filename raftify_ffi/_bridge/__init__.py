@@ -1,0 +1,1 @@
+"""Carries requests and their completions between event loops and the native library."""

@@ -1,0 +1,118 @@
+"""The call that starts a node. It reads the node's directory, which may take some time."""
+
+from __future__ import annotations
+
+import platform
+import threading
+from collections.abc import Mapping
+from typing import Any
+
+from .._ffi.library import call, ffi, lib
+from .._model.config import Config
+from .._model.native_config import NativeConfig
+from .._model.paths import expand_path
+from .._model.peers import learners_of
+from .._model.store import StoreMethods
+
+
+def language() -> str:
+    """Returns what members tell each other of their Python: implementation and minor version. Other ones
+    may come to other results: `sum([0.1] * 10)` is another number since Python 3.12."""
+    name, (major, minor, _) = platform.python_implementation(), platform.python_version_tuple()
+    return f"{'Python' if name == 'CPython' else name} {major}.{minor}"
+
+
+class Opening:
+    """The blocking call that starts a node, made on a thread. If nobody waits for it any more, the
+    node that it has opened is freed at once."""
+
+    def __init__(
+        self,
+        runtime: Any,
+        queue: Any,
+        config: Config,
+        node_id: int,
+        addr: str,
+        peers: Mapping[int, str] | None,
+        applied_index: int | None,
+        log_level: str,
+        methods: StoreMethods,
+    ) -> None:
+        self._runtime = runtime
+        self._queue = queue
+        self._config = config
+        self._node_id = node_id
+        self._addr = addr
+        self._peers = peers
+        self._applied_index = applied_index
+        self._log_level = log_level
+        self._versions = ",".join(f"{number}:{hash}" if hash else str(number) for number, hash in methods.versions)
+        self._activates = methods.activates
+        self._format, self._activates_format = methods.format, methods.activates_format
+        self._reserved_prefix = methods.reserved_prefix
+        self._answers_queries = methods.query is not None
+        #: Guards `_raw`. The thread that holds the lock may take it again, because a finalizer may
+        #: find the event loop closed and abandon everything on it.
+        self._lock = threading.RLock()
+        self._abandoned = False
+        self._raw: Any = None
+        self._back = threading.Event()
+
+    def open(self) -> Any:
+        try:
+            return self._open()
+        finally:
+            self._back.set()
+
+    def _open(self) -> Any:
+        settings = {
+            **self._config.settings(),
+            "log_level": self._log_level,
+            "answers_queries": self._answers_queries,
+            "language": language(),
+            "format": self._format,
+            "activate_format": self._activates_format,
+            "reserved_prefix": self._reserved_prefix.hex(),
+        }
+        if self._applied_index is not None:
+            settings["applied_index"] = self._applied_index
+        if self._versions:
+            settings["versions"], settings["activate_versions"] = self._versions, self._activates
+        if learners := learners_of(self._peers or {}):
+            settings["initial_learners"] = ",".join(map(str, learners))
+        if "log_dir" in settings:
+            settings["log_dir"] = expand_path("log_dir", settings["log_dir"], holding=f"node-{self._node_id}")
+        config = NativeConfig(settings)
+        addr = self._addr.encode()
+        pairs = [(node_id, str(peer).encode()) for node_id, peer in (self._peers or {}).items()]
+        kept = [ffi.from_buffer("char[]", text) for _, text in pairs]
+        peers = ffi.new("raftify_peer[]", max(1, len(pairs)))
+        for slot, (node_id, text), data in zip(peers, pairs, kept):
+            slot.id, slot.addr, slot.addr_len = node_id, data, len(text)
+        out = ffi.new("raftify_node **")
+        given = int(self._peers is not None)
+        call(
+            lib.raftify_node_start, self._runtime, self._queue, config.raw, self._node_id, addr, len(addr),
+            peers if pairs else ffi.NULL, len(pairs), given, ffi.NULL, out,
+        )  # fmt: skip
+        self._raw = out[0]
+        if self._abandoned:
+            self.abandon()
+        return out[0]
+
+    def abandon(self) -> None:
+        """Gives up the node that the call opens: it is freed as soon as the call has returned. May
+        be called any number of times."""
+        self._abandoned = True
+        with self._lock:
+            raw, self._raw = self._raw, None
+        if raw is not None:
+            lib.raftify_node_free(raw)
+
+    def wait(self, timeout: float | None) -> bool:
+        """Waits until the call has returned. Returns False if it has not in that time."""
+        return self._back.wait(timeout)
+
+    def is_over(self) -> bool:
+        """Returns whether the call was abandoned and has returned."""
+        return self._abandoned and self._back.is_set()

@@ -1,0 +1,91 @@
+"""Reads on their way to the library. Those of one turn of the event loop share one request. If a
+caller makes one read after the other, each goes at once.
+
+A request confirms every read that was begun before it was handed over. If a read is refused, its
+caller is told in a later turn of the event loop, as in `_outbox`. This module is used on the home
+loop only.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from .._errors import RaftError, plain_copy
+from .._ffi.library import lib
+from .._ffi.pointer import Pointer
+from .completions import TOKENS, Waiters
+
+
+class _Shared:
+    """The futures of the reads that share one request. It stands in the place of the request's
+    future."""
+
+    __slots__ = ("_futures",)
+
+    def __init__(self, futures: list[asyncio.Future[None]]) -> None:
+        self._futures = futures
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, _: bytes) -> None:
+        for future in self._futures:
+            if not future.done():
+                future.set_result(None)
+
+    def set_exception(self, error: BaseException) -> None:
+        for future in self._futures:
+            if not future.done():
+                future.set_exception(plain_copy(error) if isinstance(error, RaftError) else error)
+
+
+class Readers:
+    """Collects reads and makes one request for each timeout in a turn of the event loop. If a
+    caller makes one read after the other, each goes at once."""
+
+    __slots__ = ("_loop", "_node", "_one_by_one", "_waiters", "_waiting")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, waiters: Waiters, node: Pointer) -> None:
+        self._loop = loop
+        self._waiters = waiters
+        self._node = node
+        #: The reads that wait, by timeout. If there are any, a flush is scheduled.
+        self._waiting: dict[int, list[asyncio.Future[None]]] = {}
+        #: Whether the last turn had one read while nothing else was pending. Then a caller makes
+        #: one read after the other.
+        self._one_by_one = False
+
+    def put(self, timeout_ms: int) -> asyncio.Future[None]:
+        """Returns a future that is done when everything that was acknowledged before this call is
+        applied here."""
+        future: asyncio.Future[None] = self._loop.create_future()
+        if self._waiting:
+            self._waiting.setdefault(timeout_ms, []).append(future)
+        elif self._one_by_one and not len(self._waiters):
+            self._ask([future], timeout_ms)
+        else:
+            self._loop.call_soon(self._flush)
+            self._waiting[timeout_ms] = [future]
+        return future
+
+    def _flush(self) -> None:
+        waiting, self._waiting = self._waiting, {}
+        self._one_by_one = [len(futures) for futures in waiting.values()] == [1] and not len(self._waiters)
+        for timeout_ms, futures in waiting.items():
+            # Reads that were cancelled need no answer.
+            left = [future for future in futures if not future.done()]
+            if left:
+                self._ask(left, timeout_ms)
+
+    def _ask(self, futures: list[asyncio.Future[None]], timeout_ms: int) -> None:
+        asked = _Shared(futures)
+        pending = self._waiters.pending
+        token = TOKENS.one()
+        pending[token] = asked
+        try:
+            self._node.call(lib.raftify_read, token, timeout_ms)
+        except BaseException as error:
+            pending.pop(token, None)
+            self._loop.call_soon(asked.set_exception, error)
+            if not isinstance(error, Exception):
+                raise

@@ -1,0 +1,356 @@
+"""`connect_blocking`: the client of a cluster for programs without an event loop.
+
+Its calls are those of `RaftServiceClient`, which runs on an event loop in a thread of its own. Each
+process has its own: a forked child begins with a new connection and a new session.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import builtins
+import os
+import weakref
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
+from types import TracebackType
+from typing import Any, Literal, Protocol, TypeVar, overload
+
+from .._errors import InvalidArgument
+from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from .._legacy.messages import ConfChangeRequest, ConfChangeV2
+from .._model.members import MemberChanges
+from .._model.reentrancy import refuse_inside_store
+from .._model.status import SnapshotInfo, Status
+from .._model.store import Buffer
+from .._model.ticket import ClusterJoinTicket
+from .._model.tls import TlsConfig
+from .._model.watch import Watch
+from .._replicated.methods import Method, P, Query, R, R_co, S
+from .._replicated.part_calls import Path
+from .._replicated.query_calls import question_of
+from .client import RaftServiceClient
+from .loop_thread import LoopThread, closed
+
+T = TypeVar("T")
+
+
+class Run(Protocol):
+    """Makes one call of the client, and returns or raises its outcome. `what` names the call in
+    messages."""
+
+    def __call__(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T: ...
+
+
+class BlockingClient:
+    """A client of a cluster whose calls return when they are done. `connect_blocking` makes it.
+
+    Its calls are those of `RaftServiceClient`, with the same deadlines and errors. Any number of
+    threads may use it at once. Ctrl-C interrupts a call, which is then not sent again.
+
+    After a fork the child uses the same object, with a connection and a session of its own.
+    """
+
+    def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
+        self._new = partial(RaftServiceClient, *addrs, tls=tls, session=session)
+        self._remake = partial(BlockingClient, *addrs, tls=tls, session=session)
+        self._shown = repr(self._new())  # this also raises if an argument is wrong
+        #: The client and its thread, by the process that uses them.
+        self._threads: dict[int, LoopThread[RaftServiceClient]] = {}
+        self._close_was_called = False
+        weakref.finalize(self, _end, self._threads).atexit = False
+
+    def _run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+        refuse_inside_store(what)
+        _refuse_inside_loop(what)
+        if self._close_was_called:
+            raise closed(False)
+        thread = self._threads.get(os.getpid())
+        if thread is None:
+            _refuse_green_threads()
+            # Of several threads that come here at once, all use the one that is stored first. The others
+            # have not started.
+            thread = self._threads.setdefault(os.getpid(), LoopThread(self._new()))
+        return thread.call(work)
+
+    # ---- end ---------------------------------------------------------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Closes the client and its connections. Calls of other threads that are still waiting end with
+        `Closed`. It may be called any number of times."""
+        self._close_was_called = True
+        _end(self._threads)
+        thread = self._threads.get(os.getpid())
+        if thread is not None:
+            thread.join()
+
+    def __enter__(self) -> BlockingClient:
+        self._run("connect_blocking()", lambda client: client.__aenter__())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    # ---- calls -------------------------------------------------------------------------------------------------------------------------
+
+    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Calls a command or a query of the cluster's `Replicated` class and returns its result:
+        `client.call(Accounts.withdraw, "ann", 10)`.
+
+        A command is always called within a session, so it is applied once however often it was sent.
+        """
+        return self._run("call()", lambda client: client.call(method, *args, **kwargs))
+
+    def within(self, timeout: float | None) -> BlockingWithin:
+        """Gives calls a deadline in seconds, or none: `client.within(2.0).call(…)`."""
+        milliseconds(timeout)
+        return BlockingWithin(self._run, timeout)
+
+    def at(self, *path: object) -> BlockingAt:
+        """Names a part of the cluster's `Replicated` class whose commands are to be called:
+        `client.at("queues", "mail").call(Queue.put, "a letter")`."""
+        Path(path)  # raises if it is none
+        return BlockingAt(self._run, path)
+
+    def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Replicates a command to the cluster and returns what `apply` returned for it on the
+        leader."""
+        return self._run("propose()", lambda client: client.propose(data, timeout=timeout))
+
+    @overload
+    def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: Literal[False] = False
+    ) -> list[bytes]: ...
+    @overload
+    def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool
+    ) -> list[bytes | BaseException]: ...
+    def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
+    ) -> list[Any]:
+        """Replicates several commands and returns their results in the same order, as
+        `Raft.propose_many` does."""
+        taken = list(commands)  # what the program's iterator does belongs to this thread
+
+        def work(client: RaftServiceClient) -> Awaitable[list[Any]]:
+            return client.propose_many(taken, timeout=timeout, return_exceptions=return_exceptions)
+
+        return self._run("propose_many()", work)
+
+    def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Asks the cluster's store and returns what its method `query` returned."""
+        return self._run("query()", lambda client: client.query(data, timeout=timeout))
+
+    @overload
+    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]: ...
+    @overload
+    def watch(self, what: Buffer, /) -> Iterator[bytes]: ...
+    def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Iterator[Any]:
+        """Returns an iterator over the answers to a query: the present one, and then another one whenever it
+        has changed: `for total in client.watch(Accounts.total):`."""
+        self._new().watch(what, *args, **kwargs)  # raises if an argument is wrong
+        return BlockingWatch(self._run, lambda client: client.watch(what, *args, **kwargs))
+
+    def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Brings the next version of the cluster's store into force."""
+        self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))
+
+    @property
+    def members(self) -> BlockingMembers:
+        """The changes that can be made to the members of the cluster: `client.members.add(id, addr)`.
+        Each is made at once."""
+        return BlockingMembers(self._run)
+
+    def change_config(self, change: ConfChangeV2 | ConfChangeRequest, *, timeout: Timeout = DEFAULT) -> None:
+        """Changes the members of the cluster, several in one step if need be."""
+        self._run("change_config()", lambda client: client.change_config(change, timeout=timeout))
+
+    def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
+        """Hands the leadership to the member with this id, or without an id to the voter whose log
+        is most up to date."""
+        self._run("transfer_leader()", lambda client: client.transfer_leader(node_id, timeout=timeout))
+
+    def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
+        """Makes the node that answers take a snapshot, and returns what is known of it. The default
+        deadline is 600 s."""
+        return self._run("snapshot()", lambda client: client.snapshot(timeout=timeout))
+
+    def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
+        """Writes a backup of the cluster to a new file, with everything that was acknowledged before this
+        call. It is there whole and checked, or not at all."""
+        return self._run("backup()", lambda client: client.backup(path, timeout=timeout))
+
+    def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
+        """Reserves an id for a new node at `raft_addr` and returns the ticket with which the node
+        joins."""
+        return self._run("reserve_id()", lambda client: client.reserve_id(raft_addr, timeout=timeout))
+
+    def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
+        """Returns the status of the first node that answers, as JSON text."""
+        return self._run("debug_node()", lambda client: client.debug_node(timeout=timeout))
+
+    def status(self, *, timeout: Timeout = DEFAULT) -> Status:
+        """Returns the status of the first node that answers."""
+        return self._run("status()", lambda client: client.status(timeout=timeout))
+
+    def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
+        """Returns the addresses of all members, the term and the leader, as JSON text."""
+        return self._run("get_peers()", lambda client: client.get_peers(timeout=timeout))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Makes a client that is sent to another process begin anew there."""
+        return self._remake, ()
+
+    def __repr__(self) -> str:
+        shown = self._shown.replace("RaftServiceClient", "BlockingClient", 1)
+        return f"{shown[:-1]}, closed>" if self._close_was_called else shown
+
+
+class BlockingWithin:
+    """Calls with a deadline: `client.within(2.0).call(…)`."""
+
+    __slots__ = ("_run", "_timeout")
+
+    def __init__(self, run: Run, timeout: float | None) -> None:
+        self._run = run
+        self._timeout = timeout
+
+    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return self._run("call()", lambda client: client.within(self._timeout).call(method, *args, **kwargs))
+
+
+class BlockingAt:
+    """A part of a cluster's state: `client.at("queues", "mail").call(Queue.put, …)`."""
+
+    __slots__ = ("_path", "_run")
+
+    def __init__(self, run: Run, path: tuple[object, ...]) -> None:
+        self._run = run
+        self._path = path
+
+    def _run_there(self, what: str, work: Callable[[Any], Awaitable[T]]) -> T:
+        """Makes a call of the part, which has the calls of the client."""
+        return self._run(what, lambda client: work(client.at(*self._path)))
+
+    def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Calls a command of the part, as `client.call` does it for the whole state."""
+        return self._run_there("call()", lambda part: part.call(method, *args, **kwargs))  # type: ignore[no-any-return]
+
+    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
+        """Returns an iterator over the answers to a query of the part, as `client.watch` does for the whole
+        state."""
+        question_of(what, args, kwargs, path=Path(self._path))  # raises if an argument is wrong
+        return BlockingWatch(self._run, lambda client: client.at(*self._path).watch(what, *args, **kwargs))
+
+    def within(self, timeout: float | None) -> BlockingWithin:
+        """Gives calls a deadline in seconds, or none, as `client.within` does."""
+        milliseconds(timeout)
+        return BlockingWithin(self._run_there, timeout)
+
+
+class BlockingWatch(Iterator[R_co]):
+    """The answers to a query. An exception does not end it, nor does Ctrl-C: the next step goes on behind the
+    last answer."""
+
+    __slots__ = ("_begin", "_client", "_run", "_watch")
+
+    def __init__(self, run: Run, begin: Callable[[RaftServiceClient], Watch[R_co]]) -> None:
+        self._run = run
+        self._begin = begin
+        self._client: RaftServiceClient | None = None
+        self._watch: Watch[R_co]
+
+    def __next__(self) -> R_co:
+        return self._run("watch()", self._step)
+
+    async def _step(self, client: RaftServiceClient) -> R_co:
+        if self._client is not client:
+            # This is the first step, or the first one in a forked child, which has a client of its own.
+            self._watch, self._client = self._begin(client), client
+        return await anext(self._watch)
+
+
+class BlockingMembers:
+    """Changes of the members of a cluster. Each call makes one, and returns when it is made."""
+
+    __slots__ = ("_run",)
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+
+    def _change(self, change: Callable[[MemberChanges], MemberChanges]) -> None:
+        self._run("members", lambda client: change(client.members))
+
+    def add(self, node_id: int, addr: str, *, learner: bool = False, timeout: Timeout = DEFAULT) -> None:
+        """Adds a member at this address: a voter, or with `learner=True` a learner, which receives
+        the log but has no vote. The id must be one that no member ever had."""
+        self._change(lambda members: members.add(node_id, addr, learner=learner, timeout=timeout))
+
+    def promote(self, node_id: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Makes a learner a voter."""
+        self._change(lambda members: members.promote(node_id, timeout=timeout))
+
+    def demote(self, node_id: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Makes a voter a learner."""
+        self._change(lambda members: members.demote(node_id, timeout=timeout))
+
+    def remove(self, node_id: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Removes a member for good. Its id cannot be used again."""
+        self._change(lambda members: members.remove(node_id, timeout=timeout))
+
+    def replace(self, old_id: int, node_id: int, addr: str, *, timeout: Timeout = DEFAULT) -> None:
+        """Removes the member `old_id` and adds another one, in the same step."""
+        self._change(lambda members: members.replace(old_id, node_id, addr, timeout=timeout))
+
+    def update_address(self, node_id: int, addr: str, *, timeout: Timeout = DEFAULT) -> None:
+        """Changes the address at which the others reach a member."""
+        self._change(lambda members: members.update_address(node_id, addr, timeout=timeout))
+
+
+def connect_blocking(*addrs: str, tls: TlsConfig | None = None, session: bool = False) -> BlockingClient:
+    """Returns a client of the cluster to which these addresses belong, for programs without an event loop:
+    threads, web workers, scripts, notebooks.
+
+        with connect_blocking("a:1", "b:2") as client:
+            client.call(Accounts.withdraw, "ann", 10)
+
+    The arguments are those of `RaftServiceClient.connect`. The client connects when a call needs it, so
+    it may be made at the top of a module. Without `with`, `close()` ends it, or the end of the program.
+    """
+    return BlockingClient(*addrs, tls=tls, session=session)
+
+
+def _end(threads: dict[int, LoopThread[Any]]) -> None:
+    thread = threads.get(os.getpid())
+    if thread is not None:
+        thread.end()
+
+
+def _refuse_inside_loop(what: str) -> None:
+    """Raises `InvalidArgument` if an event loop runs on this thread: the call would hold all that it runs.
+
+    In IPython and in notebooks a cell holds the event loop in any case, so calls are taken while a cell
+    runs. IPython has its own names among the builtins then.
+    """
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return
+    if not hasattr(builtins, "get_ipython"):
+        raise InvalidArgument(
+            f"{what} waits, and would hold the event loop that runs on this thread; in async code use `async with "
+            "RaftServiceClient.connect(…) as client:` and await its calls"
+        )
+
+
+def _refuse_green_threads() -> None:
+    """Raises `InvalidArgument` if gevent or eventlet has replaced Python's threads: the event loop needs a
+    real one."""
+    maker = str(getattr(_thread.start_new_thread, "__module__", "")).partition(".")[0]
+    if maker in ("gevent", "eventlet"):
+        raise InvalidArgument(
+            f"connect_blocking() needs real threads, and {maker} has replaced them; run this program with threads (gunicorn: "
+            "--worker-class gthread), or make its calls in a process without that"
+        )

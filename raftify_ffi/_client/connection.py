@@ -1,0 +1,138 @@
+"""A client inside the library, and its place in a bridge.
+
+The connection outlives its `RaftServiceClient` until it is freed. So a client that is dropped
+without `close()`, as in programs of earlier releases, does not keep its connections for good.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+from .._bridge.proposals import FROM_CLIENT, ONCE_FROM_CLIENT, Outbox, Outboxes, outbox_of
+from .._bridge.registry import bridge_of_running_loop
+from .._errors import RaftError
+from .._ffi.event_queue import Record
+from .._ffi.library import call, ffi, lib
+from .._ffi.logs import hand_over
+from .._ffi.pointer import Pointer
+from .._model.native_config import NativeConfig
+from .._util.latch import Latch
+from .._util.threads import EXIT_TIMEOUT, in_thread, start_daemon_or_run, tell
+
+_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
+_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
+#: The seconds after which another event loop that closes the client checks whether the home loop
+#: runs.
+_PATIENCE: Final = 0.5
+
+
+class Connection:
+    """The client object of the library. It belongs to the event loop on which it was made."""
+
+    def __init__(self, addrs: str, settings: Mapping[str, Any]) -> None:
+        text = addrs.encode()
+        slot = ffi.new("raftify_client **")
+        config = NativeConfig(settings)
+        self.closed = False
+        #: The outboxes for proposals. There are none once the client is being closed, nor in a forked
+        #: child.
+        self.outboxes = Outboxes()
+        #: Those for commands that count once.
+        self.once_outboxes = Outboxes()
+        self.ended: Latch[None] = Latch()
+        self.pointer: Pointer | None = None
+        self._freeing: threading.Thread | None = None
+        self._ends = 0
+        self.bridge = bridge = bridge_of_running_loop()
+        bridge.enter(self)
+        try:
+            call(lib.raftify_client_new_with, bridge.runtime, bridge.queue.raw, config.raw, text, len(text), slot)
+        except BaseException:
+            bridge.let_go(self, lambda: None)
+            raise
+        self.pointer = Pointer(slot[0], lib.raftify_client_number(slot[0]), "the client")
+        bridge.sources.attach(self.pointer.number, self)
+
+    def outbox(self, default: float, *, once: bool = False) -> Outbox:
+        """Returns the outbox of the event loop that calls; with `once`, that for commands that count once.
+        `default` is the default deadline in seconds."""
+        assert self.pointer is not None
+        outboxes, way = (self.once_outboxes, ONCE_FROM_CLIENT) if once else (self.outboxes, FROM_CLIENT)
+        return outbox_of(outboxes, self.bridge, self.pointer, way, None, default)
+
+    def free(self) -> None:
+        """Begins to free the client. Calls that are still waiting end with `Closed`, and `ended` is
+        set when everything is done. May be called from any thread and any number of times, and even
+        if nobody waits for the end."""
+        if not self.closed and not self.bridge.closed:
+            tell(self.bridge.loop, self._free)
+
+    async def close(self) -> None:
+        """Frees the client and waits until that is done. If the home loop stands still, the client
+        is freed without it."""
+        self.free()
+        other = self.bridge.watch(asyncio.get_running_loop())
+        while True:
+            try:
+                await self.ended.wait(None if other is None else _PATIENCE)
+                return
+            except asyncio.TimeoutError:
+                if other is not None and not await other.home_runs():
+                    await in_thread(self._free_without_home)
+                    return
+
+    def _free_without_home(self) -> None:
+        """Ends the connections and calls at once. The home loop does the rest if it ever runs
+        again, and `ended` is set then."""
+        if self.pointer is not None:
+            self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT)
+
+    def _free(self) -> None:
+        if not self.closed and self.pointer is not None:
+            self.closed = True
+            # This does not run on the event loop, because a client with a session first closes the
+            # session, and its node may not answer.
+            self._freeing = start_daemon_or_run(partial(self._free_pointer, self.pointer), "raftify-call")
+
+    def _free_pointer(self, pointer: Pointer) -> None:
+        pointer.retire(lib.raftify_client_free)
+        tell(self.bridge.loop, self._over)
+
+    def _over(self) -> None:
+        """Counts two events: the call that frees the client has returned, and its last record has
+        arrived. Nothing that the call uses is freed before both."""
+        self._ends += 1
+        if self._ends == 2:
+            self.bridge.let_go(self, partial(self.ended.set, None))
+
+    # ---- a source of the bridge --------------------------------------------------------------------------------------------------------
+
+    def on_record(self, record: Record) -> None:
+        if record[5] == _LOG:
+            hand_over(record[3])
+        elif record[5] == _CLOSED and self.pointer is not None:
+            self.bridge.sources.detach(self.pointer.number)
+            self._over()
+
+    def completed_with(self, error: RaftError) -> RaftError:
+        return error
+
+    def close_hard(self) -> bool:
+        self.closed = True
+        freed = self.pointer is None or self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT)
+        if self._freeing is threading.current_thread():
+            freed = False  # the garbage collector has called this in the middle of `_free_pointer`
+        elif self._freeing is not None:
+            self._freeing.join(EXIT_TIMEOUT)
+            freed = freed and not self._freeing.is_alive()
+        self.ended.set(None)
+        return freed
+
+    def forked(self) -> None:
+        self.outboxes, self.once_outboxes = Outboxes(), Outboxes()
+        if self.pointer is not None:
+            self.pointer.abandon_in_child()

@@ -1,0 +1,92 @@
+"""Lets a client call a command through the base class that defines it, as a member can.
+
+A call names the class, and a client may only know a base of the cluster's class. Bases are not part of a
+version's hash, so the nodes cannot accept their names in the log. Instead, the client asks for the name of the
+cluster's class after its first call was refused.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import msgpack
+
+from .._errors import RaftError, Refused
+from .._model.watch import Plain, answer_to
+from .._node.call import call_client
+from .._replicated.description import Description, describe_method
+from .._replicated.methods import Command, Method
+from .._replicated.part_calls import Path, call_client_at
+from .._replicated.replicated import LIBRARY, signature_of
+
+if TYPE_CHECKING:
+    from .client import RaftServiceClient
+
+#: The refusals that a call gets if it names the wrong class. The command has not run.
+_WRONG_CLASS: Final = ("raftify.wrong_call", "raftify.version")
+
+
+async def call_command(
+    client: RaftServiceClient,
+    path: Path | None,
+    method: Method[Any, Any, Any],
+    arguments: tuple[Any, ...],
+    named: dict[str, Any],
+    limit: float | None,
+) -> Any:
+    """Calls a command from a client, under the name of the cluster's class if that inherits the command."""
+    deadline = None if limit is None else time.monotonic() + limit
+    place = b"" if path is None else path.data
+
+    async def call_as(start: bytes) -> Any:
+        signature = signature_of(method)
+        data = start + signature.write(arguments, named) + place
+        return signature.result(await client._propose_once(data, _left(deadline)))
+
+    try:
+        if client._inherited and isinstance(method, Command) and (start := client._inherited.get((method, place))):
+            return await call_as(start)
+        if path is None:
+            return await call_client(client, method, arguments, named, limit)
+        return await call_client_at(client, path, method, arguments, named, limit)
+    except Refused as error:
+        if error.code not in _WRONG_CLASS or not isinstance(method, Command):
+            raise
+        start = await _look_up(client, method, place, deadline, error)
+    client._inherited.keep((method, place), start, len(place))
+    return await call_as(start)
+
+
+async def _look_up(
+    client: RaftServiceClient, method: Command[Any, Any, Any], path: bytes, deadline: float | None, refusal: Refused
+) -> bytes:
+    """Returns the start of the call under the name of the cluster's class. Raises `refusal` if that class does not
+    derive from the method's."""
+    assert method.owner is not None
+    question = Plain(_start(LIBRARY, 1, "interface", path) + msgpack.encode({}) + path)
+    try:
+        answer = await answer_to(client._ask, question, None, _left(deadline))
+    except RaftError:
+        raise refusal from None
+    theirs = msgpack.decode(answer.data, type=Description)
+    if method.owner.__raftify__.name not in theirs.bases:
+        raise refusal
+    signature = signature_of(method)
+    if msgpack.encode(describe_method(method.name, "command", signature)) not in map(msgpack.encode, theirs.methods):
+        raise Refused(
+            f"{theirs.cls} does not have {signature.where} with these parameters, defaults and result; call the method of "
+            f"{theirs.cls} instead",
+            code="raftify.wrong_call",
+            committed=False,
+        )
+    return _start(theirs.cls, theirs.version, method.name, path)
+
+
+def _start(cls: str, version: int, name: str, path: bytes) -> bytes:
+    """Returns the bytes of a call up to its arguments. The call of a part has a fifth value, its path."""
+    return (b"\x95" if path else b"\x94") + b"".join(map(msgpack.encode, (cls, version, name)))
+
+
+def _left(deadline: float | None) -> float | None:
+    return None if deadline is None else max(0.0, deadline - time.monotonic())

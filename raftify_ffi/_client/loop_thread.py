@@ -1,0 +1,246 @@
+"""An event loop on a thread of its own, for programs that have none. Their threads hand it calls, and wait
+for the outcomes.
+
+Invariants:
+- Every call ends, also if the thread ends meanwhile: a caller notes its call before it looks whether
+  calls are still taken, and the thread stops taking calls before it looks which ones are left.
+- Outcomes are given on this thread only.
+- A forked child does not have the thread, and touches nothing of it: the event loop shares its
+  descriptors with the parent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, Generic, Protocol, TypeVar
+
+from .._bridge import registry as _bridges  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
+from .._errors import Closed
+from .._util.latch import Latch
+from .._util.threads import EXIT_TIMEOUT, start_daemon, tell
+
+
+class Closable(Protocol):
+    async def close(self) -> None: ...
+
+
+T = TypeVar("T")
+C = TypeVar("C", bound=Closable)
+
+#: The seconds that the calls have to come to their ends after the close that ends them.
+_GRACE: Final = 1.0
+
+#: The threads that have not ended. In a forked child those of the parent stay here for good, so that no
+#: finalizer touches their event loops.
+_living: set[LoopThread[Any]] = set()
+
+
+class ThreadCall(Generic[T]):
+    """A call that another thread waits for."""
+
+    __slots__ = ("_end", "_error", "_given_up", "_is_over", "_result", "_task", "_work")
+
+    def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
+        self._work = work
+        #: The lock that the caller waits for. It is held until there is an outcome.
+        self._end = threading.Lock()
+        self._end.acquire()
+        self._is_over = self._given_up = False
+        self._result: T
+        self._error: BaseException | None = None
+        self._task: asyncio.Task[T] | None = None
+
+    # ---- on the caller's thread ------------------------------------------------------------------------
+
+    def outcome(self) -> T:
+        """Waits for the outcome, and returns or raises it. The handler of a signal may raise in here, as
+        that of Ctrl-C does."""
+        self._end.acquire()
+        error, self._error = self._error, None
+        if error is None:
+            return self._result
+        try:
+            raise error
+        finally:
+            del error  # its traceback holds this frame
+
+    def give_up(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Cancels the call, because nobody waits for it any more. Does nothing if it has ended."""
+        self._given_up = True
+        if not self._is_over:
+            tell(loop, self._cancel)
+
+    def leave_waiting(self) -> None:
+        """Makes the caller wait for ever."""
+        self._is_over = True
+
+    # ---- on the loop's thread --------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        if not self._given_up:
+            self._task = asyncio.get_running_loop().create_task(self._run())
+            self._task.add_done_callback(self._take)
+
+    async def _run(self) -> T:
+        return await self._work()
+
+    def _take(self, task: asyncio.Task[T]) -> None:
+        self._task = None  # its exception holds the caller's frame, which holds this object
+        if task.cancelled():
+            self.fail(closed(None))
+        elif (error := task.exception()) is not None:
+            self.fail(error)
+        elif not self._is_over:
+            self._result = task.result()
+            self._wake()
+
+    def fail(self, error: BaseException) -> None:
+        """Ends the call with this error. Does nothing if it has ended."""
+        if not self._is_over:
+            self._error = error
+            self._wake()
+
+    def _wake(self) -> None:
+        self._is_over = True
+        self._end.release()
+
+    def _cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+
+def closed(committed: bool | None) -> Closed:
+    return Closed("the client is closed", committed=committed)
+
+
+class LoopThread(Generic[C]):
+    """A thread with an event loop, and the object that is used there. The object is closed before the
+    thread ends. The thread starts with the first call."""
+
+    def __init__(self, subject: C) -> None:
+        self._subject = subject
+        self._pid = os.getpid()
+        #: Guards the start. The thread that holds the lock may take it again, because the handler of a
+        #: signal may make a call.
+        self._starting = threading.RLock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: threading.Thread | None = None
+        self._calls: set[ThreadCall[Any]] = set()
+        self._takes_calls = True
+        self._end_was_asked: Latch[None] = Latch()
+        self._program_ends = False
+
+    # ---- on the callers' threads -----------------------------------------------------------------------
+
+    def call(self, work: Callable[[C], Awaitable[T]]) -> T:
+        """Runs `work` with the object on the event loop, and returns or raises what it does. If the
+        caller is interrupted, the work is cancelled."""
+        loop = self._started()
+        call: ThreadCall[T] = ThreadCall(partial(work, self._subject))
+        self._calls.add(call)
+        try:
+            if self._program_ends and threading.current_thread().daemon:
+                call.leave_waiting()
+            elif not self._takes_calls or not tell(loop, self._begin, call):
+                raise closed(False)
+            return call.outcome()
+        finally:
+            self._calls.discard(call)
+            call.give_up(loop)
+
+    def _started(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            with self._starting:
+                if self._loop is None:
+                    loop = asyncio.new_event_loop()
+                    try:
+                        self._thread = start_daemon(partial(self._run, loop), "raftify-client")
+                    except RuntimeError:  # the system has no thread left
+                        loop.close()
+                        raise
+                    _living.add(self)
+                    self._loop = loop
+        return self._loop
+
+    def belongs_here(self) -> bool:
+        """Returns whether this process has the thread, and not its parent."""
+        return self._pid == os.getpid()
+
+    def end(self) -> None:
+        """Begins to close the object and to end the thread. May be called from any thread and any number
+        of times."""
+        if self.belongs_here():
+            self._end_was_asked.set(None)
+
+    def join(self, timeout: float | None = None) -> None:
+        """Waits after `end` until the thread has ended."""
+        if self._thread is not None:
+            self._thread.join(timeout)
+
+    def leave_daemons(self) -> None:
+        """Makes daemon threads, the only ones that still run at the exit of the program, wait for ever from now on:
+        an error would make them write a traceback."""
+        self._program_ends = True
+        for call in list(self._calls):
+            call.leave_waiting()
+
+    def end_with_program(self) -> None:
+        """Begins the end at the exit of the program."""
+        self.leave_daemons()
+        self.end()
+
+    # ---- on its own thread -----------------------------------------------------------------------------
+
+    async def cancel_others(self) -> None:
+        """Cancels the calls that other threads wait for, and waits until they have ended, or for a second."""
+        own = asyncio.current_task()
+        tasks = [call._task for call in list(self._calls) if call._task not in (None, own)]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks, timeout=_GRACE)
+
+    def _begin(self, call: ThreadCall[Any]) -> None:
+        if self._takes_calls:
+            call.begin()
+
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+        try:
+            loop.run_until_complete(self._serve())
+            loop.run_until_complete(loop.shutdown_asyncgens())
+        finally:
+            self._takes_calls = False
+            for call in list(self._calls):
+                call.fail(closed(None))
+            loop.close()
+            _living.discard(self)
+
+    async def _serve(self) -> None:
+        await self._end_was_asked.wait()
+        await self._subject.close()
+        self._takes_calls = False
+        # The close has ended what the calls wait for, so their tasks need no more than a few turns.
+        if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            _, late = await asyncio.wait(tasks, timeout=_GRACE)
+            for task in late:
+                task.cancel()
+            await asyncio.gather(*late, return_exceptions=True)
+
+
+def _at_exit() -> None:
+    """Closes everything at the exit of the program, in order if that takes no longer than it may."""
+    threads = [thread for thread in list(_living) if thread.belongs_here()]
+    for thread in threads:
+        thread.end_with_program()
+    deadline = time.monotonic() + EXIT_TIMEOUT
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+
+
+atexit.register(_at_exit)

@@ -1,0 +1,130 @@
+"""Loading of the shared library, and the check that it fits the declarations with which this
+package was built.
+
+cffi's ABI mode checks nothing by itself. So the import compares the ABI number and the layout of
+every struct with what the library says, and looks up every symbol. Nothing else in the package
+loads the library. Failures that the library reports become exceptions here (`call`).
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any, Final
+
+from .._errors import RaftError, error_from_json
+
+ABI_VERSION: Final = 1
+#: The structs that are passed between Python and the library, in the order of their numbers in
+#: `raftify_struct_layout`.
+STRUCTS: Final = (
+    "raftify_event",
+    "raftify_entry",
+    "raftify_proposal",
+    "raftify_peer",
+    "raftify_member_change",
+    "raftify_machine",
+    "raftify_outcome",
+)
+#: The environment variable that names another library to load in place of the bundled one. It is
+#: for development.
+PATH_VARIABLE: Final = "RAFTIFY_FFI_LIBRARY"
+
+
+def library_path() -> Path:
+    """Returns the path of the library that belongs to this package, or of the one that the
+    environment names."""
+    named = os.environ.get(PATH_VARIABLE)
+    if named:
+        return Path(named)
+    suffix = {"darwin": ".dylib", "win32": ".dll"}.get(sys.platform, ".so")
+    prefix = "" if sys.platform == "win32" else "lib"
+    return Path(__file__).resolve().parents[1] / f"{prefix}raftify_capi{suffix}"
+
+
+def _load() -> tuple[Any, Any]:
+    try:
+        native = importlib.import_module("raftify_ffi._native")
+    except ModuleNotFoundError as error:
+        raise ImportError(
+            "raftify_ffi/_native.py is missing: install the package (pip install .), or in the source tree run: "
+            "python raftify_ffi/_build_ffi.py"
+        ) from error
+    path = library_path()
+    try:
+        library = native.ffi.dlopen(str(path))
+    except OSError as error:
+        raise ImportError(
+            f"{path}: cannot load the library ({error}); install the package (pip install .), or in the source tree run "
+            f"cargo build -p raftify-capi and set {PATH_VARIABLE} to the library it makes"
+        ) from error
+    check_library(native.ffi, library, path)
+    return native.ffi, library
+
+
+def check_library(ffi: Any, library: Any, path: Path) -> None:
+    """Raises `ImportError` if the library is not the one for which these declarations were made."""
+    try:
+        version = library.raftify_abi_version()
+        for name in dir(library):
+            getattr(library, name)
+    except AttributeError as error:
+        raise ImportError(
+            f"{path}: {error}; the library and raftify_ffi are of different versions, reinstall"
+        ) from error
+    if version != ABI_VERSION:
+        raise ImportError(f"{path}: has ABI version {version}, this raftify_ffi needs {ABI_VERSION}; reinstall")
+    for number, name in enumerate(STRUCTS):
+        kind = ffi.typeof(name)
+        expected = [ffi.sizeof(kind), *(field.offset for _, field in kind.fields)]
+        count = library.raftify_struct_layout(number, ffi.NULL, 0)
+        numbers = ffi.new("size_t[]", max(count, 1))
+        library.raftify_struct_layout(number, numbers, count)
+        actual = [numbers[i] for i in range(count)]
+        if actual != expected:
+            raise ImportError(f"{path}: {name} is laid out {actual}, this raftify_ffi expects {expected}; reinstall")
+    if ffi.sizeof("size_t") != 8 or ffi.sizeof("void *") != 8:
+        raise ImportError("raftify_ffi needs a 64-bit Python")
+
+
+ffi, lib = _load()
+
+
+def take_error(status: int, slot: Any) -> RaftError:
+    """Returns the exception for a failed call, and frees the library's error object."""
+    if slot == ffi.NULL:
+        name = ffi.string(lib.raftify_status_name(status)).decode()
+        return error_from_json({"code": status, "name": name, "message": name})
+    try:
+        text = ffi.string(lib.raftify_error_json(slot))
+    finally:
+        lib.raftify_error_free(slot)
+    return error_from_json(text)
+
+
+def call(function: Any, *arguments: Any) -> None:
+    """Calls a function of the library whose last parameter is the error slot. Raises the error that
+    it reports."""
+    slot = ffi.new("raftify_error **")
+    status = function(*arguments, slot)
+    if status != 0:
+        raise take_error(status, slot[0])
+
+
+def taken_json(out: Any, size: Any) -> dict[str, Any]:
+    """Returns what stands in a text that the library has made, given the slots of its address and its
+    length, and frees the text."""
+    try:
+        found: dict[str, Any] = json.loads(bytes(ffi.buffer(out[0], size[0])))
+    finally:
+        lib.raftify_string_free(out[0])
+    return found
+
+
+def version() -> str:
+    """Returns the version of the library."""
+    text: bytes = ffi.string(lib.raftify_version())
+    return text.decode()

@@ -1,0 +1,154 @@
+"""The log records of a node. They go to `logging` under `raftify.raft`, `raftify.storage` and
+`raftify.transport`, or to a logger that the program has given. Control characters in them are escaped."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from .._legacy.loggers import Slogger
+from .._util.escape import escape, escape_traceback
+
+TRACE: Final = 5
+#: The seconds after which a node follows a changed level of its loggers.
+LEVEL_LOOK: Final = 1.0
+
+#: Loggers, by the part of the node from which a record comes.
+Loggers = Mapping[str, logging.Logger]
+
+_LEVELS: Final = {
+    "trace": TRACE,
+    "debug": logging.DEBUG,
+    "info": logging.INFO,
+    "warning": logging.WARNING,
+    "warn": logging.WARNING,
+    "error": logging.ERROR,
+    "erro": logging.ERROR,
+    "critical": logging.CRITICAL,
+    "crit": logging.CRITICAL,
+}
+_PACKAGE: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+
+
+def _escape_record(record: logging.LogRecord) -> bool:
+    """A logging filter that escapes control characters in the message and traceback of this package's records."""
+    if not record.pathname.startswith(_PACKAGE) or record.module == "_loggers":
+        return True  # the application's own record, on a logger that it shares with a node
+    try:
+        message = record.getMessage()
+    except Exception:
+        return True  # the handler reports an argument that cannot be formatted
+    if (escaped := escape(message)) != message:
+        record.msg, record.args = escaped, ()
+    if record.exc_info and (error := record.exc_info[1]) is not None:
+        record.exc_text = escape_traceback(error)  # formatters use this instead of formatting the exception
+    return True
+
+
+def _escaping(logger: logging.Logger) -> logging.Logger:
+    logger.addFilter(_escape_record)
+    return logger
+
+
+_TARGETS: Final[Loggers] = {
+    name: _escaping(logging.getLogger(f"raftify.{name}")) for name in ("raft", "storage", "transport")
+}
+raft_log: Final = _TARGETS["raft"]
+
+#: The methods of a program's logger: the level from which on each is called, and the methods to try
+#: in turn if one is missing.
+_METHODS: Final = (
+    (logging.CRITICAL, ("fatal", "critical")),
+    (logging.ERROR, ("error",)),
+    (logging.WARNING, ("warn", "warning")),
+    (logging.INFO, ("info",)),
+    (logging.DEBUG, ("debug",)),
+    (0, ("trace", "debug")),
+)
+
+
+class _ToProgram(logging.Handler):
+    """Gives records to an object with the methods of `AbstractLogger`. If one of the methods
+    raises, its record is lost, as with any handler."""
+
+    def __init__(self, logger: object) -> None:
+        super().__init__()
+        self._logger = logger
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            names = next(names for level, names in _METHODS if record.levelno >= level)
+            next(method for name in names if callable(method := getattr(self._logger, name, None)))(self.format(record))
+        except Exception:
+            self.handleError(record)
+
+
+def loggers_of(given: Any) -> Loggers:
+    """Returns the loggers for a node that was given this logger: an `AbstractLogger` or an object
+    with its methods, a `logging.Logger`, or None."""
+    if isinstance(given, Slogger):
+        given = given.logger
+    if isinstance(given, logging.Logger):
+        return _TARGETS if given.name == "raftify" else dict.fromkeys(_TARGETS, _escaping(given))
+    if not callable(getattr(given, "info", None)):
+        if given is not None:
+            raft_log.warning("%r has no method info(): it is no logger, and the log goes to `logging`", given)
+        return _TARGETS
+    # This logger is outside the hierarchy of `logging`. Otherwise lines that the program writes
+    # with its own logger would appear twice.
+    own = logging.Logger("raftify", min(logging.INFO, _lowest(_TARGETS)))
+    own.addHandler(_ToProgram(given))
+    return dict.fromkeys(_TARGETS, _escaping(own))
+
+
+def _lowest(loggers: Loggers) -> int:
+    return min(logger.getEffectiveLevel() for logger in loggers.values())
+
+
+def level_name(loggers: Loggers = _TARGETS) -> str:
+    """Returns the lowest level that any of the loggers takes, under the name that the library has
+    for it. Records below that level are never passed to Python."""
+    level = _lowest(loggers)
+    for name in ("trace", "debug", "info", "warning", "error", "critical"):
+        if level <= _LEVELS[name]:
+            return name
+    return "off"
+
+
+def hand_over(record: bytes, loggers: Loggers = _TARGETS) -> None:
+    """Gives one record of the queue (JSON) to its logger, with `node_id` and `term` in `extra`."""
+    facts = json.loads(record)
+    logger = loggers.get(str(facts.get("target")), loggers["raft"])
+    level = _LEVELS.get(str(facts.get("level")).lower(), logging.INFO)
+    if logger.isEnabledFor(level):
+        logger.log(
+            level, "%s", facts.get("message", ""), extra={"node_id": facts.get("node_id"), "term": facts.get("term")}
+        )
+
+
+@contextmanager
+def shown_on_stderr() -> Iterator[None]:
+    """Shows the records of nodes on stderr, from INFO on, if the program has set up no logging. One
+    that has sees them as it has said."""
+    logger = logging.getLogger("raftify")
+    if any(target.hasHandlers() for target in _TARGETS.values()):
+        yield
+        return
+    handler = logging.StreamHandler()
+    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%Y-%m-%d %H:%M:%S"))
+    level, propagate = logger.level, logger.propagate
+    logger.addHandler(handler)
+    # Otherwise each record would come twice once the program has set up logging after all.
+    logger.propagate = False
+    if level == logging.NOTSET:
+        logger.setLevel(logging.INFO)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.propagate = propagate
+        logger.setLevel(level)

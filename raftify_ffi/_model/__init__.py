@@ -1,0 +1,1 @@
+"""Settings, status, events and the other value types, and the interface of a store."""

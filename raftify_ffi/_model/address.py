@@ -1,0 +1,32 @@
+"""Checks of addresses and node ids. An address is the text `host:port`. Host names are kept as they
+are and resolved at each connect."""
+
+from __future__ import annotations
+
+from .._errors import InvalidConfig
+
+
+def checked_address(value: object, field: str, whose: str = "") -> str:
+    """Returns the address as text. Raises `InvalidConfig` if it is none; the error names the field,
+    and `whose` address it is where there are several."""
+    shown = f"{whose} has {value!r}, which" if whose else repr(value)
+    if not isinstance(value, str):
+        raise InvalidConfig(f'{field}: {shown} is not text; use "host:port"', field=field, value=value)
+    if "://" in value or value != value.strip() or len(value.split()) > 1:
+        scheme, found, _ = value.partition("://")
+        extra = f"{scheme}:// at its beginning" if found else "a space in it"
+        raise InvalidConfig(
+            f'{field}: {shown} has {extra}; leave that out, and write "host:port"', field=field, value=value
+        )
+    host, colon, port = value.rpartition(":")
+    if not colon or not host or not (value.isascii() and port.isdigit()) or int(port) > 65535:
+        raise InvalidConfig(f'{field}: {shown} is not "host:port" with a port of 0 to 65535', field=field, value=value)
+    return str(value)
+
+
+def checked_node_id(value: object, field: str = "node_id") -> int:
+    """Returns the id of a node. Raises `InvalidConfig` if it is not a whole number above 0 and
+    below 2**64."""
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**64:
+        raise InvalidConfig(f"{field}: {value!r} is not a whole number from 1 to 2**64 - 1", field=field, value=value)
+    return int(value)

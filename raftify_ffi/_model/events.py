@@ -1,0 +1,363 @@
+"""The events of a node, as `raft.events()` gives them. Each iterator has its own bounded queue and
+starts with the present state.
+
+The library sends an event as JSON, and `_MAKERS` makes an object of it. An event that has no entry
+there arrives as an `UnknownEvent`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from .._errors import InvalidArgument, RaftError, RaftTimeout, plain_copy
+from .._util.threads import tell
+from .reentrancy import refuse_inside_store
+from .status import Role, Status
+
+
+@dataclass(frozen=True)
+class Event:
+    """The base class of all events that `Raft.events` gives."""
+
+
+@dataclass(frozen=True)
+class PresentState(Event):
+    """The state of the node at this moment. It is the first item of every iterator.
+
+    It also comes in place of events that were dropped because the reader was too slow. It contains
+    everything that they would have told.
+    """
+
+    status: Status
+
+
+@dataclass(frozen=True)
+class LeaderChanged(Event):
+    """This node knows a new leader, or the same one in a new term. `leader_id` is None if it knows
+    no leader any more."""
+
+    term: int
+    leader_id: int | None
+
+
+@dataclass(frozen=True)
+class RoleChanged(Event):
+    """This node has a new role, for instance that of the leader."""
+
+    term: int
+    role: Role
+
+
+@dataclass(frozen=True)
+class MembersChanged(Event):
+    """The cluster has other members, or a member has another role or address. `index` is the place
+    of the change in the log, and the other fields name all members after it."""
+
+    index: int
+    voters: tuple[int, ...]
+    learners: tuple[int, ...]
+    addresses: Mapping[int, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class SnapshotTaken(Event):
+    """This node has taken a snapshot of its store. `index` is the last entry that the snapshot
+    contains."""
+
+    index: int
+    #: The size in bytes.
+    size: int
+
+
+@dataclass(frozen=True)
+class SnapshotInstalled(Event):
+    """The state of the store was replaced by a snapshot of the leader."""
+
+    index: int
+    size: int
+
+
+@dataclass(frozen=True)
+class SnapshotNotTaken(Event):
+    """A snapshot could not be taken. The node goes on running and tries again later."""
+
+    index: int
+    reason: str
+
+
+@dataclass(frozen=True)
+class SnapshotDamaged(Event):
+    """At the start, the file of the newest snapshot was damaged or missing, and an older snapshot
+    was restored.
+
+    Nothing is lost, because the log still holds every entry after the older snapshot. Every
+    iterator of this run begins with this event, right after the `PresentState`.
+    """
+
+    #: The index of the damaged snapshot.
+    index: int
+    #: The index of the snapshot that was restored in its place.
+    stands_in: int
+    #: The text that says what is wrong, and names the file.
+    reason: str
+
+
+@dataclass(frozen=True)
+class SnapshotNotSent(Event):
+    """A snapshot that was being sent to a peer was given up. A newer one follows."""
+
+    peer: int
+    index: int
+    reason: str
+
+
+@dataclass(frozen=True)
+class PeerRefused(Event):
+    """This node refuses a peer for good, or the peer refuses this node. `reason` says why."""
+
+    peer: int
+    reason: str
+
+
+@dataclass(frozen=True)
+class DiskHung(Event):
+    """The disk does not answer. Until it does, the node commits nothing and does not lead other
+    nodes."""
+
+    millis: int
+
+
+@dataclass(frozen=True)
+class DiskRecovered(Event):
+    """The disk answers again after a `DiskHung`."""
+
+
+@dataclass(frozen=True)
+class VersionChanged(Event):
+    """Another version of the store is in force, for all commands after this index."""
+
+    index: int
+    version: int
+
+
+@dataclass(frozen=True)
+class HeldBack(Event):
+    """The program of this node does not know the version of the store that is in force. The node goes
+    on storing and voting, and applies nothing more. `reason` says what to start instead."""
+
+    version: int
+    reason: str
+
+
+@dataclass(frozen=True)
+class NodeDiverged(Event):
+    """A command had another outcome on this member than on the majority. `index` is the first such
+    command. The member stops with `StateDiverged`."""
+
+    node_id: int
+    index: int
+
+
+@dataclass(frozen=True)
+class UnknownEvent(Event):
+    """An event that this version of the package does not know. `facts` has its data."""
+
+    facts: Mapping[str, Any]
+
+
+def _members(facts: dict[str, Any]) -> Event:
+    addresses = {int(node_id): addr for node_id, addr in facts["addresses"].items()}
+    return MembersChanged(facts["index"], tuple(facts["voters"]), tuple(facts["learners"]), addresses)
+
+
+_MAKERS: Final[Mapping[str, Callable[[dict[str, Any]], Event]]] = {
+    "leader_changed": lambda facts: LeaderChanged(facts["term"], facts["leader_id"]),
+    "role_changed": lambda facts: RoleChanged(facts["term"], Role(facts["role"])),
+    "members_changed": _members,
+    "snapshot_taken": lambda facts: SnapshotTaken(facts["index"], facts["size"]),
+    "snapshot_installed": lambda facts: SnapshotInstalled(facts["index"], facts["size"]),
+    "snapshot_failed": lambda facts: SnapshotNotTaken(facts["index"], facts["reason"]),
+    "snapshot_damaged": lambda facts: SnapshotDamaged(facts["index"], facts["stands_in"], facts["reason"]),
+    "snapshot_not_sent": lambda facts: SnapshotNotSent(facts["peer"], facts["index"], facts["reason"]),
+    "peer_refused": lambda facts: PeerRefused(facts["peer"], facts["reason"]),
+    "disk_hung": lambda facts: DiskHung(facts["millis"]),
+    "disk_recovered": lambda facts: DiskRecovered(),
+    "version_changed": lambda facts: VersionChanged(facts["index"], facts["version"]),
+    "held_back": lambda facts: HeldBack(facts["version"], facts["reason"]),
+    "state_diverged": lambda facts: NodeDiverged(facts["node_id"], facts["index"]),
+}
+
+
+def event_from_json(text: bytes) -> Event:
+    facts = json.loads(text)
+    try:
+        return _MAKERS[facts["event"]](facts)
+    except (AttributeError, KeyError, TypeError, ValueError, OverflowError):
+        return UnknownEvent(facts)
+
+
+class EventStream:
+    """An async iterator over the events of a node, for one event loop. It ends when the node was
+    closed, and raises the error if one has ended the node."""
+
+    CAPACITY: Final = 1024
+
+    def __init__(
+        self,
+        status: Callable[[], Status],
+        on_event: Callable[[Event | None], None] | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._status = status
+        self._items: deque[Event] = deque([PresentState(status())])
+        self._stale = False
+        self._waiter: asyncio.Future[None] | None = None
+        self._ended = False
+        self._error: RaftError | None = None
+        self._on_event = on_event
+        self._timeout = timeout
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        return self._loop
+
+    def begin(self) -> None:
+        """Reads the present state once more for the first item, now that this stream gets all later
+        events."""
+        self._items[0] = PresentState(self._status())
+
+    def put(self, event: Event) -> None:
+        """Adds an event. Called on the stream's own event loop."""
+        if self._on_event is not None:
+            self._on_event(event)
+        elif len(self._items) >= self.CAPACITY or self._stale:
+            # A reader as slow as this gets the state at the moment when it reads on, instead of the
+            # past events.
+            self._items.clear()
+            self._stale = True
+        else:
+            self._items.append(event)
+        self._wake()
+
+    def end(self, error: RaftError | None) -> None:
+        if self._ended:
+            return
+        self._ended, self._error = True, error
+        if self._on_event is not None:
+            self._on_event(None)
+        self._wake()
+
+    def limit(self, seconds: float | None) -> None:
+        """Sets the timeout in seconds for the next items."""
+        self._timeout = seconds
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def __aiter__(self) -> EventStream:
+        return self
+
+    async def __anext__(self) -> Event:
+        refuse_inside_store("events()")
+        if self._waiter is not None:
+            raise InvalidArgument("another task waits for this iterator's next event; take one for each: raft.events()")
+        while True:
+            if self._stale:
+                self._stale = False
+                self._items.clear()
+                return PresentState(self._status())
+            if self._items:
+                return self._items.popleft()
+            if self._ended:
+                await asyncio.sleep(0)  # lets other tasks run first, as in `_outbox`
+                if self._error is not None:
+                    error, self._error = self._error, None
+                    raise plain_copy(error)
+                raise StopAsyncIteration
+            self._waiter = self._loop.create_future()
+            try:
+                # `wait_for` is not used, because before Python 3.12 it may swallow a cancel.
+                done, _ = await asyncio.wait([self._waiter], timeout=self._timeout)
+            finally:
+                self._waiter = None
+            if not done:
+                raise RaftTimeout(f"no event for {self._timeout:g} s", retryable=True)
+
+
+class EventHub:
+    """The event streams of a node. The node holds them weakly, so a stream that nobody reads any
+    more is collected.
+
+    The thread that holds the lock may take it again, because the handler of a signal or a finalizer
+    may run in the middle and ask for events. So the data under the lock is changed, and copied, in
+    single steps.
+    """
+
+    def __init__(self, home: asyncio.AbstractEventLoop) -> None:
+        self._home = home
+        self._streams: list[weakref.ref[EventStream]] = []
+        #: The damage that was found at the start, before anybody could listen. The status does not
+        #: show it.
+        self._found: list[SnapshotDamaged] = []
+        self._over = False
+        #: The error that ended the node, for streams that are added later.
+        self._error: RaftError | None = None
+        self._lock = threading.RLock()
+
+    def add(self, stream: EventStream) -> None:
+        """Adds a stream. Called on the stream's own event loop."""
+        # The callback refers to the list and not to this object. So a stream that somebody keeps
+        # does not keep this object alive.
+        entry = weakref.ref(stream, self._streams.remove)
+        with self._lock:
+            # The stream is added before the end is looked for. So if the node ends in between, on
+            # this thread, either the end finds the stream or this finds the end.
+            self._streams.append(entry)
+            found, over = self._found.copy(), self._over
+        for event in found:
+            stream.put(event)
+        if over:
+            stream.end(self._error)
+
+    def _each(self, streams: list[EventStream], method: str, argument: object) -> None:
+        for stream in streams:
+            if stream.loop is self._home:
+                getattr(stream, method)(argument)
+            else:
+                tell(stream.loop, getattr(stream, method), argument)
+
+    def publish(self, event: Event) -> None:
+        with self._lock:
+            streams = self._streams.copy()
+            if isinstance(event, SnapshotDamaged):
+                self._found.append(event)
+        self._each(_alive(streams), "put", event)
+
+    def end(self, error: RaftError | None) -> None:
+        self._each(self._last_streams(error), "end", error)
+
+    def end_from_anywhere(self) -> None:
+        """Ends all streams from a thread that is not the home loop's. The home loop may be closed."""
+        for stream in self._last_streams():
+            tell(stream.loop, stream.end, None)
+
+    def _last_streams(self, error: RaftError | None = None) -> list[EventStream]:
+        """Marks the node as ended, for streams that are added later, and returns the streams that
+        there are."""
+        with self._lock:
+            self._error, self._over = error, True
+            streams = self._streams.copy()
+        return _alive(streams)
+
+
+def _alive(entries: list[weakref.ref[EventStream]]) -> list[EventStream]:
+    return [stream for entry in entries if (stream := entry()) is not None]

@@ -1,0 +1,339 @@
+"""The user's state machine ("store"): the methods that it must have, and the checks made of it
+before a node starts."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
+
+from .._errors import InvalidArgument, InvalidConfig
+from .._util import introspect as _introspect
+
+if TYPE_CHECKING:
+    from .._replicated.watch_index import Watched
+
+Buffer = bytes | bytearray | memoryview
+#: The values that `apply` may return.
+Answer = Buffer | Awaitable[Buffer | None] | None
+#: The values that `snapshot` may return. An iterable has to run over a copy of the state, because
+#: it is read after `snapshot` has returned.
+SnapshotData = Buffer | Iterable[Buffer] | AsyncIterable[Buffer]
+
+
+class Applied(NamedTuple):
+    """The place of a command in the log. It is given to an `apply` that has a second positional
+    parameter.
+
+    `index` grows with every command and is the same on every node. `term` is the leader's term.
+    `time` is when the leader took the command, in seconds since 1970. It is the same on every node,
+    so `apply` may use it where it must not look at a clock.
+    """
+
+    index: int  # type: ignore[assignment]  # tuple.index is not needed here
+    term: int
+    #: The leader's clock when it took the command, in seconds since 1970. It never goes back in the
+    #: log.
+    time: float
+
+    @property
+    def version(self) -> int:
+        """The version of the store in which the command is applied. An entry of the log changes it, so
+        it is the same on every node and in a replay. It is 1 unless the store has
+        `applies_versions`."""
+        return 1
+
+    @property
+    def format(self) -> int:
+        """The library format in which the command is applied. The kit, replicated classes and SQL
+        use it to replay old commands with their original results. A log entry raises it once every
+        member supports the new format, so it is the same on every node and in every replay. It is
+        always 1 for a store that implements `apply` itself."""
+        return 1
+
+    @property
+    def replayed(self) -> bool:
+        """Whether the log of this node reached this index before the node was started, so that it
+        may have applied the command then.
+
+        Use it for side effects such as counting. It is no proof that the command was applied here:
+        now and then a command takes the place of one that was in the log and never committed. The
+        state must not depend on it, because it differs between the nodes.
+        """
+        return False
+
+
+class Replayed(Applied):
+    """The place of a command at an index that the log had reached before the node was started."""
+
+    __slots__ = ()
+
+    @property
+    def replayed(self) -> bool:
+        return True
+
+
+@functools.cache
+def placed(version: int, replayed: bool, format: int = 1) -> type[Applied]:
+    """Returns the subclass of `Applied` for commands of that store version and library format.
+    Both are class attributes, so they cost nothing per command."""
+    kind = Replayed if replayed else Applied
+    attributes = {name: number for name, number in (("version", version), ("format", format)) if number > 1}
+    return type(kind.__name__, (kind,), {"__slots__": (), **attributes}) if attributes else kind
+
+
+@runtime_checkable
+class StateMachine(Protocol):
+    """The methods that your store needs. Any object with these methods will do; it need not inherit
+    from this class, which is for type checkers.
+
+    Each method may be plain or `async`.
+
+    - `apply(command)` changes the state. It is called with the commands in the order of the log,
+      never twice at a time. It must come to the same result on every node. It may have a second
+      positional parameter, which gets an `Applied`. It returns bytes, a buffer, or None for `b""`,
+      and `propose` returns that to the caller.
+    - `snapshot()` returns the whole state, as bytes or as an iterator, plain or async, over a copy
+      of the state. If the iterator has a `close` or `aclose`, as a generator has, it is called when
+      the snapshot is complete or has failed, and before `close()` of the node returns.
+    - `restore(snapshot)` replaces the state with that of a snapshot.
+
+    If `apply` raises, that is the outcome of the command on every node, and `propose` raises it as
+    `ApplyError`. Errors that tell of this node are different: they stop the node, which applies the
+    command again when it is started again. These are an `OSError` of the operating system, which
+    has an `errno`, and errors that no command can cause, such as a `MemoryError`.
+
+    Three more methods are optional:
+
+    - `restore_chunks(iterator)` is called in place of `restore`, and gets the snapshot in pieces.
+    - `applied_index()` is for a store that keeps its state on disk by itself. It returns the index
+      of the newest command whose effect is on the disk, or 0 if there is none, and is asked once at
+      each start. The store then gets the commands after that index, and a `restore` only if the log
+      begins later. The store has to save the index, `Applied.index`, in the same transaction as the
+      effect of the command, and in its snapshots.
+
+    - `query(data)` answers the queries of clients and of those who watch. It gets bytes, returns bytes,
+      and must not change the state. If it is async, commands go on while it waits.
+
+    A store whose commands come to something else than before says in which versions it can apply
+    them, the oldest first: `applies_versions = (1, 2)`. `Applied.version` has that of a command.
+    `raft.set_version(2)` brings the next one into force, on all nodes at the same entry. With
+    `activates_versions = True` it comes into force as soon as every member knows it.
+    """
+
+    @property
+    def apply(self) -> Callable[[bytes], Answer] | Callable[[bytes, Applied], Answer]:
+        """Applies a command to the state and returns its result, which `propose` returns to the
+        caller. It must come to the same result on every node."""
+
+    def snapshot(self) -> SnapshotData | Awaitable[SnapshotData]:
+        """Returns the whole state, as bytes or as an iterator over a copy of the state."""
+
+    def restore(self, snapshot: bytes, /) -> Awaitable[None] | None:
+        """Replaces the state with that of a snapshot."""
+
+
+class StoreMethods(NamedTuple):
+    """The methods of a store, looked up once."""
+
+    apply: Callable[..., Any]
+    #: Whether `apply` has a second parameter for an `Applied`.
+    wants_applied: bool
+    snapshot: Callable[[], Any]
+    restore: Callable[[bytes], Any]
+    restore_chunks: Callable[[Any], Any] | None
+    applied_index: Callable[[], Any] | None
+    #: The versions that the store can apply, oldest first, each with a hash of what it means, or with
+    #: an empty text. None if it names no versions.
+    versions: tuple[tuple[int, str], ...] = ()
+    #: Whether the next version comes into force as soon as every member knows it.
+    activates: bool = False
+    #: Called when a version comes into force, with the version, the index and the library format.
+    upgrade: Callable[[int, int, int], Awaitable[None]] | None = None
+    #: Answers a query. None if the store answers none.
+    query: Callable[..., Any] | None = None
+    #: Whether `query` is called on a thread, while nothing is applied. Its second argument is a function, which
+    #: it calls once it needs the state no more.
+    query_on_thread: bool = False
+    #: The queries that callers watch. None if the store cannot say which of their answers a command changes.
+    watched: Watched | None = None
+    #: The newest library format that the store supports. It must support all older ones too.
+    format: int = 1
+    #: Whether the node may raise the format of an existing cluster from the start. If not, the store
+    #: turns on the setting `activate_format` once it has recognised the log as its own.
+    activates_format: bool = True
+    #: The node rejects commands from clients that start with these bytes, so that only members can
+    #: propose them. Empty if no commands are reserved.
+    reserved_prefix: bytes = b""
+
+    # These are for stores of the library that keep their state on disk.
+    #: Applies a whole batch, given as pairs of a command and its `Applied`. Returns a function that is
+    #: called in place of `apply` then, and gives the outcomes in the same order.
+    apply_all: Callable[[Sequence[tuple[bytes, Applied]]], Any] | None = None
+    #: Told how far the store is, before a snapshot is taken and after one was restored. The last entries
+    #: need not have been commands.
+    reached: Callable[[int], None] | None = None
+    #: Called when the node has ended, or could not start.
+    closed: Callable[[], Awaitable[None]] | None = None
+
+
+def _versions_of(store: object) -> tuple[tuple[int, str], ...]:
+    named = getattr(store, "applies_versions", None)
+    if named is None:
+        return ()
+    if not isinstance(named, (tuple, list)) or not named or not all(type(one) is int and one > 0 for one in named):
+        raise InvalidConfig(
+            f"store: {type(store).__name__}.applies_versions is {named!r}; name the versions in which it can apply commands, the oldest first: "
+            "applies_versions = (1, 2)",
+            field="store",
+            value=store,
+        )
+    return tuple((one, "") for one in named)
+
+
+def _method(store: object, name: str, needed: bool = True) -> Callable[..., Any] | None:
+    method = getattr(store, name, None)
+    if method is None and not needed:
+        return None
+    if not callable(method):
+        raise InvalidConfig(
+            f"store: {type(store).__name__} has no method {name}(); a store needs apply(bytes), snapshot() and restore(bytes)",
+            field="store",
+            value=store,
+        )
+    return method  # type: ignore[no-any-return]
+
+
+def _query_of(store: object) -> Callable[..., Any] | None:
+    """Returns the method that answers queries. A method `query` with other parameters is the program's
+    own, and nobody else can call it."""
+    method = getattr(store, "query", None)
+    if not callable(method):
+        return None
+    try:
+        signature = _introspect.signature(method)
+        signature.bind(b"")
+    except TypeError:
+        return None
+    except ValueError:
+        return method  # type: ignore[no-any-return]  # a function written in C may have no signature to check
+    said = next(iter(signature.parameters.values())).annotation
+    named = said if isinstance(said, str) else repr(said)
+    takes_bytes = said is inspect.Parameter.empty or any(one in named for one in ("bytes", "Buffer", "memoryview"))
+    return method if takes_bytes else None
+
+
+def _function(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns the function behind bound methods, partials, wrappers and callable objects."""
+    while True:
+        if isinstance(method, functools.partial):
+            method = method.func
+        elif hasattr(method, "__wrapped__"):
+            method = method.__wrapped__
+        elif inspect.ismethod(method):
+            method = method.__func__
+        elif not inspect.isroutine(method) and not inspect.isclass(method):
+            return type(method).__call__
+        else:
+            return method
+
+
+def takes_applied(apply: Callable[..., Any]) -> bool:
+    """Returns whether `apply` has a second positional parameter. `*args` does not count: a wrapper
+    with `*args` would be given an argument that the wrapped function does not expect."""
+    try:
+        parameters = _introspect.signature(apply).parameters.values()
+    except (TypeError, ValueError):
+        return False
+    positional = [p for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
+    return len(positional) >= 2
+
+
+def _check_call(store: object, name: str, method: Callable[..., Any] | None, arguments: tuple[str, ...]) -> None:
+    """Raises `InvalidConfig` if the method cannot be called with these arguments. This is checked
+    before the first command, because a command that no node can apply would stay in the log for
+    good."""
+    if method is None:
+        return
+    try:
+        signature = _introspect.signature(method)
+    except (TypeError, ValueError):
+        return  # a function written in C may have no signature to check
+    try:
+        signature.bind(*arguments)
+    except TypeError as error:
+        kind = type(store).__name__
+        raise InvalidConfig(
+            f"store: {kind}.{name}{signature} is called as {name}({', '.join(arguments)}): {error}; change its parameters",
+            field="store",
+            value=store,
+        ) from None
+
+
+def inspect_store(store: object) -> StoreMethods:
+    """Returns the methods of the store. Raises `InvalidConfig` if one is missing or cannot work."""
+    if inspect.isclass(store):
+        raise InvalidConfig(
+            f"store: {store.__name__} is a class; give an object: {store.__name__}()", field="store", value=store
+        )
+    of_the_library = getattr(store, "__raftify_methods__", None)
+    if of_the_library is not None:
+        return of_the_library()  # type: ignore[no-any-return]
+    apply = _method(store, "apply")
+    snapshot = _method(store, "snapshot")
+    restore = _method(store, "restore")
+    assert apply is not None and snapshot is not None and restore is not None
+    wants_applied = takes_applied(apply)
+    restore_chunks = _method(store, "restore_chunks", needed=False)
+    applied_index = _method(store, "applied_index", needed=False)
+    for name, method, arguments in (
+        ("apply", apply, ("command", "applied") if wants_applied else ("command",)),
+        ("snapshot", snapshot, ()),
+        ("restore", restore, ("snapshot",)),
+        ("restore_chunks", restore_chunks, ("chunks",)),
+        ("applied_index", applied_index, ()),
+    ):
+        _check_call(store, name, method, arguments)
+    body = _function(snapshot)
+    if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
+        raise InvalidConfig(
+            f"store: {type(store).__name__}.snapshot is a generator function: its body would read the state later, while it "
+            "changes; take a copy first and return an iterator over the copy",
+            field="store",
+            value=store,
+        )
+    return StoreMethods(
+        apply=apply,
+        wants_applied=wants_applied,
+        snapshot=snapshot,
+        restore=restore,
+        restore_chunks=restore_chunks,
+        applied_index=applied_index,
+        versions=_versions_of(store),
+        activates=getattr(store, "activates_versions", False) is True,
+        query=_query_of(store),
+    )
+
+
+def contiguous_bytes(value: object) -> bytes | None:
+    """Returns the bytes of a contiguous buffer, copied unless they are `bytes` already. Returns
+    None for anything else."""
+    if isinstance(value, bytes):
+        return value
+    try:
+        view = memoryview(value)  # type: ignore[arg-type]
+    except TypeError:
+        return None
+    with view:
+        return view.tobytes() if view.contiguous else None
+
+
+def command_bytes(value: object) -> bytes:
+    """Returns a command as the bytes that go into the log. Raises `InvalidArgument` if it is no
+    buffer."""
+    command = contiguous_bytes(value)
+    if command is None:
+        what = "one with gaps" if isinstance(value, memoryview) else type(value).__name__
+        raise InvalidArgument(f"a command is bytes or a contiguous buffer, not {what}; encode it first")
+    return command

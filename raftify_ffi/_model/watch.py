@@ -1,0 +1,123 @@
+"""`watch`: the answers to one query, whenever they change. `query` and `call` ask the same questions
+once.
+
+Whoever watches has an answer and asks for another one. The node replies when there is one, or after
+half a minute, and is asked again for as long as the program iterates. So nothing piles up for a
+program that is slow: it skips answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final, Generic, Protocol, TypeVar
+
+from .._errors import Closed, RaftError, Refused
+from .._ffi.event_queue import Answer
+from .._ffi.logs import raft_log
+from .._ffi.timeouts import Timeout
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+#: Asks a node, or a cluster: a query, the answer that is known already, and the timeout.
+Ask = Callable[[bytes, Answer | None, Timeout], Awaitable[Answer]]
+
+#: The seconds after which a node says that nothing has changed.
+_SPAN: Final = 30.0
+#: The least and the most seconds between two tries.
+_SOON: Final = 0.05
+_LATER: Final = 1.0
+
+
+class Question(Protocol[T_co]):
+    """A query with its arguments."""
+
+    def write(self) -> bytes: ...
+
+    def read(self, answer: bytes) -> T_co: ...
+
+    def asks_again(self, error: Refused) -> bool:
+        """Returns whether another question has to be written because of this refusal, or the same one
+        once more."""
+
+
+class Plain:
+    """A query that is bytes."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+
+    def write(self) -> bytes:
+        return self._data
+
+    def read(self, answer: bytes) -> bytes:
+        return answer
+
+    def asks_again(self, error: Refused) -> bool:
+        return False
+
+
+async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit: float | None) -> Answer:
+    """Asks until there is an answer, or until so many seconds have passed."""
+    begun = time.monotonic()
+    while True:
+        left = None if limit is None else max(0.0, begun + limit - time.monotonic())
+        try:
+            return await ask(question.write(), known, left)
+        except Refused as error:
+            if not question.asks_again(error) or (left is not None and left <= _SOON):
+                raise
+            if error.retryable:
+                await asyncio.sleep(_SOON)  # the cluster is just being founded
+
+
+class Watch(AsyncIterator[T], Generic[T]):
+    """The present answer to a query, and then another one whenever it has changed.
+
+    None is older than the one before, also if another node gives it. Answers in between are left out if
+    they follow each other quickly, or if the program takes its time. While no leader is there, it
+    waits. An exception does not end it: the next step goes on behind the last answer.
+    """
+
+    def __init__(self, ask: Ask, question: Question[T], timeout: float | None) -> None:
+        self._ask = ask
+        self._question = question
+        #: The deadline of the first answer.
+        self._timeout = timeout
+        self._is_patient = False
+        self._known: Answer | None = None
+
+    def __aiter__(self) -> Watch[T]:
+        return self
+
+    def _patient(self) -> Watch[T]:
+        """Makes the first answer wait through an outage as well, and returns this watch."""
+        self._is_patient = True
+        return self
+
+    async def __anext__(self) -> T:
+        known, pause = self._known, _SOON
+        while True:
+            try:
+                answer = await answer_to(self._ask, self._question, known, self._timeout if known is None else _SPAN)
+            except RaftError as error:
+                if not error.retryable or isinstance(error, (Closed, Refused)):
+                    raise
+                if known is None and not self._is_patient:
+                    raise
+                if known is None and pause == _SOON:  # the address may be wrong
+                    text = "a watch is waiting for the cluster, and keeps retrying: %s"
+                    raft_log.warning(text, error, extra={"node_id": None, "term": None})
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, _LATER)
+                continue
+            if known is None or answer.digest != known.digest:
+                return self._take(answer)
+            pause = _SOON
+
+    def _take(self, answer: Answer) -> T:
+        value = self._question.read(answer.data)
+        self._known = answer
+        return value

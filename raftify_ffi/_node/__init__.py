@@ -1,0 +1,1 @@
+"""`Raft`: a node, its lifecycle and its background work."""

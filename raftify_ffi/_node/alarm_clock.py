@@ -1,0 +1,107 @@
+"""The leader's word about how much time has passed, for the parts of a state that set alarms
+(`_replicated/timed.py`)."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from .._errors import ApplyError, Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
+from .._ffi.logs import raft_log
+from .._ffi.timeouts import DEFAULT
+from .._replicated.formats import prefix_for
+from .._replicated.machine import Machine
+from .._replicated.part_calls import Path, beginning_of
+from .._replicated.replicated import signature_of
+from .._replicated.timed import Timed, alarms_at
+from .._util.cancel_scope import within_seconds
+
+if TYPE_CHECKING:
+    from .raft import Raft
+
+#: The least number of seconds between two looks at the alarms.
+_REST: Final = 0.01
+#: The part of an alarm's time by which it may ring late, because it counts from the next word on.
+_LATE: Final = 0.1
+#: The most seconds without a word while alarms are set, unless a tenth of the time to the next one is
+#: longer. A new leader does not know what has passed since the last word.
+_UNTOLD: Final = 10.0
+#: The seconds until the next try after a failure.
+_AGAIN: Final = 1.0
+
+
+async def keep_time(raft: Raft[Any], machine: Machine) -> None:
+    """Lets alarms ring while this node leads. Returns when the node has ended."""
+    if not any(machine.timed.values()):
+        return
+    begun, begun_in = 0.0, 0
+    while not raft.is_finished():
+        try:
+            async with raft.leadership() as term:
+                if term != begun_in:  # after a failure the same term goes on
+                    begun, begun_in = time.monotonic(), term
+                await _lead(raft, machine, term, begun)
+        except LeadershipLost:
+            continue
+        except (Closed, Forked, FormatTooNew, MachineFailed):
+            return
+        except RaftError as error:
+            place = {"node_id": raft.node_id, "term": begun_in}
+            raft_log.debug("node %d: alarms wait: %s", raft.node_id, error, extra=place)
+            await asyncio.sleep(_AGAIN)
+
+
+async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> None:
+    """Tells each part of the time when its next alarm rings. All times are seconds since `begun`."""
+    #: When alarms were first seen that do not count yet, by the part.
+    noticed: dict[tuple[str, ...], float] = {}
+    while True:
+        machine.alarmed.clear()
+        looks: list[float] = []
+        for names in machine.timed[machine.interface.version] if machine.has_begun else ():
+            now = time.monotonic() - begun
+            when = _when(machine, names, term, now, noticed)
+            if when is not None and when <= now:
+                noticed.pop(names, None)
+                await _pass_time(raft, machine, names, term, now)
+            if when is not None:
+                looks.append(when)
+        wait = max(_REST, min(looks) - (time.monotonic() - begun)) if looks else None
+        try:
+            await within_seconds(wait, machine.alarmed.wait())
+        except asyncio.TimeoutError:
+            continue
+        await asyncio.sleep(_REST)  # many alarms may be set at once
+
+
+async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], term: int, now: float) -> None:
+    """Advances the clock of one part. The index is read in the same turn of the event loop as `now`."""
+    interface, method = machine.interface, Timed.pass_time
+    arguments = signature_of(method).write((term, now, machine.index), {})
+    if names:
+        beginning = beginning_of(interface.parts[".".join(names)].kind, interface.version, method.name)
+        entry = beginning + arguments + Path(names).data
+    else:
+        entry = interface.beginning(method.name) + arguments
+    try:
+        await raft._propose_once(prefix_for(method.formats, interface.format) + entry, DEFAULT)
+    except ApplyError as error:
+        # A call that was overtaken by a new version or library format was not applied, and is repeated.
+        if error.committed:
+            text = "node %d: an alarm has failed, and does not ring again: %s"
+            raft_log.error(text, raft.node_id, error, extra={"node_id": raft.node_id, "term": term})
+
+
+def _when(
+    machine: Machine, names: tuple[str, ...], term: int, now: float, noticed: dict[tuple[str, ...], float]
+) -> float | None:
+    """Returns when this part has to hear of the time. None if it has no alarms."""
+    alarms = alarms_at(machine.state, names)
+    left, when = alarms.next(), None
+    if left is not None:
+        when = min(left, max(_UNTOLD, _LATE * left)) + (alarms.told if alarms.term == term else 0.0)
+    if alarms.fresh:
+        counting = noticed.setdefault(names, now) + _LATE * alarms.shortest
+        when = counting if when is None else min(when, counting)
+    return when

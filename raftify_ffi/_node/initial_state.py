@@ -1,0 +1,136 @@
+"""The first state of a new cluster: its first leader writes the state of its own object into the
+log."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from .._errors import (
+    Closed,
+    Forked,
+    FormatTooNew,
+    InvalidConfig,
+    LeadershipLost,
+    MachineFailed,
+    ProposalTooLarge,
+    RaftError,
+    RaftTimeout,
+    plain_copy,
+)
+from .._ffi.library import lib
+from .._ffi.logs import raft_log
+from .._ffi.timeouts import Timeout, seconds
+from .._replicated.machine import Machine
+from .wait_reason import awaited
+
+if TYPE_CHECKING:
+    from .._model.status import Status
+    from .lifecycle import RunningNode
+    from .raft import Raft
+
+#: The seconds until the first state is proposed once more.
+_AGAIN: Final = 0.1
+
+
+async def found(raft: Raft[Any], machine: Machine) -> None:
+    """Writes the first state if this node leads a cluster that has none. Returns when there is a
+    state, when the program is too old for the cluster, or when the node has ended."""
+    if machine.has_begun:
+        return
+    parts = [asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(_write(raft, machine))]
+    try:
+        await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for part in parts:
+            part.cancel()
+        await asyncio.gather(*parts, return_exceptions=True)
+
+
+async def _write(raft: Raft[Any], machine: Machine) -> None:
+    while not raft.is_finished():
+        said = ""
+        try:
+            async with raft.leadership() as term:
+                await raft._caught_up()  # what others have written before is applied here then
+                if machine.has_begun:
+                    return
+                versions = raft.status.versions
+                if versions is not None and versions.in_force != machine.interface.version:
+                    said = (
+                        f"the cluster begins with version {versions.in_force} of {machine.interface.name}, because a member knows no later one; "
+                        f"start the new program on all of them, then: raftify_cli version set ADDR {versions.in_force + 1}"
+                    )
+                # A command of an unknown peer in this term keeps nobody from beginning. A log of
+                # earlier terms was written by another program.
+                elif machine.foreign is None or machine.foreign.term >= term:
+                    if machine.problems:
+                        raise _rejection(machine)
+                    await raft.propose(machine.first)
+                    return
+                else:
+                    said = (
+                        f"the command at index {machine.foreign.index} of this log is of another program, so "
+                        f"{machine.interface.cls.__name__} does not begin in it; give it a directory of its own"
+                    )
+        except (Closed, Forked, FormatTooNew, MachineFailed):
+            return
+        except LeadershipLost:
+            continue
+        except InvalidConfig as error:
+            said = str(error)
+            machine.rejected.set(error)
+        except ProposalTooLarge as error:
+            said = (
+                f"the first state of {machine.interface.cls.__name__} is one entry of the log: {error}; begin with a smaller one, and let "
+                "commands add the rest"
+            )
+        except RaftError as error:
+            machine.obstacle = str(error)  # a majority that is away, most of all: others tell of it
+        if said and said != machine.obstacle:
+            machine.obstacle = said
+            raft_log.error("node %d: %s", raft.node_id, said, extra={"node_id": raft.node_id, "term": None})
+        await asyncio.sleep(_AGAIN)
+
+
+def _rejection(machine: Machine) -> InvalidConfig:
+    text = f"store: cannot bootstrap a cluster with {machine.interface.cls.__name__}: {machine.problems[0]}"
+    return InvalidConfig(text, field="store", value=machine.state)
+
+
+async def first_state(node: RunningNode, machine: Machine, timeout: Timeout, status: Callable[[], Status]) -> Timeout:
+    """Waits until calls have a state to work on, and returns what is left of the timeout. Raises if
+    the node ends before that, or if its program is too old for the cluster."""
+    if machine.has_begun:
+        return timeout
+    limit = seconds(timeout, node.request_timeout)
+    since = time.monotonic()
+    begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
+    rejected = asyncio.ensure_future(machine.rejected.wait())
+    # The library answers this at once if the program is too old.
+    serves = asyncio.ensure_future(node.request(lib.raftify_read, timeout=limit, default=node.request_timeout))
+    try:
+        await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
+        if serves.done() and isinstance(error := serves.exception(), FormatTooNew):
+            raise error
+        left = None if limit is None else max(0.0, since + limit - time.monotonic())
+        await asyncio.wait([begun, ended, rejected], timeout=left, return_when=asyncio.FIRST_COMPLETED)
+        if ended.done():
+            raise plain_copy(ended.result() or Closed(f"{node.name} is closed"))
+        if not begun.done():
+            if rejected.done():
+                raise plain_copy(rejected.result())
+            name = machine.interface.cls.__name__
+            reason = machine.obstacle or f"no leader has written the first state of {name} yet"
+            if not machine.obstacle and (now := status()).leader_id is None:
+                reason += f": {awaited(now, {})}"
+            elif not machine.obstacle and machine.problems:
+                reason += f": {machine.problems[0]}"
+            raise RaftTimeout(f"{node.name}: not within {limit:g} s: {reason}", retryable=True)
+    finally:
+        for waiting in (begun, ended, rejected, serves):
+            waiting.cancel()
+        await asyncio.gather(serves, return_exceptions=True)
+    return None if limit is None else max(0.0, since + limit - time.monotonic())

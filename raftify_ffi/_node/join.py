@@ -1,0 +1,99 @@
+"""The way in which a new node joins a running cluster: with an id that the cluster has reserved for
+it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import TypeVar
+
+from .._client.client import RaftServiceClient
+from .._errors import InvalidArgument, MembershipError
+from .._ffi.logs import raft_log
+from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._model.address import checked_address, checked_node_id
+from .._model.config import Config
+from .._model.peers import Peers
+from .._model.status import Status
+from .._model.ticket import ClusterJoinTicket
+from .._model.tls import TlsConfig
+from .raft import Raft
+
+S = TypeVar("S")
+
+
+async def request_id(addrs: Sequence[str], timeout: Timeout, tls: TlsConfig | None) -> ClusterJoinTicket:
+    if not addrs:
+        raise InvalidArgument("request_id takes (peer_addr) or (raft_addr, peer_addr, …)")
+    raft_addr = checked_address(addrs[0], "raft_addr") if len(addrs) > 1 else ""
+    async with RaftServiceClient.connect(*addrs[1:] or addrs, tls=tls) as client:
+        return await client.reserve_id(raft_addr, timeout=timeout)
+
+
+async def join_cluster(
+    kind: type[Raft[S]],
+    raft_addr: str,
+    store: S,
+    cfg: Config | None,
+    seeds: Sequence[str],
+    timeout: Timeout,
+    replace: int | None,
+) -> Raft[S]:
+    """Reserves an id, starts the node and joins it, in the place of the member `replace` if one is
+    named. Returns the running member, which is an object of the class `kind`."""
+    if isinstance(seeds, str):
+        raise InvalidArgument(f"seeds={seeds!r}: give a list of addresses: seeds=[{seeds!r}]")
+    # The arguments are checked before an id is used up.
+    config = kind(1, raft_addr, store, cfg, Peers()).config
+    if replace is not None:
+        checked_node_id(replace, "replace")
+    limit = seconds(timeout, config.conf_change_request_timeout)
+    deadline = None if limit is None else time.monotonic() + limit
+
+    def left() -> float | None:
+        return None if deadline is None else max(0.0, deadline - time.monotonic())
+
+    async with RaftServiceClient.connect(*seeds, tls=config.tls) as client:
+        ticket = await client.reserve_id(raft_addr, timeout=left())
+        if replace is not None and ticket.reserved_id == replace:
+            # The lost member had this very address. Its id is spent with its directory.
+            ticket = await client.reserve_id(timeout=left())
+        members = await client.status(timeout=left())
+    if ticket.reserved_id in (*members.voters, *members.learners):
+        replace = None  # this call was made before, and the node is a member since
+    elif replace is not None and replace not in (*members.voters, *members.learners):
+        raise MembershipError(
+            f"replace={replace}: no member has this id; the members are {sorted((*members.voters, *members.learners))}",
+            committed=False,
+        )
+    else:
+        _warn_of_absent(members, replace)
+    # The peers are contacts only. If they had the node's own address, an empty directory would
+    # count as that of an initial member.
+    contacts = {
+        node_id: addr for node_id, addr in ticket.peers.items() if node_id != ticket.reserved_id and addr != raft_addr
+    }
+    raft = kind(ticket.reserved_id, raft_addr, store, config, Peers(contacts))
+    try:
+        await raft._start(left())
+        if replace is not None:
+            async with RaftServiceClient.connect(*seeds, tls=config.tls) as client:
+                await client.members.replace(replace, raft.node_id, raft.addr, timeout=left())
+        await raft.join(ticket, timeout=DEFAULT if timeout is DEFAULT else left())
+    except BaseException:
+        await raft.close()
+        raise
+    return raft
+
+
+def _warn_of_absent(members: Status, replaced: int | None) -> None:
+    """Writes into the log which voters are away. They go on counting, so with each new member more of
+    the others are needed for a majority."""
+    for node_id in members.voters:
+        peer = members.peers.get(node_id)
+        if peer is not None and not peer.connected and node_id != replaced:
+            raft_log.warning(
+                "node %d (%s) is away, and goes on counting as a voter beside the new node; if it is lost, remove it: raftify_cli "
+                "member remove %s %d; the next time join_cluster(replace=%d) does both in one step",
+                node_id, peer.addr, members.addr, node_id, node_id,
+            )  # fmt: skip

@@ -1,0 +1,109 @@
+"""`async with raft.leadership() as term:` – a block of code that runs while this node leads.
+
+The block begins when the node has become the leader, and is cancelled when the node has lost the
+leadership. Whoever acts on behalf of the leader passes the term on, so that others can refuse an
+older leader.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from types import TracebackType
+
+from .._errors import Closed, InvalidArgument, LeadershipLost, RaftTimeout
+from .._model.events import Event, EventStream, LeaderChanged, RoleChanged
+from .._model.reentrancy import refuse_inside_store
+from .._model.status import Role
+from .._util.cancel_scope import CancelScope
+from .lifecycle import RunningNode
+
+
+class Leadership:
+    """The context manager that `Raft.leadership` returns: `async with raft.leadership() as term:`.
+
+    It waits until this node leads, and gives the block the term of the leadership. If the
+    leadership is lost, the block is cancelled and `LeadershipLost` is raised. If the block raises
+    an exception of its own, that one is raised instead. If the program itself cancels the task,
+    that cancel passes through.
+
+    A node learns late that it has lost the leadership, so two nodes may believe for a moment that
+    they lead. So this alone is no lock. Use the term as a fencing token: pass it on with everything
+    that the block does, and let the receiver refuse a lower term than it has seen.
+    """
+
+    def __init__(self, node: Callable[[], Awaitable[RunningNode]], timeout: float | None = None) -> None:
+        self._node_of = node
+        self._timeout = timeout
+        self._stream: EventStream | None = None
+        self._scope: CancelScope | None = None
+        self._is_used = False
+        self._term = 0
+
+    async def __aenter__(self) -> int:
+        refuse_inside_store("leadership()")
+        if self._is_used:
+            raise InvalidArgument(
+                "this leadership() is waited for, or held, already; ask for one of your own: raft.leadership()"
+            )
+        self._is_used = True
+        try:
+            return await self._lead(await self._node_of())
+        except BaseException:
+            self._is_used = False
+            raise
+
+    async def _lead(self, node: RunningNode) -> int:
+        events = node.event_stream()
+        deadline = None if self._timeout is None else time.monotonic() + self._timeout
+        while True:
+            events.limit(None if deadline is None else max(0, deadline - time.monotonic()))
+            try:
+                await anext(events)
+            except StopAsyncIteration:
+                break
+            except RaftTimeout:
+                raise RaftTimeout(
+                    f"{node.name} did not become the leader within {self._timeout:g} s", retryable=True
+                ) from None
+            status = node.status()
+            if status.role is Role.LEADER:
+                self._term = status.term
+                # There is no await between this look at the status and the beginning of the watch.
+                # So no loss can fall between them.
+                self._scope = CancelScope()
+                self._stream = node.event_stream(self._on_event)
+                again = node.status()
+                if again.role is Role.LEADER and again.term == self._term:
+                    return self._term
+                self._stream = None
+        raise Closed(f"{node.name} was closed")
+
+    def _on_event(self, event: Event | None) -> None:
+        match event:
+            case None:
+                pass
+            case RoleChanged(term=term, role=role) if role is Role.LEADER and term == self._term:
+                return
+            case LeaderChanged(term=term) if term <= self._term:
+                # The election of this node is announced after it was seen in the status. Another
+                # leader would have a higher term.
+                return
+            case RoleChanged(term=term) if term < self._term:
+                return
+            case RoleChanged() | LeaderChanged():
+                pass
+            case _:
+                return
+        if self._stream is not None and self._scope is not None:
+            self._scope.cancel("leadership lost")
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._stream = None
+        scope, self._scope, self._is_used = self._scope, None, False
+        if scope is not None and scope.ends(kind):
+            raise LeadershipLost(
+                f"no longer the leader of term {self._term}; what the body did last may or may not count"
+            ) from error

@@ -1,0 +1,475 @@
+"""One run of a node: how it starts, serves its store, and ends.
+
+1. The start is a task of its own. It asks the store for its index, opens the node in the library on a
+   thread, makes the applier, and waits until the node listens.
+2. While the node runs, its records go to the applier and to the streams of events. The calls that
+   others make of it are in `requests.py`.
+3. The library is asked to end the node, or ends it by itself. Its CLOSED record is the last one. Then
+   the store's method may end, the node is freed, and those that wait are told.
+
+The node lives on its home loop, the event loop on which `run()` was called. The bridge of that loop
+holds it until it has ended. If that loop stands still or is gone, the node is ended without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import warnings
+from collections.abc import Mapping
+from typing import Final
+
+from .._apply.applier import Applier
+from .._apply.queries import Queries
+from .._apply.query_threads import QueryThreads
+from .._apply.replies import text_of
+from .._bridge.cross_loop import stands_still
+from .._bridge.open_node import Opening
+from .._bridge.proposals import Outboxes
+from .._errors import ApplyError, Closed, MachineFailed, RaftError, Removed, error_from_json
+from .._ffi.event_queue import Record
+from .._ffi.library import lib
+from .._ffi.logs import LEVEL_LOOK, hand_over, level_name, loggers_of
+from .._ffi.pointer import Pointer
+from .._model.config import Config
+from .._model.events import event_from_json
+from .._model.native_config import checked
+from .._model.reentrancy import as_store
+from .._model.status import Role
+from .._model.store import StoreMethods
+from .._model.store_requests import ApplyRequest, RestoreRequest, SnapshotRequest
+from .._telemetry.tracing import ApplySpans
+from .._util.threads import EXIT_TIMEOUT, in_thread, tell
+from .requests import NodeCalls
+
+_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
+_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
+_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
+_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
+_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
+_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
+_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
+_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
+
+#: After the deadline of a close, the library is waited for so many seconds more.
+_CLOSE_SLACK: Final = 2.0
+
+
+class RunningNode(NodeCalls):
+    """One run of a node, from its start to its end."""
+
+    def __init__(
+        self,
+        node_id: int,
+        addr: str,
+        methods: StoreMethods,
+        config: Config,
+        peers: Mapping[int, str] | None,
+        logger: object = None,
+    ) -> None:
+        super().__init__(node_id, addr, config.request_timeout)
+        self._methods = methods
+        self._config = config
+        self._peers = peers
+        self._loggers = loggers_of(logger)
+        #: The lowest level of the records that the library makes.
+        self._level = level_name(self._loggers)
+
+        # The start.
+        #: Whether the task that starts the node has begun.
+        self._begun = False
+        #: Done when the node listens. If it ends before that, this has the error.
+        self._ready: asyncio.Future[None] = self.home.create_future()
+        #: The exception with which the start failed.
+        self.failure: BaseException | None = None
+        #: Whether the caller of the start has given up waiting for it.
+        self.given_up = False
+
+        #: Makes the spans of `apply`. Set before the start begins, if somebody wants them.
+        self.spans: ApplySpans | None = None
+
+        # The task that serves the store.
+        self._applier_task: asyncio.Task[None] | None = None
+        self._applier_done = asyncio.Event()
+        self._queries: Queries | None = None
+
+        # The end.
+        #: Whether the node was asked to end.
+        self._closing = False
+        #: The seconds that a method of the store has to end after that.
+        self._grace = config.request_timeout
+        #: Whether the end has begun, and the task that finishes it.
+        self._finishing = False
+        self._finisher: asyncio.Task[None] | None = None
+        #: Whether the directory was released without the home loop. The home loop does the rest if
+        #: it ever runs again.
+        self._released = False
+
+        self.bridge.enter(self)
+        self._starting = self.home.create_task(self._start())
+        self._starting.add_done_callback(self._started)
+        self.bridge.keep(self._starting)
+
+    # ---- start ---------------------------------------------------------------------------------------------------------------------------
+
+    async def _start(self) -> None:
+        """Starts the node, and returns once it listens."""
+        self._begun = True
+        self.bridge.sources.starts()
+        try:
+            pointer = await self._open()
+        except BaseException as error:
+            self.failure = error
+            self.bridge.sources.started()
+            # After a close, the callers that wait for the end are told of no error.
+            await self._end(error if isinstance(error, RaftError) and not self._closing else None)
+            raise
+        self._pointer = pointer
+        self._begin_to_serve(pointer)
+        self.bridge.sources.attach(pointer.number, self)
+        self.bridge.sources.started()
+        self._follow_levels()
+        if self._closing:
+            self.begin_close(0)
+        await self._ready
+        if self._closing:
+            raise self._closed_while_it_started()
+
+    async def _open(self) -> Pointer:
+        """Opens the node in the library. From then on it holds its directory."""
+        applied_index = await self._applied_index()
+        if self._closing:
+            raise self._closed_while_it_started()
+        bridge = self.bridge
+        opening = Opening(
+            bridge.runtime,
+            bridge.queue.raw,
+            self._config,
+            self.node_id,
+            self.addr,
+            self._peers,
+            applied_index,
+            self._level,
+            self._methods,
+        )
+        raw = await bridge.open(opening)
+        return Pointer(raw, lib.raftify_node_number(raw), self.name)
+
+    def _follow_levels(self) -> None:
+        """Tells the library which records are wanted, as long as the node runs: a program may change the
+        level of its loggers at any time."""
+        if self._finishing or self._pointer is None:
+            return
+        level = level_name(self._loggers)
+        if level != self._level:
+            text = level.encode()
+            try:
+                self._pointer.call(lib.raftify_node_set_log_level, text, len(text))
+            except RaftError:
+                return  # the node has ended
+            self._level = level
+        self.home.call_later(LEVEL_LOOK, self._follow_levels)
+
+    async def _applied_index(self) -> int | None:
+        """Returns the applied index of a store that keeps its state on disk by itself, and None for
+        a store that starts empty."""
+        method = self._methods.applied_index
+        if method is None:
+            return None
+        return int(checked("store.applied_index()", "count", await as_store(method)))
+
+    def _started(self, task: asyncio.Task[None]) -> None:
+        error = None if task.cancelled() else task.exception()
+        if error is None or isinstance(error, RaftError):
+            self._opened.set(error if not task.cancelled() else self._closed_while_it_started())
+        else:
+            failed = Closed(f"{self.name} did not start: {text_of(error)}")
+            failed.__cause__ = error
+            self._opened.set(failed)
+        if task.cancelled() and not self._begun:
+            # The event loop ends before the start has begun. The bridge is taken down when the
+            # closed loop is found.
+            self.events.end(None)
+            self.ended.set(None)
+
+    def _closed_while_it_started(self) -> Closed:
+        return Closed(f"{self.name} was closed while it started")
+
+    async def start(self) -> None:
+        """Returns once the node has restored its snapshot and listens. If this call is cancelled,
+        the start goes on; `give_up` ends it."""
+        # Not `asyncio.shield`: since Python 3.14, it logs the error of a start that was given up.
+        await asyncio.wait([self._starting])
+        self._starting.result()
+
+    async def give_up(self) -> None:
+        """Closes what was started so far, and waits for that as long as a call may take. So a
+        caller that tries again finds the directory free."""
+        self.given_up = True
+        if not self.ended.is_set():
+            self._closing = True
+            self.begin_close(0)
+            try:
+                await self.ended.wait(self.request_timeout)
+            except asyncio.TimeoutError:
+                pass  # the disk may be slow: the node goes on closing
+
+    # ---- the store -----------------------------------------------------------------------------------------------------------------------
+
+    def _begin_to_serve(self, pointer: Pointer) -> None:
+        """Makes the applier, and starts the task that runs it."""
+        self.applier = Applier(
+            pointer,
+            self.node_id,
+            self._methods,
+            self._config.on_apply_error == "stop",
+            self.bridge.waiters,
+            held_index=json.loads(self._status_text()).get("held_index", 0),
+            on_progress=self._progress.set,
+            log=self._loggers["raft"],
+            durations=self.measures.apply,
+            spans=self.spans,
+        )
+        if self._methods.query_on_thread:
+            patience, turns = self._config._hung_program(), self.applier.turns
+            turns.read_on(QueryThreads(self.node_id, patience, turns, self._loggers["raft"]))
+        self._queries = Queries(pointer, self.node_id, self._methods.query, self.applier, self._loggers["raft"])
+        self._applier_task = self.applier.start(self._serve_store(self.applier))
+        self.bridge.keep(self._applier_task)
+
+    async def _serve_store(self, applier: Applier) -> None:
+        """Runs the applier until the node ends. If the applier ends first, this closes the node,
+        because nobody would apply commands any more."""
+        try:
+            await applier.run()
+        except asyncio.CancelledError:
+            self._applier_done.set()
+            if not self._finishing:
+                await self._end_with_loop()
+            raise
+        except BaseException as error:
+            applier.failed(error)
+            if not isinstance(error, Exception):
+                raise
+        finally:
+            self._applier_done.set()
+            if applier.fault is not None and not applier.fault_told:
+                self.begin_close(1000)
+
+    async def _end_with_loop(self) -> None:
+        """Ends the node because the program cancels every task of the event loop, so the loop is
+        ending."""
+        self.begin_close(1000)
+        try:
+            await self.ended.wait()
+            if self._finisher is not None:
+                # Otherwise the event loop would be closed while the finisher still runs.
+                await asyncio.wait([self._finisher])
+        finally:
+            # This is the last step, because it raises where warnings are errors.
+            warnings.warn(
+                f"{self.name}: its event loop ended under it; it was closed; call close() first",
+                ResourceWarning,
+                stacklevel=1,
+            )
+
+    # ---- records of the queue ------------------------------------------------------------------------------------------------------------
+
+    def on_record(self, record: Record) -> None:
+        token, index, _, data, _, kind, status, count, version = record
+        if kind == _LOG:
+            hand_over(data, self._loggers)
+            return
+        applier = self.applier
+        if applier is None:
+            return
+        if kind == _APPLY:
+            # The record ends with the format if the store supports more than one.
+            format = int.from_bytes(data[-4:], "little") if self._methods.format > 1 else 1
+            applier.put(ApplyRequest(token, count, data, version, index, format), self.bridge.turn)
+        elif kind == _QUERY:
+            assert self._queries is not None
+            if count and self._methods.watched is not None:
+                self._methods.watched.add(token, data)
+            self._queries.put(token, data)
+        elif kind == _NOTICE:
+            self.events.publish(event_from_json(data))
+            self._progress.set()
+        elif kind == _SNAPSHOT:
+            applier.put(SnapshotRequest(token, index), self.bridge.turn)
+        elif kind == _RESTORE:
+            applier.put(RestoreRequest(token, index), self.bridge.turn)
+        elif kind == _CLOSED:
+            self._on_closed(error_from_json(data or {"code": status}) if status != 0 else None)
+        elif kind == _COMPLETION and status == 0:
+            self.addr = json.loads(data)["addr"]
+            if not self._ready.done():
+                self._ready.set_result(None)
+
+    def completed_with(self, error: RaftError) -> RaftError:
+        if isinstance(error, ApplyError) and error.index is not None and self.applier is not None:
+            error.__cause__ = self.applier.raised.pop(error.index, None)
+        self.measures.failed(error)
+        return error
+
+    # ---- end -----------------------------------------------------------------------------------------------------------------------------
+
+    def begin_close(self, timeout_ms: int) -> None:
+        """Asks the library to end the node. The CLOSED record that follows does the rest. May be
+        called from any thread."""
+        self._closing = True
+        pointer = self._pointer
+        if pointer is None:
+            return
+        if timeout_ms >= 0:
+            self._grace = timeout_ms / 1000
+        try:
+            with pointer as node:
+                lib.raftify_node_close(node, timeout_ms)
+        except RaftError:
+            return  # the node has ended already
+        if timeout_ms != -1:
+            wait = (timeout_ms / 1000 if timeout_ms >= 0 else self._grace) + _CLOSE_SLACK
+            tell(self.home, lambda: self.home.call_later(wait, self._on_closed, None))
+
+    def _on_closed(self, error: RaftError | None) -> None:
+        if self._finishing:
+            return
+        self._finishing = True
+        self._finisher = self.home.create_task(self._finish(error))
+        self.bridge.keep(self._finisher)
+
+    async def _finish(self, error: RaftError | None) -> None:
+        """Finishes the end of the node once the library sends nothing more: lets the store's method
+        end, frees the node, and tells those that wait for the end."""
+        applier, pointer = self.applier, self._pointer
+        assert applier is not None and pointer is not None
+        try:
+            error = self._reason_of_end(applier, error)
+            await self._stop_store(applier)
+            await in_thread(lambda: pointer.retire(lib.raftify_node_free))
+        except asyncio.CancelledError:
+            # The event loop ends in the middle of this, so the rest is done without waiting.
+            self.close_hard()
+            raise
+        finally:
+            self.bridge.sources.detach(pointer.number)
+            await self._end(error)
+
+    def _reason_of_end(self, applier: Applier, error: RaftError | None) -> RaftError | None:
+        """Returns the error that ended the node, or None after a close, and keeps the last status."""
+        if error is None and applier.fault is not None:
+            error = MachineFailed(
+                f"{self.name} was stopped: its store was not served any more: {text_of(applier.fault)}"
+            )
+        if error is not None:
+            error.__cause__ = applier.fault
+        last = self._keep_last_status(error)
+        if error is None and not self._closing and last.role is Role.REMOVED:
+            # Nobody has closed the node, so `terminate_on_remove` has ended it.
+            error = Removed(f"{self.name} was removed from its cluster, and terminate_on_remove is set", committed=None)
+        return error
+
+    async def _stop_store(self, applier: Applier) -> None:
+        """Lets the method of the store that is half way end, and cancels it if that takes too long."""
+        task = self._applier_task
+        assert task is not None
+        applier.stop()
+        if not self._applier_done.is_set():
+            await asyncio.wait([asyncio.ensure_future(self._applier_done.wait())], timeout=self._grace)
+            if not self._applier_done.is_set():
+                task.cancel()
+                await asyncio.wait([task], timeout=self._grace)
+        await applier.snapshots.stopped(self._grace)
+        if self._queries is not None:
+            await self._queries.stop(self._grace)
+
+    async def _end(self, error: RaftError | None) -> None:
+        self._finishing = True
+        self.events.end(error)
+        if not self._ready.done():
+            if self._pointer is None:
+                self._ready.cancel()  # `_start` raises its own error
+            else:
+                self._ready.set_exception(error or self._closed_while_it_started())
+        try:
+            if self._methods.closed is not None:
+                await self._methods.closed()
+        finally:
+            try:
+                await self.bridge.leave(self, lambda: self.ended.set(error))
+            finally:
+                self.ended.set(error)
+            self._progress.set()
+
+    # ---- end without the home loop -------------------------------------------------------------------------------------------------------
+
+    @property
+    def is_over(self) -> bool:
+        """Whether nothing is left of the node, or everything is done that a loop other than the
+        home loop can do."""
+        return self.ended.is_set() and not (self._released and asyncio._get_running_loop() is self.home)
+
+    async def closed(self, limit: float | None) -> None:
+        """Waits after `begin_close` until nothing is left of the node. If the home loop stands
+        still, it is waited for no longer than the limit. Then the directory is released without it,
+        and the home loop does the rest when it runs again."""
+        other = self.bridge.watch(asyncio.get_running_loop())
+        if other is None:
+            await self.ended.wait()
+            if self._released:
+                self._on_closed(None)
+                if self._finisher is not None:
+                    await asyncio.wait([self._finisher])
+            return
+        while True:
+            try:
+                await self.ended.wait(limit)
+                return
+            except asyncio.TimeoutError:
+                if await other.home_runs():
+                    continue
+            if self._pointer is None:
+                raise stands_still(self.home, limit or 0, None)
+            await in_thread(self._release)
+
+    def _release(self) -> None:
+        """Releases the directory, on a thread of its own, whatever the home loop does. Its next user
+        may have the files of the store, too, so nothing more is applied here."""
+        self._released = True
+        if self.applier is not None:
+            self.applier.begin_nothing_more()
+        said = f"{self.name}: closed without the event loop on which it was started, which stands still"
+        self._loggers["raft"].warning(said, extra={"node_id": self.node_id, "term": None})
+        if self._pointer is not None:
+            self._pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT)
+        self._over_without_home()
+
+    def close_hard(self) -> bool:
+        self._closing = self._finishing = True
+        pointer = self._pointer
+        freed = True
+        if pointer is not None:
+            try:
+                with pointer as node:
+                    lib.raftify_node_close(node, 0)
+            except RaftError:
+                pass
+            freed = pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT)
+        if self.applier is not None and self.applier.turns.threads is not None:
+            self.applier.turns.threads.end_threads()
+        self._over_without_home()
+        return freed
+
+    def _over_without_home(self) -> None:
+        """Tells those that wait for the events, the end or the start of the node. They are on other
+        event loops, and the home loop may be closed."""
+        self.events.end_from_anywhere()
+        self.ended.set(None)
+        self._opened.set(self._closed_while_it_started())
+
+    def forked(self) -> None:
+        self.outboxes, self.once_outboxes = Outboxes(), Outboxes()
+        self.readers = None
+        if self._pointer is not None:
+            self._pointer.abandon_in_child()

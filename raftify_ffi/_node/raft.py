@@ -1,0 +1,895 @@
+"""`Raft`: one node of a Raft cluster, as a Python program uses it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
+
+from .._bridge.proposals import outcomes_of
+from .._client.abandoned_batches import AbandonedBatches
+from .._errors import (
+    Closed,
+    InvalidArgument,
+    InvalidConfig,
+    NoLeader,
+    RaftError,
+    RaftTimeout,
+    plain_copy,
+)
+from .._ffi.event_queue import Answer, query_arguments
+from .._ffi.library import lib
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._legacy.aliases import also
+from .._legacy.eraftpb import checked_message, encode_message
+from .._legacy.messages import Message
+from .._model.address import checked_address, checked_node_id
+from .._model.config import Config
+from .._model.events import EventStream
+from .._model.members import Change, MemberChanges, native_changes
+from .._model.native_config import checked
+from .._model.peers import checked_peers, learners_of
+from .._model.reentrancy import inside_store, refuse_inside_store
+from .._model.status import Role, SnapshotInfo, Status
+from .._model.store import Buffer, command_bytes, inspect_store
+from .._model.ticket import ClusterJoinTicket, checked_tickets
+from .._model.tls import TlsConfig
+from .._model.watch import Question, Watch
+from .._replicated.methods import Method, P, Query, R
+from .._replicated.part_calls import NodeAt, Path
+from .._replicated.query_calls import question_of
+from .._telemetry.metrics import metrics_of
+from .._telemetry.tracing import trace_proposals
+from .._util.cancel_scope import within_seconds
+from .call import Within, call_member, machine_of
+from .initial_state import first_state
+from .leadership import Leadership
+from .lifecycle import RunningNode
+from .read import Read, run_reader
+from .rollout import tend
+from .voter_replacement import replace_lost_voters
+from .wait_reason import awaited
+
+if TYPE_CHECKING:
+    from .legacy_handle import RaftNode
+
+S = TypeVar("S")
+T = TypeVar("T")
+
+
+class Raft(Generic[S]):
+    """One node of a Raft cluster, which keeps your `store` the same as on all other nodes.
+
+    Build the object anywhere, also before an event loop runs. Start the node with `await
+    raft.run()` or `async with raft:`. The event loop that does so becomes the node's home loop: the
+    methods of your store are called there. Coroutines on other event loops may call the node, too.
+    A call from a thread without a running event loop raises `RuntimeError`.
+
+    Every call that waits takes `timeout=` in seconds. `None` means no limit. Without the argument
+    the call's default applies. Every call may be cancelled at any time: the node is not harmed, but
+    nobody can say then whether the command was done.
+
+    Failures are raised as `RaftError`. Its `committed` says what is known about the command, and
+    its `retryable` says whether it is safe and useful to try again.
+    """
+
+    def __init__(
+        self,
+        node_id: int,
+        raft_addr: str,
+        store: S,
+        config: Config | None = None,
+        peers: Mapping[int, str] | None = None,
+    ) -> None:
+        self._node_id = checked_node_id(node_id)
+        self._raft_addr = checked_address(raft_addr, "raft_addr")
+        if config is not None and not isinstance(config, Config):
+            raise InvalidConfig(f"cfg: {config!r} is not a Config", field="cfg", value=config)
+        self._config = config or Config()
+        self._config.validate()
+        self._store = store
+        #: The machine that keeps the state if the store derives from `Replicated`.
+        self._machine = machine_of(store)
+        self._methods = inspect_store(store) if self._machine is None else self._machine.methods()
+        self._peers = checked_peers(peers if peers is not None else self._config.initial_peers)
+        if self._peers and node_id in self._peers and len(learners_of(self._peers)) == len(self._peers):
+            raise InvalidConfig(
+                f"peers: {self._peers!r} has only learners, and nobody could ever lead them; one at least must be a voter",
+                field="peers",
+                value=peers,
+            )
+        self._running: RunningNode | None = None
+        self._closed = False
+        self._join_ticket: ClusterJoinTicket | None = None
+        self._logger: object = None
+        self._starting: asyncio.Task[None] | None = None
+        #: The task of a node whose store derives from `Replicated` (`rollout.py`).
+        self._tending: asyncio.Task[None] | None = None
+        self._abandoned = AbandonedBatches()
+        #: The task that replaces lost voters, if the settings say so.
+        self._replacing: asyncio.Task[None] | None = None
+
+    #: Whether `run()` returns only when the node has ended, as on a node that `bootstrap` made.
+    #: Otherwise `run()` returns once the node runs.
+    _run_to_the_end = False
+
+    # The next methods have a type variable of their own, because some type checkers know nothing of
+    # that of the class in `Raft.build(…)`.
+
+    @classmethod
+    @also(addr="raft_addr", fsm="store", config="cfg", initial_peers="peers")
+    def build(
+        cls,
+        node_id: int,
+        raft_addr: str,
+        store: T,
+        cfg: Config | None = None,
+        peers: Mapping[int, str] | None = None,
+    ) -> Raft[T]:
+        """Returns a new node, which does not run yet. `run()` or `async with` starts it.
+
+        If the directory of the node (`cfg.log_dir`) holds data, the node resumes as the member that
+        it was, whatever `peers` says. If the directory is empty, `peers` (ids and addresses)
+        decides:
+
+        - `peers` has this node and others: the node is one of the initial members of a new cluster.
+        - `peers` has only this node: the node founds a cluster of one.
+        - `peers` has only other nodes: the node waits until it is joined to a cluster. The peers
+          are its contacts.
+        - `peers` is None: the node with id 1 founds a cluster of one. A node with any other id
+          waits until it is joined.
+
+        All initial members have to be given the same `peers`. Initial members are voters. A member
+        given as `Peer(addr, InitialRole.LEARNER)` begins as a learner: it receives the log but has
+        no vote until `members.promote` gives it one.
+
+        Raises `InvalidConfig` or `InvalidArgument` if an argument cannot work.
+        """
+        return cast("type[Raft[T]]", cls)(node_id, raft_addr, store, cfg, peers)
+
+    @classmethod
+    @also(addr="raft_addr")
+    def bootstrap(
+        cls, node_id: int, raft_addr: str, fsm: T, config: Config | None = None, logger: object = None
+    ) -> Raft[T]:
+        """Returns a new node, as `build` does, with the arguments of later releases of raftify-py.
+
+        The initial members come from `Config.initial_peers`, and `run()` returns only when the node
+        has ended. The node's log records go to `logger`, an `AbstractLogger` or a `logging.Logger`.
+        If `logger` is None, they go to `logging` as usual.
+        """
+        raft = cast("type[Raft[T]]", cls)(node_id, raft_addr, fsm, config)
+        raft._run_to_the_end = True
+        raft._logger = logger
+        return raft
+
+    # ---- start and end ---------------------------------------------------------------------------------------------------------------
+
+    async def run(self, *, timeout: float | None = None) -> None:
+        """Starts the node on the running event loop.
+
+        Returns once the node has restored its own snapshot and accepts connections. It does not
+        wait for a leader, and the commands in the log are applied after it has returned; `wait_for`
+        waits for either. On a node that `bootstrap` made, it returns only when the node has ended,
+        as `serve_forever()` does. `timeout` limits the start alone.
+
+        Raises what made the start fail, for instance a `StorageError`, or `MachineFailed` if the
+        store's `restore` raised. Raises `RaftTimeout` if the start took longer than `timeout`; the
+        node is closed then.
+        """
+        if self._run_to_the_end:
+            self._begin(timeout)
+            if self._starting is not None:
+                await self._starting
+            await self.serve_forever()
+        else:
+            await self._start(timeout)
+
+    def _begin(self, timeout: float | None = None) -> None:
+        """Begins the start of a node whose `run()` lasts until its end, unless the start has begun
+        already. The start is a task of its own, because `join()` waits for it as well as `run()`."""
+        if self._running is None and (self._starting is None or self._starting.done()):
+            self._starting = asyncio.get_running_loop().create_task(self._start(timeout))
+
+    async def _start(self, timeout: float | None = None) -> None:
+        refuse_inside_store("run()")
+        if self._closed:
+            raise Closed(f"node {self._node_id} was closed; build a new one")
+        if self._running is not None and not (self._running.given_up and self._running.ended.is_set()):
+            what = "has ended; build a new one" if self.is_finished() else "is running already"
+            raise InvalidArgument(f"node {self._node_id} {what}")
+        limit = seconds(timeout, None)
+        node = RunningNode(self._node_id, self._raft_addr, self._methods, self._config, self._peers, self._logger)
+        self._running = node
+        proposing = ("propose", "propose_many", "_propose_once")
+        node.spans = trace_proposals(self, proposing, {"raftify.node_id": self._node_id}, applies=True)
+        try:
+            await (node.start() if limit is None else within_seconds(limit, node.start()))
+        except GeneratorExit:
+            raise  # the event loop is gone, so that nothing can be awaited
+        except BaseException as error:
+            await node.give_up()
+            if node.ended.is_set():
+                # A node that is still closing is kept, so that `wait()` and `close()` can wait for
+                # it.
+                self._running = None
+            if not isinstance(error, asyncio.TimeoutError) or error is node.failure or isinstance(error, RaftError):
+                raise
+            raise RaftTimeout(f"node {self._node_id} did not start within {timeout} s; it was closed") from None
+        if self._machine is not None:
+            self._tending = asyncio.get_running_loop().create_task(tend(self, node, self._machine))
+            node.bridge.keep(self._tending)
+        if self._config.replace_lost_voters is not None:
+            work = replace_lost_voters(self, node, self._config.replace_lost_voters)
+            self._replacing = asyncio.get_running_loop().create_task(work)
+            node.bridge.keep(self._replacing)
+
+    async def wait(self, *, timeout: float | None = None) -> None:
+        """Waits until the node has ended. Returns after a `close()`; otherwise raises the error
+        that ended the node. Raises `RaftTimeout` if the node still runs after `timeout` seconds."""
+        refuse_inside_store("wait()")
+        if self._running is None:
+            if self._closed:
+                return
+            raise InvalidArgument(f"node {self._node_id} does not run; call run() first")
+        self._running.bridge.refuse_in_child()
+        self._running.bridge.watch(asyncio.get_running_loop())
+        try:
+            error = await self._running.ended.wait(seconds(timeout, None))
+        except asyncio.TimeoutError:
+            raise RaftTimeout(f"node {self._node_id} still runs after {timeout} s") from None
+        if error is not None:
+            raise plain_copy(error)
+
+    async def serve_forever(self, *, timeout: float | None = None) -> None:
+        """Starts the node if it does not run yet, and waits until it has ended.
+
+        Returns after a `close()`; otherwise raises the error that ended the node. If this call is
+        cancelled, it closes the node. If `timeout` passes, it raises `RaftTimeout` and the node
+        goes on running.
+        """
+        refuse_inside_store("serve_forever()")
+        if self._running is None:
+            await self._start()
+        try:
+            await self.wait(timeout=timeout)
+        except asyncio.CancelledError:
+            await self.close()
+            raise
+
+    def is_finished(self) -> bool:
+        """Returns whether the node has ended, for whatever reason."""
+        return self._running.ended.is_set() if self._running is not None else self._closed
+
+    async def close(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Ends the node and releases its directory. Calls that are still waiting end with `Closed`.
+
+        It may be called any number of times. Called inside a method of the store, it only asks for
+        the close and returns at once, because the node cannot end before that method has.
+        """
+        limit = seconds(timeout, self._config.request_timeout)
+        self._closed = True
+        node = self._running
+        if node is None or node.is_over or node.bridge.home_is_gone():
+            return
+        node.bridge.check()
+        node.begin_close(milliseconds(limit))
+        if not inside_store():
+            await node.closed(limit)
+            for task in (self._tending, self._replacing):
+                if task is not None and task.get_loop() is asyncio.get_running_loop():
+                    await asyncio.wait([task])  # it ends with the node
+
+    async def __aenter__(self) -> Raft[S]:
+        await self._start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    # ---- what it is ------------------------------------------------------------------------------------------------------------------
+
+    @property
+    def store(self) -> S:
+        """The store that the node was built with. While an older version of a `Replicated` class is
+        in force, it is an object of the older class."""
+        return self._state()
+
+    def _state(self) -> S:
+        return self._store if self._machine is None else cast("S", self._machine.state)
+
+    @property
+    def node_id(self) -> int:
+        """The id of this node in its cluster."""
+        return self._node_id
+
+    @property
+    def addr(self) -> str:
+        """The address at which other nodes reach this one. If the node was given port 0, this is
+        the real port once the node runs."""
+        return self._running.addr if self._running is not None else self._raft_addr
+
+    @property
+    def config(self) -> Config:
+        """The settings of the node."""
+        return self._config
+
+    def reconfigure(self, config: Config) -> None:
+        """Takes the settings of `config` while the node runs: `raft.reconfigure(Config.from_toml(…))`.
+
+        These can change: `request_timeout`, `conf_change_request_timeout`, `snapshot_entries`,
+        `snapshot_bytes`, `snapshot_interval` and `trailing_entries`. Raises `InvalidConfig` if another
+        one is different, and nothing has changed then.
+        """
+        node = self._node()
+        changed = self._config.changes_to(config)
+        for name, value in changed.items():
+            node.change_setting(name, value)
+        node.take_timeout(config.request_timeout)
+        self._config = config
+
+    @property
+    def status(self) -> Status:
+        """The state of the node and its cluster at this moment, as this node knows it.
+
+        It can be read from any thread, inside the methods of the store, and after the node has
+        ended.
+        """
+        if self._running is None:
+            return Status(self._node_id, self._raft_addr, Role.STOPPED)
+        return self._running.status()
+
+    def metrics(self) -> str:
+        """Returns the metrics of this node in the text format of Prometheus, for an endpoint like
+        `/metrics`."""
+        return metrics_of(self.status) if self._running is None else self._running.metrics()
+
+    def healthz(self) -> tuple[int, str]:
+        """Returns the HTTP status and the text with which a web server can answer `/healthz`: 200 as long
+        as this node runs, and otherwise 503. A node that waits for others is healthy, because a restart
+        would not help it."""
+        status = self.status
+        if status.role in (Role.STOPPED, Role.REMOVED):
+            return 503, f"{status.role}: {status.error}" if status.error else str(status.role)
+        return 200, "ok"
+
+    async def readyz(self, *, timeout: float = 1.0) -> tuple[int, str]:
+        """Returns the same for `/readyz`: 200 if this node has everything that was committed before its
+        start, and knows a leader. Otherwise 503 with the reason, after `timeout` seconds at most."""
+        try:
+            await self.wait_for(ready=True, leader=True, timeout=timeout)
+        except RaftError as error:
+            return 503, str(error)
+        return 200, "ok"
+
+    def __repr__(self) -> str:
+        return f"<Raft node {self._node_id} at {self.addr}, {self.status.role}>"
+
+    def _node(self) -> RunningNode:
+        if self._running is None:
+            if self._closed:
+                raise Closed(f"node {self._node_id} is closed")
+            raise InvalidArgument(f"node {self._node_id} does not run; call run() first, or use async with")
+        self._running.bridge.check()
+        return self._running
+
+    def _open_node(self) -> RunningNode | None:
+        """Returns the node, or None while its start has not begun or is not finished."""
+        if self._running is None or not self._running.is_open:
+            return None
+        return self._node()
+
+    @property
+    def _change_timeout(self) -> float:
+        return self._config.conf_change_request_timeout
+
+    async def _begun(self) -> RunningNode:
+        """Returns the running node. If a task for `run()` was created but has not had its first
+        turn yet, this waits for one turn of the event loop, in which that task begins."""
+        if self._running is None and not self._closed:
+            await asyncio.sleep(0)
+        return self._node()
+
+    async def _opened(self, timeout: Timeout, default: float | None = None) -> tuple[RunningNode, Timeout]:
+        """Waits until the start of the node is finished. Returns the node and what is left of the
+        timeout."""
+        node = await self._begun()
+        if not node.is_open:
+            timeout = await node.opened(timeout, self._config.request_timeout if default is None else default)
+        return node, timeout
+
+    async def _with_state(self, timeout: Timeout) -> tuple[RunningNode, Timeout]:
+        """Waits until there is a state to be read or changed, too. The first state of a `Replicated`
+        class is in the log, and is not the one that `__init__` made on this node."""
+        node, timeout = await self._opened(timeout)
+        if self._machine is not None:
+            timeout = await first_state(node, self._machine, timeout, lambda: self.status)
+        return node, timeout
+
+    def _caught_up(self) -> Read[S, None]:
+        """Returns a read that waits for no state: `await raft._caught_up()` returns once everything
+        that was acknowledged before is applied here."""
+        return Read(self._open_node, self._opened, self._state, None, DEFAULT)
+
+    async def _request(self, function: Any, *arguments: Any, timeout: Timeout, default: float | None = None) -> Any:
+        """Sends one request to the library and returns its answer. `default` is the deadline in
+        seconds for this kind of request, where it is not `request_timeout`."""
+        default = self._config.request_timeout if default is None else default
+        seconds(timeout, None)  # an invalid timeout is refused before anything is awaited
+        node, left = await self._opened(timeout, default)
+        return await node.request(function, *arguments, timeout=left, default=default)
+
+    # ---- calls of a state machine that is a class ---------------------------------------------------------------------------------------
+
+    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        """Calls a command or a query of a `Replicated` store and returns its result:
+        `await raft.call(Accounts.withdraw, "ann", 10)`.
+
+        Any node may be asked. Arguments and results are copies. A wrong argument raises
+        `InvalidArgument` before anything is proposed; if the command refuses, `Refused` is raised.
+
+        A command is applied once, although the node sends it again, until its deadline, if the
+        leader was lost. If the cluster has forgotten the node's session meanwhile, `SessionExpired`
+        is raised.
+        """
+        # This is not `async`, because that would be one more step for each call.
+        return call_member(self, self._machine, method, args, kwargs, DEFAULT)
+
+    def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[S]:
+        """Gives calls a deadline in seconds, or none: `await raft.within(2.0).call(…)`.
+
+        With `session=False` a command is sent once, as `propose` does it. If the leader is lost, the
+        call then ends with an unknown outcome.
+        """
+        return self._within(timeout, session, None)
+
+    def _within(self, timeout: Timeout, session: bool, path: Path | None) -> Within[Any]:
+        milliseconds(timeout)  # an invalid timeout is refused at once
+        checked("session", "flag", session)
+        return Within(
+            lambda method, args, kwargs: call_member(self, self._machine, method, args, kwargs, timeout, session, path)
+        )
+
+    def at(self, *path: object) -> NodeAt:
+        """Names a part of a `Replicated` store whose commands and queries are to be called:
+        `await raft.at("queues", "mail").call(Queue.put, "a letter")`.
+
+        `path` is the name of the field, a key if the field is a dict of parts, and so on for parts within
+        parts.
+        """
+        where = Path(path)
+        return NodeAt(
+            lambda timeout, session: self._within(timeout, session, where),
+            lambda what, args, kwargs: self._watch(question_of(what, args, kwargs, path=where)),
+        )
+
+    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Brings the next version of the store into force, on all members at the same entry of the log.
+
+        The versions of a store are those of its `Replicated` class, or its `applies_versions`. Returns
+        when this node's store has gone over to the new one. There is no way back.
+
+        Raises `MembershipError` if a member does not know that version, or is away, and names it;
+        nothing has changed then. Raises `ApplyError` if the `upgrade` of the class raised; the class
+        goes on in the version before.
+        """
+        refuse_inside_store("set_version()")
+        number = checked("version", "count", version)
+        await self._request(lib.raftify_set_machine_version, number, timeout=timeout, default=self._change_timeout)
+
+    # ---- commands and reads ------------------------------------------------------------------------------------------------------------
+
+    async def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Replicates a command to the cluster and returns what the store's `apply` returned for it.
+
+        Any node may be asked: a follower passes the command on to the leader. When the call
+        returns, the command is on the disks of a majority of the voters, and this node has applied
+        it.
+
+        Raises `ApplyError` if `apply` raised; the command is in the log then. Raises `Overloaded`
+        or `ProposalTooLarge` if the command was not accepted, and `RaftTimeout`, `NoLeader` or
+        `LeadershipLost` if no answer came in time. In all of them `committed` says whether the
+        command was done: True, False, or None if nobody can know.
+        """
+        if inside_store():
+            refuse_inside_store("propose()")
+        command = data if type(data) is bytes else command_bytes(data)
+        node = self._running
+        # This does what `_opened` and `node.outbox()` do, in fewer steps for a node that is open.
+        outbox = None if node is None else node.outboxes.here()
+        if outbox is None:
+            node, timeout = await self._opened(timeout)
+            outbox = node.outbox()
+        return await outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+
+    async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
+        """Replicates a command as `propose` does. The library sends it again until its outcome is
+        known, and it is applied once."""
+        if inside_store():
+            refuse_inside_store("call()")
+        if self._abandoned:
+            timeout = await self._abandoned.wait(seconds(timeout, self._config.request_timeout))
+        node = self._running
+        outbox = None if node is None else node.once_outboxes.here()
+        if outbox is None:
+            node, timeout = await self._opened(timeout)
+            outbox = node.outbox(once=True)
+        future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+        try:
+            return await future
+        except asyncio.CancelledError:
+            outbox.give_up(future)
+            raise
+
+    @overload
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: Literal[False] = False
+    ) -> list[bytes]: ...
+    @overload
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool
+    ) -> list[bytes | BaseException]: ...
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
+    ) -> list[Any]:
+        """Replicates several commands in the given order and returns their results in the same
+        order.
+
+        The commands are accepted as a whole or not at all (`Overloaded`). The call waits for the
+        outcomes of all of them. If some failed, it then raises the first failure. With
+        `return_exceptions=True` it raises none of them: each failure stands in the list in place of
+        the result.
+        """
+        refuse_inside_store("propose_many()")
+        taken = list(commands)
+        if not set(map(type, taken)) <= {bytes}:
+            taken = [command_bytes(data) for data in taken]
+        node, timeout = await self._opened(timeout)
+        outbox = node.outbox()
+        ms = milliseconds(timeout)
+        if not taken:
+            return []
+        return await outcomes_of(outbox.put_all(cast("list[bytes]", taken), ms), return_exceptions)
+
+    @overload
+    def read(self, fn: None = None, *, timeout: Timeout = DEFAULT) -> Read[S, None]: ...
+    @overload
+    def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> Read[S, T]: ...
+    def read(self, fn: Callable[[S], Any] | None = None, *, timeout: Timeout = DEFAULT) -> Read[S, Any]:
+        """Reads the store so that everything is in it that was acknowledged on any node before the
+        call (a linearizable read). Any node may be asked.
+
+        - `await raft.read(fn)` returns `fn(store)`.
+        - `await raft.read()` returns None once the store is that current; your code then reads it.
+        - `async with raft.read() as store:` gives the store to the block.
+
+        In the last two forms the store is that current only until your code awaits something else.
+        Raises `RaftTimeout` or `NoLeader` if the cluster did not confirm the read in time.
+        """
+        if self._machine is not None and not self._machine.has_begun:
+            return Read(lambda: None, self._with_state, self._state, fn, timeout)
+        return Read(self._open_node, self._opened, self._state, fn, timeout)
+
+    def stale_read(self, fn: Callable[[S], T]) -> T:
+        """Returns `fn(store)` for the store as it is on this node now, without asking the cluster.
+
+        The state may be old, and may be half way through an async `apply` that is awaiting
+        something. Works only on the node's home loop; on another event loop it raises
+        `RuntimeError`.
+        """
+        node = self._node()
+        if asyncio.get_running_loop() is not node.home:
+            raise RuntimeError("stale_read() on another loop than the node's: the store lives there; use read(fn)")
+        return run_reader(fn, self._state())
+
+    async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Asks the store and returns what its method `query` returned. The answer has everything that was
+        acknowledged on any node before the call.
+
+        It is what a client gets, which has no store to read. Here `read` does the same with any
+        function.
+        """
+        return (await self._ask(command_bytes(data), None, timeout)).data
+
+    async def _ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
+        refuse_inside_store("query()")
+        arguments = query_arguments(query, known)
+        return cast("Answer", await self._request(lib.raftify_query, *arguments, timeout=timeout))
+
+    @overload
+    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
+    @overload
+    def watch(self, what: Buffer, /) -> Watch[bytes]: ...
+    def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Watch[Any]:
+        """Returns an async iterator over the answers to a query: the present one, and then another one
+        whenever it has changed: `async for total in raft.watch(Accounts.total):`.
+
+        The query is one of a `Replicated` class with its arguments, or bytes for a store with a method
+        `query`. No answer is older than the one before. Answers that follow each other within 50 ms, and
+        those for which the program is too slow, are left out. While no leader is there, the iterator
+        waits.
+        """
+        return self._watch(question_of(what, args, kwargs))
+
+    def _watch(self, question: Question[Any]) -> Watch[Any]:
+        return Watch(self._ask, question, self._config.request_timeout)
+
+    # ---- events, waiting, leadership -----------------------------------------------------------------------------------------------------
+
+    def events(self, *, timeout: float | None = None) -> EventStream:
+        """Returns an async iterator over the events of this node. The first item is a
+        `PresentState`, the state at the beginning.
+
+        `timeout` limits the wait for each item. After a `RaftTimeout` you may go on with the same
+        iterator.
+        """
+        refuse_inside_store("events()")
+        return self._node().event_stream(timeout=seconds(timeout, None))
+
+    async def wait_for(
+        self, *, leader: bool = False, applied: int | None = None, timeout: Timeout = DEFAULT, ready: bool = False
+    ) -> Status:
+        """Waits until all given conditions are true at once, and returns the node's status then.
+
+        - `leader=True`: this node knows a leader that can serve. This node may still be applying
+          its own log.
+        - `applied=N`: the store has every command up to index N.
+        - `ready=True`: the store has everything that was committed when the node started. This
+          stays true once it is, so it suits the probe of a load balancer.
+
+        Raises `NoLeader` or `RaftTimeout` if that takes longer than `timeout`, and `Closed` if the
+        node ends.
+        """
+        refuse_inside_store("wait_for()")
+        if applied is not None and (isinstance(applied, bool) or not isinstance(applied, int)):
+            raise InvalidArgument(f"wait_for(applied={applied!r}): that is no index, a whole number, as in raft.status")
+        limit = seconds(timeout, self._config.request_timeout)
+        deadline = None if limit is None else time.monotonic() + limit
+        node, timeout = await self._opened(timeout)
+        if asyncio.get_running_loop() is not node.home:
+            at_home = self.wait_for(leader=leader, applied=applied, timeout=timeout, ready=ready)
+            return await node.bridge.at_home(at_home, seconds(timeout, limit))
+        if ready and not node.caught_up:
+            try:
+                await self.read(timeout=None if deadline is None else max(0.0, deadline - time.monotonic()))
+            except RaftTimeout as error:
+                raise _not_ready(node, limit, error) from error
+            node.caught_up = True
+        while True:
+            status = node.status()
+            over = node.ended.is_set() or status.role is Role.STOPPED
+            met = (not leader or status.leader_id is not None) and (applied is None or status.applied_index >= applied)
+            # After its end a node serves nobody, but its store still has what it had.
+            if met and not (over and (leader or ready)):
+                return status
+            if over:
+                await asyncio.sleep(0)  # lets other tasks run first, as in `_outbox`
+                raise Closed(f"{node.name} has ended{': ' + status.error if status.error else ''}")
+            left = None if deadline is None else deadline - time.monotonic()
+            if left is not None and left <= 0:
+                if leader and status.leader_id is None:
+                    reason = awaited(status, self._peers or {})
+                    raise NoLeader(f"no leader within {limit:g} s: {reason}", retryable=True)
+                raise RaftTimeout(
+                    f"index {applied} is not applied within {limit:g} s: {node.name} has applied {status.applied_index} of the "
+                    f"{status.commit_index} entries that it knows to be committed",
+                    retryable=True,
+                )
+            # Entries that the library writes for itself are applied without an event. So the status
+            # is looked at once in every tick.
+            await node.progressed(min(self._config.tick_interval, left if left is not None else 1.0))
+
+    def leadership(self, *, timeout: float | None = None) -> Leadership:
+        """Returns a context manager that waits until this node leads: `async with raft.leadership()
+        as term:`.
+
+        It waits for `timeout` seconds at most. `Leadership` says what happens when the leadership
+        is lost.
+        """
+        return Leadership(self._begun, seconds(timeout, None))
+
+    async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
+        """Hands the leadership to the member with this id, or without an id to the member whose log
+        is most up to date. Returns once that is done."""
+        refuse_inside_store("transfer_leader()")
+        to = 0 if node_id is None else checked_node_id(node_id)
+        await self._request(lib.raftify_transfer_leader, to, timeout=timeout, default=self._change_timeout)
+
+    async def step_down(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Makes this node give up the leadership without naming a successor. The members then elect
+        a leader."""
+        refuse_inside_store("step_down()")
+        await self._request(lib.raftify_step_down, timeout=timeout, default=self._change_timeout)
+
+    # ---- membership ------------------------------------------------------------------------------------------------------------------
+
+    @property
+    def members(self) -> MemberChanges:
+        """The changes that can be made to the members of the cluster.
+
+        `await raft.members.add(id, addr)`, `.promote(id)`, `.remove(id)`, `.replace(old, id, addr)`
+        and `.update_address(id, addr)` each make one change. Chained, as in `await
+        raft.members.add(…).remove(…)`, they are made in one step.
+        """
+        return MemberChanges(self._change_members)
+
+    async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
+        table, count, _kept = native_changes(changes)
+        await self._request(lib.raftify_change_members, table, count, timeout=timeout, default=self._change_timeout)
+
+    async def leave(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Removes this node from its cluster for good. Its id cannot be used again. The node goes
+        on running with the role `removed` until it is closed."""
+        refuse_inside_store("leave()")
+        await self._request(lib.raftify_leave, timeout=timeout, default=self._change_timeout)
+
+    @staticmethod
+    async def request_id(
+        *addrs: str,
+        raft_addr: str | None = None,
+        peer_addr: str | None = None,
+        timeout: Timeout = DEFAULT,
+        tls: TlsConfig | None = None,
+    ) -> ClusterJoinTicket:
+        """Reserves an id in a running cluster, and returns the ticket with which a new node joins.
+
+        Call `request_id(peer_addr)`, or `request_id(raft_addr, peer_addr)` with the address that
+        the new node will have. If a member has that address already, the ticket is for that
+        member's id. Several peers may be given, as in `request_id(raft_addr, one, other)`: any of
+        them may answer. Peers that are not up yet are tried again until the deadline.
+
+        `tls` has the certificates of the new node, in a cluster that uses certificates.
+        """
+        from .join import request_id
+
+        refuse_inside_store("request_id()")
+        named = [addr for addr in (raft_addr, peer_addr) if addr is not None]
+        return await request_id([*addrs, *named], timeout, tls)
+
+    def prepare_join(self, ticket: ClusterJoinTicket) -> None:
+        """Keeps the ticket for the next `join()` that is called without one."""
+        self._join_ticket = ticket
+
+    async def join(
+        self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT
+    ) -> None:
+        """Makes this node a member of the ticket's cluster. Without an argument it uses the ticket
+        of `prepare_join`.
+
+        The node has to run; one that `bootstrap` made is started if it does not. Its id has to be
+        the one in the ticket. It begins as a learner and becomes a voter once it has caught up. If
+        it is a member already, the call returns at once. Raises `InvalidArgument` if there is no
+        ticket or it is for another id.
+
+        Without `timeout`, `conf_change_request_timeout` is how long a leader is waited for. While one
+        serves this node, the call takes as long as the state needs, up to ten minutes.
+        """
+        refuse_inside_store("join()")
+        prepared, self._join_ticket = self._join_ticket, None
+        chosen = self._own_ticket(ticket if ticket is not None else prepared)
+        if chosen.reserved_id != self._node_id:
+            raise InvalidArgument(
+                f"the ticket is for id {chosen.reserved_id}, this is node {self._node_id}: build the node with the ticket's id"
+            )
+        if self._run_to_the_end:
+            # The program has called `run()` before this and awaits it afterwards, so the start may
+            # still be under way.
+            self._begin()
+            if self._starting is not None and self._starting.get_loop() is asyncio.get_running_loop():
+                limit = seconds(timeout, self._config.conf_change_request_timeout)
+                begun, _ = await asyncio.wait([self._starting], timeout=limit)
+                for start in begun:
+                    start.result()
+        text = chosen.to_json().encode()
+        node, left = await self._opened(timeout, self._change_timeout)
+        # The library keeps the default: it goes on while a leader serves this node.
+        left = DEFAULT if timeout is DEFAULT else left
+        await node.request(lib.raftify_join, text, len(text), timeout=left, default=self._change_timeout)
+
+    async def _send_message(self, message: Message, timeout: Timeout) -> None:
+        refuse_inside_store("send_message()")
+        encoded = encode_message(checked_message(message))
+        await self._request(lib.raftify_send_message, encoded, len(encoded), timeout=timeout)
+
+    def _own_ticket(self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None) -> ClusterJoinTicket:
+        tickets = checked_tickets(ticket)
+        if not tickets:
+            raise InvalidArgument(
+                "join() has no ticket: give it one, join(ticket), or call prepare_join(ticket) before"
+            )
+        return next((one for one in tickets if one.reserved_id == self._node_id), tickets[0])
+
+    @classmethod
+    async def join_cluster(
+        cls,
+        raft_addr: str,
+        store: T,
+        cfg: Config | None = None,
+        *,
+        seeds: Sequence[str],
+        timeout: Timeout = DEFAULT,
+        replace: int | None = None,
+    ) -> Raft[T]:
+        """Returns a running member of an existing cluster: reserves an id, builds the node, starts
+        it and joins it, in one call.
+
+        `seeds` are addresses of members, in any order. If the program was killed and makes the same
+        call again, the node becomes the same member again.
+
+        `replace` is the id of a lost member, which is removed in the same step. Otherwise it would go on
+        counting as a voter, and the log says so. If the lost node comes back, the others refuse it.
+        Raises `MembershipError` if nobody has that id.
+        """
+        from .join import join_cluster
+
+        refuse_inside_store("join_cluster()")
+        return await join_cluster(cast("type[Raft[T]]", cls), raft_addr, store, cfg, seeds, timeout, replace)
+
+    # ---- snapshots ---------------------------------------------------------------------------------------------------------------------
+
+    async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
+        """Takes a snapshot of this node's store now, and returns what is known of it. If nothing
+        was applied since the last snapshot, returns that one. The default deadline is 600 s. Raises
+        `SnapshotFailed` if none could be taken."""
+        refuse_inside_store("snapshot()")
+        return SnapshotInfo.from_json(await self._request(lib.raftify_snapshot, timeout=timeout, default=600.0))
+
+    async def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
+        """Writes a backup of the cluster to a new file, and returns what is known of it. Everything that
+        was acknowledged before this call is in it.
+
+        It is a snapshot of this node, or of another member if this one cannot give it. The file is there
+        whole and checked, or not at all. Without a `timeout` the call goes on as long as something moves.
+        Raises the errors of `RaftServiceClient.backup`.
+        """
+        from .._client.client import RaftServiceClient
+
+        refuse_inside_store("backup()")
+        _, left = await self._opened(timeout)
+        others = [peer.addr for peer in self.status.peers.values() if peer.addr]
+        async with RaftServiceClient.connect(self.addr, *others, tls=self._config.tls) as client:
+            return await client.backup(path, timeout=seconds(left, None))
+
+    # ---- names of earlier releases -------------------------------------------------------------------------------------------------------
+
+    def get_raft_node(self) -> RaftNode:
+        """Returns a new `RaftNode`, the handle of earlier releases. Arguments that were prepared on
+        one handle are not seen by others."""
+        from .legacy_handle import RaftNode
+
+        return RaftNode(self)
+
+    def prepare_member_bootstrap_ready(self, leader_addr: str, node_id: int) -> None:
+        """Does nothing, because initial members find each other. It is kept so that programs that
+        call it still run."""
+
+    async def member_bootstrap_ready(self) -> None:
+        """Does nothing; see `prepare_member_bootstrap_ready`."""
+
+
+async def wait_for_termination(raft: Raft[Any], *, timeout: float | None = None) -> None:
+    """Waits until the node has ended. Returns after a `close()`; otherwise raises the error that
+    ended the node."""
+    await raft.wait(timeout=timeout)
+
+
+def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:
+    """Returns the error for a node that was not ready in time. It says how far the node has come."""
+    status = node.status()
+    if status.applied_index < status.commit_index:
+        next_step = "it goes on; wait longer, or with timeout=None for as long as it takes"
+    else:
+        next_step = "no leader has confirmed that these are all; " + (
+            status.error or "a majority of the voters must be running and reach each other"
+        )
+    return type(error)(
+        f"{node.name} is not ready within {limit:g} s: its store has {status.applied_index} of the "
+        f"{status.commit_index} entries that it knows to be committed; {next_step}",
+        retryable=True,
+        leader_id=status.leader_id,
+    )

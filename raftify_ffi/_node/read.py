@@ -1,0 +1,111 @@
+"""Linearizable reads: `await raft.read(fn)`, `await raft.read()`, `async with raft.read():`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Generator
+from time import monotonic
+from types import CoroutineType, TracebackType
+from typing import Any, Generic, TypeVar
+
+from .._apply.applier import Applier
+from .._apply.replies import text_of
+from .._errors import MachineFailed, RaftTimeout
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._model.reentrancy import inside_store, refuse_inside_store
+from .._util.lazy_call import Call
+from .lifecycle import RunningNode
+
+S = TypeVar("S")
+T = TypeVar("T")
+
+
+def run_reader(read: Callable[[Any], T], store: object) -> T:
+    """Returns `read(store)`. The function must not be async: after an await it would see a later
+    state."""
+    value: Any = read(store)
+    if isinstance(value, CoroutineType):
+        value.close()
+        raise TypeError("the function given to read() is async; it must take what it needs from the store in one go")
+    return value  # type: ignore[no-any-return]
+
+
+class Read(Call[T], Generic[S, T]):
+    """A linearizable read that has not begun yet.
+
+    Awaiting it, or entering it with `async with`, waits until this node has applied everything that
+    was acknowledged on any node before, and until no method of the store is half way. After that it
+    holds nothing: it promises that the state is current, not that it stays unchanged.
+    """
+
+    __slots__ = ("_node", "_opened", "_read", "_store", "_timeout")
+
+    def __init__(
+        self,
+        node: Callable[[], RunningNode | None],
+        opened: Callable[[Timeout], Coroutine[Any, Any, tuple[RunningNode, Timeout]]],
+        store: Callable[[], S],
+        read: Callable[[S], T] | None,
+        timeout: Timeout,
+    ) -> None:
+        self._node = node
+        #: Waits for the start of the node. Returns the node and what is left of the timeout.
+        self._opened = opened
+        #: Returns the store, which is another object after a new version came into force.
+        self._store = store
+        self._read = read
+        self._timeout = timeout
+
+    def __await__(self) -> Generator[Any, Any, T]:
+        if inside_store():
+            refuse_inside_store("read()")
+        begun = monotonic()
+        node, timeout = self._node(), self._timeout
+        if node is None:
+            node, timeout = yield from self._opened(timeout).__await__()
+        timeout_ms = DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout)
+        if asyncio._get_running_loop() is not node.home:
+            return (yield from self._elsewhere(node, timeout).__await__())
+        yield from (node.readers or node.open_readers()).put(timeout_ms).__await__()
+        applier = node.applier
+        assert applier is not None
+        if applier.turns.busy:
+            yield from self._quiet(node, applier, begun).__await__()
+        if applier.fault is not None:
+            raise MachineFailed(
+                f"{node.name}: a method of its store failed half way, and nothing is read from it any more: {text_of(applier.fault)}"
+            ) from applier.fault
+        return run_reader(self._read, self._store()) if self._read is not None else None  # type: ignore[return-value]
+
+    async def _quiet(self, node: RunningNode, applier: Applier, begun: float) -> None:
+        """Waits until the `apply` that is half way has ended, for as long as the deadline allows."""
+        limit = seconds(self._timeout, node.request_timeout)
+        if not await applier.turns.quiet(None if limit is None else begun + limit - monotonic()):
+            raise RaftTimeout(
+                f"{node.name}: everything acknowledged is applied here, but an apply after that has not ended within {limit:g} s",
+                retryable=True,
+            )
+
+    async def _run(self) -> T:
+        return await self
+
+    async def _elsewhere(self, node: RunningNode, timeout: Timeout) -> T:
+        """Runs the read on the node's home loop, where the store lives, on behalf of another event
+        loop."""
+        asyncio.get_running_loop()  # raises on a thread without a running loop
+        if self._read is None:
+            raise RuntimeError(
+                "raft.read() without a function, on another loop than the node's: the store lives there; use read(fn)"
+            )
+        at_home = Read(lambda: node, self._opened, self._store, self._read, timeout)
+        return await node.bridge.at_home(at_home._run(), seconds(timeout, node.request_timeout))
+
+    async def __aenter__(self) -> S:
+        """Waits until the store is current, and returns the store."""
+        await self._run()
+        return self._store()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        return None

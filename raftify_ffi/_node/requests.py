@@ -1,0 +1,209 @@
+"""The calls that a node takes while it runs: proposals, reads, requests, its status and its events.
+`Raft` checks the arguments of its users and then calls these.
+
+How a node starts and ends is in `lifecycle.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import time
+from dataclasses import replace
+from typing import Any
+
+from .._apply.applier import Applier
+from .._bridge.proposals import FROM_NODE, ONCE_FROM_NODE, Outbox, Outboxes, outbox_of
+from .._bridge.reads import Readers
+from .._bridge.registry import bridge_of_running_loop
+from .._errors import Closed, RaftError, RaftTimeout, plain_copy
+from .._ffi.library import ffi, lib
+from .._ffi.pointer import Pointer
+from .._ffi.timeouts import Timeout, milliseconds, seconds
+from .._model.events import EventHub, EventStream
+from .._model.status import Role, Status
+from .._telemetry.histograms import Durations, Measures
+from .._telemetry.metrics import metrics_of
+from .._util.latch import Latch
+
+
+class NodeCalls:
+    """What can be asked of one run of a node. Any event loop may ask, unless a function says that it
+    is for the home loop, on which the node was started."""
+
+    def __init__(self, node_id: int, addr: str, request_timeout: float) -> None:
+        self.node_id = node_id
+        #: The address that others dial. It has the real port once the node listens.
+        self.addr = addr
+        self.request_timeout = request_timeout
+        self.bridge = bridge_of_running_loop()
+        self.home = self.bridge.loop
+        self.events = EventHub(self.home)
+        #: Set when the start is finished. Its value is None, or the reason why the node cannot be
+        #: used.
+        self._opened: Latch[RaftError | None] = Latch()
+        #: Set when nothing of the node is left. Its value is None after a close, and otherwise the
+        #: error that ended the node.
+        self.ended: Latch[RaftError | None] = Latch()
+        self._pointer: Pointer | None = None
+        self.measures = Measures()
+        self.applier: Applier | None = None
+        #: The outboxes for proposals, one for each event loop that calls the node. In a forked
+        #: child there are none.
+        self.outboxes = Outboxes()
+        #: The same for commands that count once.
+        self.once_outboxes = Outboxes()
+        #: The readers of the home loop, from the first read on.
+        self.readers: Readers | None = None
+        #: Whether the store has everything that was committed at some moment since the start.
+        self.caught_up = False
+        #: Set when something was applied or an event has happened.
+        self._progress = asyncio.Event()
+        self._last_status: Status | None = None
+
+    @property
+    def name(self) -> str:
+        return f"node {self.node_id}"
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the start is finished."""
+        return self._opened.is_set()
+
+    async def opened(self, timeout: Timeout, default: float) -> Timeout:
+        """Waits for the start on behalf of a call that came while the node was starting. Returns
+        what is left of the call's timeout. Raises the error with which the start failed."""
+        limit = seconds(timeout, default)
+        begun = time.monotonic()
+        self.bridge.watch(asyncio.get_running_loop())
+        try:
+            error = await self._opened.wait(limit)
+        except asyncio.TimeoutError:
+            raise RaftTimeout(f"{self.name} was still starting after {limit:g} s", retryable=True) from None
+        if error is not None:
+            raise plain_copy(error)
+        return None if limit is None else max(0.0, begun + limit - time.monotonic())
+
+    # ---- requests ------------------------------------------------------------------------------------------------------------------------
+
+    @property
+    def pointer(self) -> Pointer:
+        """The node's pointer for a call into the library. Raises `Closed` before the node is open
+        and after it has ended."""
+        self.bridge.check()
+        if self._pointer is None:
+            raise Closed(f"{self.name} is not open")
+        return self._pointer
+
+    async def request(self, function: Any, *arguments: Any, timeout: Timeout, default: float) -> Any:
+        """Calls `function(node, token, *arguments, timeout_ms, error)` of the library and returns
+        the data of its completion."""
+        pointer, timeout_ms = self.pointer, milliseconds(timeout)
+
+        def submit(token: int) -> None:
+            pointer.call(function, token, *arguments, timeout_ms)
+
+        def withdraw(token: int) -> None:
+            with contextlib.suppress(RaftError):  # the node has ended, and the request with it
+                pointer.call(lib.raftify_withdraw, [token], 1)
+
+        # A watch would otherwise go on for up to half a minute after its caller has gone.
+        given_up = withdraw if function is lib.raftify_query else None
+        return await self.bridge.request(submit, seconds(timeout, default), given_up)
+
+    def outbox(self, *, once: bool = False) -> Outbox:
+        """Returns the outbox of the event loop that calls; with `once`, that for commands that count
+        once."""
+        self.bridge.check()
+        outboxes, way = (self.once_outboxes, ONCE_FROM_NODE) if once else (self.outboxes, FROM_NODE)
+        return outbox_of(outboxes, self.bridge, self.pointer, way, self.measures, self.request_timeout)
+
+    def change_setting(self, name: str, value: str) -> None:
+        """Changes a setting of the library while the node runs."""
+        key, text = name.encode(), value.encode()
+        self.pointer.call(lib.raftify_node_set, key, len(key), text, len(text))
+
+    def take_timeout(self, request_timeout: float) -> None:
+        """Changes the default deadline of calls."""
+        self.request_timeout = request_timeout
+        # Those of other event loops have the old one. New ones are made with the next call.
+        self.outboxes.clear()
+        self.once_outboxes.clear()
+
+    def open_readers(self) -> Readers:
+        """Makes the readers. Called on the home loop."""
+        self.readers = Readers(self.home, self.bridge.waiters, self.pointer)
+        return self.readers
+
+    # ---- status and events ---------------------------------------------------------------------------------------------------------------
+
+    def status(self) -> Status:
+        """Returns the status of the node. After the end this is the last one, with the role
+        `stopped`. May be called from any thread."""
+        if self._last_status is None:
+            try:
+                return self._read_status()
+            except Closed:
+                pass
+        return self._last_status or Status(self.node_id, self.addr, Role.STOPPED)
+
+    def _read_status(self) -> Status:
+        status = Status.from_json(self._status_text())
+        # A command counts as applied once its proposer has the result, even if the library has not
+        # been told yet.
+        told = self.applier.told_index if self.applier is not None else 0
+        if told <= status.applied_index:
+            return status
+        commit, last = max(told, status.commit_index), max(told, status.last_index)
+        return replace(status, applied_index=told, commit_index=commit, last_index=last)
+
+    def metrics(self) -> str:
+        """Returns the metrics of the node. May be called from any thread."""
+        durations = {"propose": self.measures.propose.read(), "apply": self.measures.apply.read()}
+        try:
+            found = json.loads(self._status_text())["durations"]
+            durations |= {name: Durations(**found[name], bounds=found["bounds"]) for name in ("commit", "sync")}
+        except Closed:
+            pass  # the library has measured nothing, or forgotten it with the node
+        return metrics_of(self.status(), durations, self.measures.failures())
+
+    def _status_text(self) -> bytes:
+        text, size = ffi.new("char **"), ffi.new("size_t *")
+        self.pointer.call(lib.raftify_node_status, text, size)
+        try:
+            return bytes(ffi.unpack(text[0], size[0]))
+        finally:
+            lib.raftify_string_free(text[0])
+
+    def _keep_last_status(self, error: RaftError | None) -> Status:
+        """Reads the status for the last time, and notes the error that ends the node."""
+        try:
+            last = self._read_status()
+        except RaftError:
+            last = Status(self.node_id, self.addr, Role.STOPPED)
+        role = Role.REMOVED if last.role is Role.REMOVED else Role.STOPPED
+        self._last_status = replace(last, role=role, error=str(error) if error is not None else last.error)
+        return self._last_status
+
+    def event_stream(self, on_event: Any = None, timeout: float | None = None) -> EventStream:
+        stream = EventStream(self.status, on_event, timeout)
+        self.bridge.watch(stream.loop)
+        # The stream is added before the present state is read. So an event that comes in between is
+        # in the state or in the stream.
+        self.events.add(stream)
+        stream.begin()
+        return stream
+
+    async def progressed(self, seconds: float | None) -> None:
+        """Waits until something was applied or an event has happened, or for so many seconds.
+        Called on the home loop."""
+        self._progress.clear()
+        # `wait_for` is not used, because before Python 3.12 it may swallow a cancel.
+        waiting = asyncio.ensure_future(self._progress.wait())
+        try:
+            await asyncio.wait([waiting], timeout=seconds)
+        finally:
+            # A closed event loop has nothing left to cancel, and `cancel` would raise.
+            if not self.home.is_closed():
+                waiting.cancel()

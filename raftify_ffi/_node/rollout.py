@@ -1,0 +1,59 @@
+"""The work that a node does by itself for its class: it writes the first state of a new cluster, takes a
+snapshot after an upgrade that failed, and lets alarms ring."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from .._errors import RaftError
+from .._ffi.logs import raft_log
+from .._replicated.formats import NEWEST_FORMAT
+from .._replicated.machine import Machine
+from .alarm_clock import keep_time
+from .initial_state import found
+
+if TYPE_CHECKING:
+    from .lifecycle import RunningNode
+    from .raft import Raft
+
+#: The seconds until a snapshot that failed is tried again.
+_AGAIN: Final = 1.0
+
+
+async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
+    """Does this work until the node has ended."""
+    time = asyncio.ensure_future(keep_time(raft, machine))
+    try:
+        await _tend_state(raft, node, machine)
+    finally:
+        time.cancel()
+        await asyncio.gather(time, return_exceptions=True)
+
+
+async def _tend_state(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
+    await found(raft, machine)
+    format = raft.status.format
+    if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
+        # Not earlier: a new format would lock another application out of its own log.
+        with suppress(RaftError):  # the node has ended
+            node.change_setting("activate_format", "true")
+    ended = asyncio.ensure_future(node.ended.wait())
+    due = asyncio.ensure_future(machine.snapshot_is_due.wait())
+    try:
+        while not ended.done():
+            await asyncio.wait([due, ended], return_when=asyncio.FIRST_COMPLETED)
+            if not due.done() or ended.done():
+                continue
+            machine.snapshot_is_due.clear()
+            try:
+                await raft.snapshot()
+            except RaftError as error:
+                raft_log.debug("node %d: %s", raft.node_id, error, extra={"node_id": raft.node_id, "term": None})
+                machine.snapshot_is_due.set()
+                await asyncio.wait([ended], timeout=_AGAIN)
+            due = asyncio.ensure_future(machine.snapshot_is_due.wait())
+    finally:
+        due.cancel()
+        ended.cancel()

@@ -1,0 +1,257 @@
+"""`run`: a whole program that is one node, from its start to its end."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, TypeVar
+
+from .._errors import InvalidArgument, InvalidConfig, RaftError, Removed
+from .._ffi.logs import raft_log, shown_on_stderr
+from .._model.address import checked_node_id
+from .._model.config import Config
+from .._model.events import RoleChanged
+from .._model.peers import Peers, checked_peers
+from .._model.status import Role
+from .._util.escape import escape
+from .raft import Raft
+from .signals import EndSignals
+from .wait_reason import awaited
+
+S = TypeVar("S")
+
+#: The seconds between two looks at what the node waits for.
+_LOOK: Final = 1.0
+
+
+def run(
+    store: S,
+    *,
+    nodes: Mapping[int, str] | None = None,
+    node_id: int,
+    config: Config | None = None,
+    main: Callable[[Raft[S]], Awaitable[object]] | None = None,
+) -> None:
+    """Runs one node of a cluster, for a program that does little else: `run(Accounts(), nodes=NODES,
+    node_id=1)`. Returns when the node has ended.
+
+    `nodes` has the addresses of all nodes by their ids, this one too, and is the same on each of
+    them. Without it the members come from `config.initial_peers`.
+
+    `main` is an async function that gets the `Raft`. It is called once the node serves, that is,
+    when its store has everything that was committed before the start. The node goes on when `main`
+    returns; `await raft.close()` ends both. If `main` raises, the node ends in order, and `run`
+    raises the same.
+
+    Ctrl-C and SIGTERM end the node in order: `main` is cancelled, the leadership is handed over, and
+    `run` returns. A second Ctrl-C ends the process at once. If the node cannot start, or fails
+    later, `run` raises `SystemExit` with the reason: the program prints it and has the exit status
+    1.
+
+    While the node cannot serve, the log says what it waits for. A program that has not set up
+    `logging` sees the log on stderr.
+
+    `run` starts an event loop of its own. In a program that has one, use `async with
+    Raft.build(…)`.
+    """
+    _refuse_inside_loop()
+    with shown_on_stderr(), EndSignals() as signals:
+        try:
+            raft, members = _built(store, nodes, node_id, config)
+        except RaftError as error:
+            raise _last_words(node_id, "did not start", error) from None
+        failure = asyncio.run(_serve(raft, members, main, signals))
+    if failure is not None:
+        raise failure
+
+
+def _refuse_inside_loop() -> None:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return
+    raise RuntimeError(
+        "run() starts an event loop of its own, and this thread runs one already; use `async with Raft.build(…)` here"
+    )
+
+
+def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Config | None) -> tuple[Raft[S], Peers]:
+    """Returns the node, which does not run yet, and the addresses of all nodes."""
+    try:
+        members = checked_peers(nodes if nodes is not None else getattr(config, "initial_peers", None))
+    except InvalidConfig as error:
+        # The addresses have another name in `Raft.build`.
+        raise InvalidConfig(error.message.replace("peers:", "nodes:", 1), field="nodes", value=nodes) from None
+    if not members:
+        raise InvalidConfig(
+            'nodes: there are none; give the addresses of all by their ids, as in nodes={1: "127.0.0.1:7001"}, or '
+            "initial_peers in the config",
+            field="nodes",
+            value=nodes,
+        )
+    checked_node_id(node_id)
+    if node_id not in members:
+        raise InvalidConfig(
+            f"node_id: {node_id!r} is none of the nodes, which are {', '.join(map(str, members))}; add it to them with "
+            "its address, or correct the id",
+            field="node_id",
+            value=node_id,
+        )
+    return Raft.build(node_id, str(members[node_id]), store, config, members), members
+
+
+def _last_words(node_id: int, what: str, error: RaftError) -> SystemExit:
+    """Returns the exception that ends the program with this text and the exit status 1."""
+    name = f"node {node_id}"
+    return SystemExit(escape(f"{name} {what}: {str(error).removeprefix(f'{name}: ')}"))
+
+
+def _tell(raft: Raft[Any], text: str, *, urgent: bool = False) -> None:
+    log = raft_log.warning if urgent else raft_log.info
+    log("%s", text, extra={"node_id": raft.node_id, "term": None})
+
+
+async def _serve(
+    raft: Raft[S], nodes: Peers, main: Callable[[Raft[S]], Awaitable[object]] | None, signals: EndSignals
+) -> BaseException | None:
+    """Runs the node until a signal asks for its end, or until it ends by itself. Returns the
+    exception with which the program has to end, or None."""
+    loop = asyncio.get_running_loop()
+    asked = asyncio.Event()
+    stop = loop.create_task(asked.wait())
+    signals.call_on_first(lambda: loop.call_soon_threadsafe(asked.set))
+    late = loop.create_task(_tell_unknown_name(raft))
+    try:
+        starting = loop.create_task(raft.run())
+        await asyncio.wait([starting, stop], return_when=asyncio.FIRST_COMPLETED)
+        late.cancel()
+        if not starting.done():
+            if signals.first is not None:
+                _tell_signal(raft, signals.first)
+            starting.cancel()
+            await asyncio.wait([starting])
+        if not starting.cancelled() and (error := starting.exception()) is not None:
+            return _last_words(raft.node_id, "did not start", error) if isinstance(error, RaftError) else error
+        if stop.done():
+            return None
+        return await _serve_started(raft, nodes, main, stop, signals)
+    finally:
+        await raft.close()
+        signals.call_on_first(None)
+        late.cancel()
+        stop.cancel()
+
+
+async def _serve_started(
+    raft: Raft[S],
+    nodes: Peers,
+    main: Callable[[Raft[S]], Awaitable[object]] | None,
+    stop: asyncio.Task[Any],
+    signals: EndSignals,
+) -> BaseException | None:
+    #: The seconds that `main` has to come to its end.
+    grace = raft.config.request_timeout
+    ended = asyncio.ensure_future(raft.wait())
+    beside = asyncio.ensure_future(_beside(raft, nodes, main))
+    removed = asyncio.ensure_future(_tell_removal(raft))
+    await asyncio.wait([stop, ended, beside], return_when=asyncio.FIRST_COMPLETED)
+    if beside.done() and beside.result() is None:
+        await asyncio.wait([stop, ended], return_when=asyncio.FIRST_COMPLETED)
+    if signals.first is not None:
+        _tell_signal(raft, signals.first)
+    elif ended.done() and ended.exception() is None:
+        # `main` has closed the node, and may have something left to do.
+        await asyncio.wait([stop, beside], timeout=grace, return_when=asyncio.FIRST_COMPLETED)
+    if not beside.done():
+        # The node still serves, so that `main` can finish what it has begun.
+        beside.cancel()
+        await asyncio.wait([beside], timeout=grace)
+    await raft.close()
+    await asyncio.wait([ended, removed])
+    failure = beside.result() if beside.done() and not beside.cancelled() else None
+    error = ended.exception()
+    if isinstance(error, RaftError) and (failure is None or isinstance(failure, RaftError)):
+        # A call of `main` that failed with the node says less than the node does.
+        return _last_words(raft.node_id, "has ended", error)
+    return failure
+
+
+def _tell_signal(raft: Raft[Any], number: int) -> None:
+    _tell(raft, f"node {raft.node_id} ends, by {signal.Signals(number).name}; Ctrl-C ends it at once")
+
+
+async def _tell_unknown_name(raft: Raft[Any]) -> None:
+    """Writes into the log if a start takes long because this machine does not know the node's own name. It may
+    be known soon, as that of a new container, so the start goes on trying for a while."""
+    await asyncio.sleep(_LOOK)
+    host, _, port = (raft.config.listen_addr or raft.addr).rpartition(":")
+    try:
+        await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), int(port))
+    except (OSError, UnicodeError):  # the second is for a name that can be none
+        text = f"node {raft.node_id} waits until this machine knows an address for its own name, {host}; is it written right?"
+        _tell(raft, text, urgent=True)
+
+
+async def _tell_removal(raft: Raft[Any]) -> None:
+    """Writes into the log that the node was removed while it ran. Returns then, or when the node has
+    ended."""
+    try:
+        async for event in raft.events():
+            if isinstance(event, RoleChanged) and event.role is Role.REMOVED:
+                text = f"node {raft.node_id} was removed from its cluster; stop it, and let it join again under a new id, with an empty directory"
+                _tell(raft, text, urgent=True)
+                return
+    except RaftError:
+        pass  # `run` tells why the node has ended
+
+
+async def _beside(
+    raft: Raft[S], nodes: Peers, main: Callable[[Raft[S]], Awaitable[object]] | None
+) -> BaseException | None:
+    """Waits until the node serves, and runs `main`. Returns the exception that `main` raised: from a
+    task, `SystemExit` would end the event loop under the node."""
+    try:
+        await _ready(raft, nodes)
+    except RaftError as error:
+        return None if raft.is_finished() else _last_words(raft.node_id, "cannot serve", error)
+    _tell(raft, f"node {raft.node_id} serves at {raft.addr}")
+    if main is None:
+        return None
+    try:
+        running = main(raft)
+        if not isinstance(running, Awaitable):
+            raise InvalidArgument(f"main: {main!r} is no async function; write `async def main(raft): …`")
+        await running
+    except asyncio.CancelledError:
+        raise
+    except BaseException as error:
+        return error
+    return None
+
+
+async def _ready(raft: Raft[Any], nodes: Peers) -> None:
+    """Returns once the node serves. Until then it writes into the log what the node waits for: once
+    that has been the same at two looks, and again when it has changed."""
+    seen = told = ""
+    ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
+    try:
+        while True:
+            await asyncio.wait([ready], timeout=_LOOK)
+            if not ready.done():
+                reason = awaited(raft.status, nodes)
+            elif (error := ready.exception()) is None:
+                return
+            elif raft.is_finished() or isinstance(error, Removed):
+                raise error
+            else:
+                # A node with an older program than the cluster's, for example, stores and votes.
+                reason = str(error)
+                await asyncio.sleep(_LOOK)
+                ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
+            if reason == seen and reason != told:
+                told = reason
+                _tell(raft, reason, urgent=True)
+            seen = reason
+    finally:
+        ready.cancel()

@@ -1,0 +1,44 @@
+"""The reason why a node does not serve yet, in words."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from .._model.status import Role, Status
+
+
+def awaited(status: Status, nodes: Mapping[int, str]) -> str:
+    """Returns what the node waits for, with the next step if there is one. `nodes` are the addresses
+    that its program knows."""
+    name = f"node {status.node_id}"
+    if status.error:
+        return status.error if status.error.startswith(name) else f"{name}: {status.error}"
+    if not status.voters and status.leader_id is not None:
+        # Leaders speak to members alone.
+        return (
+            f"{name} waits for the data of its cluster, which node {status.leader_id} leads. If that stays so, it began with "
+            f"other initial members: stop it, and let another node take its place: raftify_cli member replace --help"
+        )
+    if not status.voters:
+        member = next((addr for node_id, addr in nodes.items() if node_id != status.node_id), "ADDR")
+        return (
+            f"{name} belongs to no cluster yet, and waits until a member adds it: "
+            f"raftify_cli member add {member} {status.node_id} {status.addr}"
+        )
+    others = {node_id: peer for node_id, peer in status.peers.items() if node_id in status.voters}
+    for node_id, peer in others.items():
+        if peer.refused:
+            return f"{name} waits for node {node_id} at {peer.addr}: {peer.refused}"
+    missing = [f"node {node_id} at {peer.addr}" for node_id, peer in others.items() if not peer.connected]
+    majority = len(status.voters) // 2 + 1
+    if status.leader_id is not None:
+        return f"{name} applies what was committed before its start"
+    if len(status.voters) - len(missing) < majority:
+        return f"{name} waits for a majority, {majority} of {len(status.voters)} voters; start {_either(missing)}"
+    if missing and status.role is Role.WAITING:
+        return f"{name} has a majority, and gives {_either(missing)} some seconds to come before the cluster begins"
+    return f"{name} waits for the election of a leader"
+
+
+def _either(names: list[str]) -> str:
+    return " or ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)

@@ -1,0 +1,1 @@
+"""Checks type annotations, and encodes and decodes the values of replicated classes."""

@@ -1,0 +1,316 @@
+"""The types that a `Replicated` class names in its annotations: whether the codec brings their values
+back as they were, and the text by which nodes compare them in a state's head."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import enum
+import json
+import types
+import typing
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from msgspec import Meta
+from msgspec import inspect as seen
+
+from .generics import open_parameters
+
+#: The types that are taken, for messages.
+TAKEN: Final = (
+    "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
+    "dataclasses, NamedTuple, TypedDict and msgspec.Struct"
+)
+
+SCALAR_NAMES: Final[dict[type[seen.Type], str]] = {
+    seen.NoneType: "None",
+    seen.BoolType: "bool",
+    seen.IntType: "int",
+    seen.FloatType: "float",
+    seen.StrType: "str",
+    seen.BytesType: "bytes",
+    seen.DateTimeType: "datetime",
+    seen.DateType: "date",
+    seen.TimeType: "time",
+    seen.TimeDeltaType: "timedelta",
+    seen.DecimalType: "Decimal",
+    seen.UUIDType: "UUID",
+}
+_COLLECTIONS: Final[dict[type[seen.Type], str]] = {
+    seen.ListType: "list",
+    seen.SetType: "set",
+    seen.FrozenSetType: "frozenset",
+}
+#: The Python types that msgspec writes and reads without a loss if a value has exactly that type.
+_EXACT: Final[dict[type[seen.Type], type]] = {
+    seen.NoneType: type(None),
+    seen.BoolType: bool,
+    seen.IntType: int,
+    seen.FloatType: float,
+    seen.StrType: str,
+    seen.BytesType: bytes,
+}
+
+
+#: The limits of a type that count, by name. Limits that a later msgspec adds would change the text
+#: of every type.
+_LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
+
+
+class Kind(NamedTuple):
+    """The facts about an annotation."""
+
+    annotation: Any
+    #: The type as text. It is the same in every release, on every Python.
+    text: str
+    #: Whether nothing can change a value of the type. A reference to such a value is as good as a
+    #: copy.
+    fixed: bool
+    #: Whether there is a set in it, whose order differs between processes.
+    sets: bool
+    #: Whether there is an int in it. One beyond 64 bits is written as text.
+    ints: bool
+    #: Whether there is a float in it, for which Python also takes an int.
+    floats: bool
+    #: Whether a value may be or hold a nan, which is not equal to itself.
+    nans: bool
+    #: Whether there is a class in it. The codec passes over what a class does not have, and fills in
+    #: defaults.
+    loose: bool
+    #: Whether there is a dataclass in it. Its objects lack what was not sent.
+    sparse: bool
+    #: Whether there is a `datetime` in it. A time zone is UTC once the value was written.
+    dates: bool
+    #: Whether it contains a class with `__post_init__`, which msgspec calls on each object that it decodes.
+    hooks: bool
+    #: Whether it contains a dataclass field with `init=False`. msgspec leaves out such a field while only the class
+    #: holds its default.
+    unassigned: bool
+    #: The enums in it, by their path within the type. Each maps member names to values as JSON.
+    enums: dict[str, dict[str, str]]
+    #: The reasons why a new cluster rejects the type. Existing clusters only log a warning.
+    problems: tuple[str, ...]
+    #: Whether it is a plain scalar or a union of them, with or without limits.
+    scalar: bool
+    #: The Python types whose values need no further check. Empty if every value needs one.
+    exact: frozenset[type]
+    #: The classes whose values have nothing but plain values in them, none of them a float.
+    flat: frozenset[type]
+    #: The type of the container in whose pieces a field is written (dict, list or set). None if a
+    #: field is written whole.
+    container: type | None
+
+
+_CLASSES: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
+
+
+class _Look:
+    """One walk through a type. It raises `TypeError` where the codec would not bring a value back
+    as it was."""
+
+    def __init__(self) -> None:
+        self.fixed = True
+        self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = (
+            self.unassigned
+        ) = False
+        self.enums: dict[str, dict[str, str]] = {}
+        self.problems: list[str] = []
+        #: The classes whose fields are being looked at.
+        self._within: list[Any] = []
+
+    def text(self, kind: seen.Type, path: str = "") -> str:
+        kind = bare(kind)
+        if (name := SCALAR_NAMES.get(type(kind))) is not None:
+            self.ints |= isinstance(kind, seen.IntType)
+            self.floats |= isinstance(kind, seen.FloatType)
+            self.nans |= isinstance(kind, (seen.FloatType, seen.DecimalType))
+            self.dates |= isinstance(kind, seen.DateTimeType)
+            return name + _limits(kind)
+        if (name := _COLLECTIONS.get(type(kind))) is not None:
+            self.sets |= not isinstance(kind, seen.ListType)
+            self.fixed &= isinstance(kind, seen.FrozenSetType)
+            item: seen.Type = kind.item_type  # type: ignore[attr-defined]
+            return f"{name}[{self.text(item, path)}]{_limits(kind)}"
+        if isinstance(kind, seen.VarTupleType):
+            return f"tuple[{self.text(kind.item_type, path)}, ...]{_limits(kind)}"
+        if isinstance(kind, seen.TupleType):
+            items = (self.text(one, f"{path}[{number}]") for number, one in enumerate(kind.item_types))
+            return f"tuple[{', '.join(items)}]"
+        if isinstance(kind, seen.DictType):
+            if isinstance(kind.key_type, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.DictType)):
+                raise TypeError(
+                    "the keys of a dict are plain values, tuples or NamedTuples, which all languages can read; make a NamedTuple of "
+                    "the class that is the key"
+                )
+            self.fixed = False
+            key, value = self.text(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
+            return f"dict[{key}, {value}]{_limits(kind)}"
+        if isinstance(kind, seen.UnionType):
+            return " | ".join(sorted(self.text(one, path + _member_path(one)) for one in kind.types))
+        if isinstance(kind, seen.EnumType) and not issubclass(kind.cls, enum.Flag):
+            self.enums[path] = {name: json.dumps(one.value) for name, one in kind.cls.__members__.items()}
+            return _values(one.value for one in kind.cls)
+        if isinstance(kind, seen.LiteralType):
+            return _values(kind.values)
+        if isinstance(kind, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.NamedTupleType)):
+            return self._class(kind, path)
+        if isinstance(kind, seen.AnyType):
+            raise TypeError(
+                f"Any is not taken, nor is a list or dict that does not say what is in it: write list[int]; these are taken: {TAKEN}"
+            )
+        named = getattr(kind, "cls", None)
+        name = named.__name__ if isinstance(named, type) else type(kind).__name__.removesuffix("Type")
+        if isinstance(named, type) and hasattr(named, "__raftify__"):
+            if open_parameters(named):
+                raise TypeError(
+                    f"{name} is generic; derive a class that says of which type it is, and name that one here: `class Numbers({name}[int])`"
+                )
+            raise TypeError(
+                f"{name} derives from Replicated; such a part of a state is a field of its own, or the values of a dict: `one: {name}`, "
+                f"`many: dict[str, {name}]`"
+            )
+        raise TypeError(f"{name} is not taken, since it would not come back as it was; these are: {TAKEN}")
+
+    def _class(
+        self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType, path: str
+    ) -> str:
+        """Returns the text of a class by its fields, because the name of the class is the program's
+        own business."""
+        cls: Any = typing.get_origin(kind.cls) or kind.cls
+        if kind.cls in self._within:
+            raise TypeError(
+                f"{cls.__name__} contains itself, so that anybody could nest it without an end, and no snapshot could be taken; keep all of "
+                "them in one dict, and name those below by their keys"
+            )
+        ordered = isinstance(kind, seen.NamedTupleType)
+        tag = ""
+        self.loose = True
+        self.hooks |= isinstance(kind, (seen.StructType, seen.DataclassType)) and hasattr(cls, "__post_init__")
+        if isinstance(kind, seen.StructType):
+            if cls.__struct_config__.omit_defaults:
+                raise TypeError(
+                    f"{cls.__name__} has omit_defaults=True: what is left out would change with the defaults of the program; delete it"
+                )
+            self.fixed &= cls.__struct_config__.frozen
+            ordered = kind.array_like
+            tag = "" if kind.tag is None else f"{kind.tag_field}={json.dumps(kind.tag)}"
+        elif isinstance(kind, seen.DataclassType):
+            if not hasattr(cls, "__dataclass_params__"):
+                raise TypeError(
+                    f"{cls.__name__} is an attrs class, which is not supported; use a dataclass or a msgspec.Struct"
+                )
+            if any(hasattr(cls, marker) for marker in ("__pydantic_validator__", "__pydantic_model__")):
+                self.problems.append(
+                    f"{cls.__name__} is a pydantic dataclass, whose validators and constraints do not run on the nodes; use a "
+                    "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"
+                )
+            self.sparse = True
+            self.unassigned |= not all(field.init for field in dataclasses.fields(cls))
+            self.fixed &= cls.__dataclass_params__.frozen
+        elif isinstance(kind, seen.TypedDictType):
+            self.fixed = False
+        self._within.append(kind.cls)
+        # Defaults do not count, because every field is written.
+        absent = isinstance(kind, seen.TypedDictType)
+        fields = [
+            f"{one.encode_name}{'?' if absent and not one.required else ''}: {self.text(one.type, f'{path}.{one.encode_name}')}"
+            for one in kind.fields
+        ]
+        self._within.pop()
+        named = ", ".join(filter(None, [tag, *(fields if ordered else sorted(fields))]))
+        return f"({named})" if ordered else f"{{{named}}}"
+
+
+def bare(kind: seen.Type) -> seen.Type:
+    """Returns the type without the metadata of `Annotated`."""
+    while isinstance(kind, seen.Metadata):
+        kind = kind.type
+    return kind
+
+
+def _member_path(kind: seen.Type) -> str:
+    """Distinguishes the members of a union that could otherwise contain enums at the same path."""
+    kind = bare(kind)
+    if isinstance(kind, seen.StructType) and kind.tag is not None:
+        return f"[{kind.tag}]"
+    if isinstance(kind, seen.EnumType):
+        return "[str]" if any(isinstance(one.value, str) for one in kind.cls) else "[int]"
+    return "[item]" if type(kind) in _COLLECTIONS or isinstance(kind, seen.VarTupleType) else ""
+
+
+def _values(values: Iterable[Any]) -> str:
+    return " | ".join(sorted(json.dumps(value) for value in values))
+
+
+def _limits(kind: seen.Type | Meta) -> str:
+    """Returns the text of the limits that `Annotated[int, msgspec.Meta(ge=0)]` adds to a type."""
+    said = [f"{name}={json.dumps(limit)}" for name in _LIMITS if (limit := getattr(kind, name, None)) is not None]
+    return f"({', '.join(said)})" if said else ""
+
+
+def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
+    """msgspec (up to 0.23 at least) corrupts memory while it builds a decoder for such a union. This has to look
+    at the raw annotation, because `type_info` builds a decoder too."""
+    if any(annotation is one for one in visited):
+        return
+    visited.append(annotation)
+    origin, inner = typing.get_origin(annotation), list(typing.get_args(annotation))
+    if origin in (typing.Union, types.UnionType):
+        members = [one.__origin__ if hasattr(one, "__metadata__") else one for one in inner]
+        metadata = [meta for one in inner for meta in getattr(one, "__metadata__", ()) if isinstance(meta, Meta)]
+        has_tuple = any(typing.get_origin(one) is tuple and ... not in typing.get_args(one) for one in members)
+        if has_tuple and any(map(_limits, metadata)):
+            raise TypeError("a union cannot have both a fixed-length tuple and a type with limits; use a NamedTuple")
+    cls = origin or annotation
+    if isinstance(cls, type) and not hasattr(cls, "__raftify__"):
+        with contextlib.suppress(Exception):  # msgspec resolves these itself, and reports what is wrong
+            inner += typing.get_type_hints(cls, include_extras=True).values()
+    for one in inner:
+        _reject_crashing_unions(one, visited)
+
+
+def look(annotation: Any) -> Kind:
+    """Returns the facts about an annotation. Raises `TypeError` for a type that is not taken."""
+    _reject_crashing_unions(annotation, [])
+    kind = bare(seen.type_info(annotation))
+    found = _Look()
+    text = found.text(kind)
+    parts = kind.types if isinstance(kind, seen.UnionType) else (kind,)
+    plain = all(type(part) in _EXACT and not _limits(part) for part in parts)
+    containers: dict[type[seen.Type], type] = {seen.DictType: dict, seen.ListType: list, seen.SetType: set}
+    return Kind(
+        annotation=annotation,
+        text=text,
+        fixed=found.fixed,
+        sets=found.sets,
+        ints=found.ints,
+        floats=found.floats,
+        nans=found.nans,
+        loose=found.loose,
+        sparse=found.sparse,
+        dates=found.dates,
+        hooks=found.hooks,
+        unassigned=found.unassigned,
+        enums=found.enums,
+        problems=tuple(found.problems),
+        scalar=all(type(bare(part)) in _EXACT for part in parts),
+        exact=frozenset(_EXACT[type(part)] for part in parts) if plain else frozenset(),
+        flat=frozenset(part.cls for part in parts if isinstance(part, _CLASSES) and all(map(_is_plain, part.fields))),
+        container=containers.get(type(kind)) if not _limits(kind) else None,
+    )
+
+
+def _is_plain(field: seen.Field) -> bool:
+    kind = bare(field.type)
+    return type(kind) in _EXACT and not isinstance(kind, seen.FloatType)
+
+
+def fixed_parts(annotation: Any) -> bool:
+    """Returns whether nothing can change the values in a container of this type."""
+    kind = seen.type_info(annotation)
+    found = _Look()
+    for name in ("key_type", "value_type", "item_type"):
+        if (part := getattr(kind, name, None)) is not None:
+            found.text(part)
+    return found.fixed

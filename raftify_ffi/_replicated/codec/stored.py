@@ -1,0 +1,145 @@
+"""Decodes a value so that each field has the value that was stored.
+
+msgspec deviates from the stored bytes in two ways. It calls `__post_init__` on each object that it decodes,
+and it converts an int to the declared `float` or `Decimal`. `StoredDecoder` decodes into stand-in types
+that do neither, and then builds the real objects.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import typing
+from collections.abc import Callable
+from typing import Any, ClassVar, Final, Literal, Union
+
+import msgspec
+from msgspec import inspect as seen
+from msgspec import msgpack
+
+from .annotations import SCALAR_NAMES, bare
+from .type_text import SCALARS, typed_dict
+
+_COLLECTIONS: Final[dict[type[seen.Type], Any]] = {
+    seen.ListType: list,
+    seen.SetType: set,
+    seen.FrozenSetType: frozenset,
+}
+
+
+class _Record(msgspec.Struct, eq=False):
+    """Stands in for a dataclass, Struct or NamedTuple. It hashes by identity, so it fits in any set."""
+
+    real: ClassVar[type[Any]]
+    names: ClassVar[tuple[str, ...]]
+
+
+class StoredDecoder:
+    """Decodes bytes that the ordinary decoder has already validated."""
+
+    def __init__(self, annotation: Any, encode: Callable[[Any], bytes], keep_ints: bool) -> None:
+        self._encode = encode
+        self._keep_ints = keep_ints
+        stand_in = self._stand_in(seen.type_info(annotation))
+        self._strict = msgpack.Decoder(stand_in).decode
+        self._lenient = msgpack.Decoder(stand_in, strict=False).decode
+
+    def decode(self, data: Any) -> Any:
+        try:
+            return self._build(self._strict(data))
+        except msgspec.ValidationError:
+            return self._build(self._lenient(data))  # an int beyond 64 bits is stored as text
+
+    def _stand_in(self, kind: seen.Type) -> Any:
+        kind = bare(kind)
+        members = [bare(one) for one in kind.types] if isinstance(kind, seen.UnionType) else [kind]
+        stand_ins = [self._member(one) for one in members]
+        if self._keep_ints and any(isinstance(one, (seen.FloatType, seen.DecimalType)) for one in members):
+            # A union can have only one member that is encoded as an int.
+            stand_ins += [] if any(map(_takes_ints, members)) else [int]
+        return Union[tuple(stand_ins)]  # noqa: UP007  (the members are only known at run time)
+
+    def _member(self, kind: Any) -> Any:
+        if type(kind) in SCALAR_NAMES:
+            return SCALARS[SCALAR_NAMES[type(kind)]]
+        if type(kind) in _COLLECTIONS:
+            return _COLLECTIONS[type(kind)][self._stand_in(kind.item_type)]
+        if isinstance(kind, seen.VarTupleType):
+            return tuple[self._stand_in(kind.item_type), ...]  # type: ignore[misc]
+        if isinstance(kind, seen.TupleType):
+            return tuple[tuple(map(self._stand_in, kind.item_types))]  # type: ignore[misc]
+        if isinstance(kind, seen.DictType):
+            return dict[self._stand_in(kind.key_type), self._stand_in(kind.value_type)]  # type: ignore[misc]
+        if isinstance(kind, seen.EnumType):
+            return kind.cls
+        if isinstance(kind, seen.LiteralType):
+            return Literal[kind.values]
+        if isinstance(kind, seen.TypedDictType):
+            return typed_dict("Record", {one.name: self._stand_in(one.type) for one in kind.fields}, total=False)
+        encoded_names = {f"field_{number}": one.encode_name for number, one in enumerate(kind.fields)}
+        return msgspec.defstruct(
+            "Record",
+            [(name, self._stand_in(one.type), msgspec.UNSET) for name, one in zip(encoded_names, kind.fields)],
+            bases=(_Record,),
+            namespace={
+                "real": typing.get_origin(kind.cls) or kind.cls,
+                "names": tuple(one.name for one in kind.fields),
+            },
+            rename=encoded_names,
+            tag=getattr(kind, "tag", None),
+            tag_field=getattr(kind, "tag_field", None),
+            array_like=isinstance(kind, seen.NamedTupleType) or getattr(kind, "array_like", False),
+        )
+
+    def _build(self, value: Any) -> Any:
+        kind = type(value)
+        if kind is dict:
+            return {self._build(key): self._build(item) for key, item in value.items()}
+        if kind in (list, tuple, set, frozenset):
+            return kind(map(self._build, value))
+        return self._build_record(value) if isinstance(value, _Record) else value
+
+    def _build_record(self, record: _Record) -> Any:
+        cls = record.real
+        stored = dict(zip(record.names, msgspec.structs.astuple(record)))
+        fields = {name: self._build(value) for name, value in stored.items()}
+        if issubclass(cls, tuple):
+            defaults = cls._field_defaults  # type: ignore[attr-defined]
+            return tuple.__new__(cls, (defaults[name] if one is msgspec.UNSET else one for name, one in fields.items()))
+        if not hasattr(cls, "__post_init__"):
+            return _construct(cls, fields)
+        # The hook still runs, because it may derive attributes that are not fields. Its changes to the
+        # fields are undone.
+        before = {name: self._encode(value) for name, value in fields.items() if value is not msgspec.UNSET}
+        built = _construct(cls, fields)
+        set_field: Any = object.__setattr__ if dataclasses.is_dataclass(cls) else msgspec.structs.force_setattr
+        for name, data in before.items():
+            if not self._encodes_to(getattr(built, name), data):
+                set_field(built, name, self._build(stored[name]))
+        return built
+
+    def _encodes_to(self, value: Any, data: bytes) -> bool:
+        try:
+            return self._encode(value) == data
+        except TypeError:
+            return False
+
+
+def _takes_ints(kind: seen.Type) -> bool:
+    if isinstance(kind, seen.EnumType):
+        return any(isinstance(member.value, int) for member in kind.cls)
+    return any(isinstance(value, int) for value in kind.values) if isinstance(kind, seen.LiteralType) else False
+
+
+def _construct(cls: type[Any], fields: dict[str, Any]) -> Any:
+    """Creates a dataclass or a Struct as msgspec does: without `__init__`, but with `__post_init__`."""
+    if issubclass(cls, msgspec.Struct):
+        return cls(**fields)
+    built = object.__new__(cls)
+    for field in dataclasses.fields(cls):
+        value = fields[field.name]
+        if value is msgspec.UNSET:  # it was not stored
+            value = field.default_factory() if callable(field.default_factory) else field.default
+        object.__setattr__(built, field.name, value)
+    if hasattr(built, "__post_init__"):
+        built.__post_init__()
+    return built

@@ -1,0 +1,154 @@
+"""The types that `annotations.py` has written as text, for programs that do not have the class."""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import json
+import re
+import typing
+import uuid
+from typing import Annotated, Any, Final, Literal, Union
+
+import msgspec
+
+#: `TypedDict` as a function whose arguments no type checker knows.
+typed_dict: Final[Any] = typing.TypedDict
+
+SCALARS: Final[dict[str, Any]] = {
+    "None": None,
+    "bool": bool,
+    "int": int,
+    "float": float,
+    "str": str,
+    "bytes": bytes,
+    "datetime": datetime.datetime,
+    "date": datetime.date,
+    "time": datetime.time,
+    "timedelta": datetime.timedelta,
+    "Decimal": decimal.Decimal,
+    "UUID": uuid.UUID,
+}
+_COLLECTIONS: Final[dict[str, Any]] = {"list": list, "set": set, "frozenset": frozenset, "dict": dict, "tuple": tuple}
+_WORD: Final = re.compile(r"\w+")
+_value_at: Final = json.JSONDecoder().raw_decode
+
+
+class _Reader:
+    """A place in the text of a type."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.at = 0
+
+    def next_is(self, part: str) -> bool:
+        """Returns whether the text goes on with this part, and passes over it."""
+        found = self.text.startswith(part, self.at)
+        self.at += len(part) if found else 0
+        return found
+
+    def expect(self, part: str) -> None:
+        if not self.next_is(part):
+            raise ValueError(f"{self.text!r} is no type: {part!r} is missing at {self.at}")
+
+    def word(self) -> str:
+        found = _WORD.match(self.text, self.at)
+        self.at += len(found[0]) if found else 0
+        return found[0] if found else ""
+
+    def value(self) -> Any:
+        value, self.at = _value_at(self.text, self.at)
+        return value
+
+    # ---- types -----------------------------------------------------------------------------------------
+
+    def union(self) -> Any:
+        parts = [self.one()]
+        while self.next_is(" | "):
+            parts.append(self.one())
+        return Union[tuple(parts)]  # noqa: UP007  (their number is not known here)
+
+    def one(self) -> Any:
+        following = self.text[self.at : self.at + 1]
+        if following == '"' or following == "-" or following.isdigit():
+            return Literal[self.value()]
+        if self.next_is("{"):
+            return self.record("}")
+        if self.next_is("("):
+            return self.record(")")
+        name = self.word()
+        if name in SCALARS:
+            return self.limited(SCALARS[name])
+        if name not in _COLLECTIONS:
+            raise ValueError(f"{self.text!r} is no type that this release knows: {name!r}")
+        return self.limited(self.collection(_COLLECTIONS[name]))
+
+    def collection(self, kind: Any) -> Any:
+        self.expect("[")
+        items: list[Any] = []
+        while not self.next_is("]"):
+            if items:
+                self.expect(", ")
+            items.append(... if self.next_is("...") else self.union())
+        return kind[tuple(items)]
+
+    def limited(self, kind: Any) -> Any:
+        if not self.next_is("("):
+            return kind
+        limits: dict[str, Any] = {}
+        while not self.next_is(")"):
+            if limits:
+                self.expect(", ")
+            name = self.word()
+            self.expect("=")
+            limits[name] = self.value()
+        return Annotated[kind, msgspec.Meta(**limits)]
+
+    def record(self, end: str) -> Any:
+        """Reads the fields of a class. Those of one with round brackets are sent without their names."""
+        fields: dict[str, Any] = {}
+        optional: set[str] = set()
+        tag: tuple[str, Any] | None = None
+        while not self.next_is(end):
+            if fields or tag:
+                self.expect(", ")
+            start = self.at
+            self.at = min(at for mark in (": ", "?: ", "=") if (at := self.text.find(mark, start)) >= 0)
+            name = self.text[start : self.at]
+            if self.next_is("="):
+                tag = name, self.value()
+                continue
+            if self.next_is("?"):
+                optional.add(name)
+            self.expect(": ")
+            fields[name] = self.union()
+        if tag is not None:
+            return _tagged(fields, *tag, ordered=end == ")")
+        if end == ")":
+            return tuple[tuple(fields.values())]  # type: ignore[misc]
+        kind = typed_dict("Record", fields)
+        kind.__required_keys__ = frozenset(fields.keys() - optional)
+        return kind
+
+
+def _tagged(fields: dict[str, Any], tag_field: str, tag: Any, *, ordered: bool) -> Any:
+    names = {f"field_{number}": name for number, name in enumerate(fields)}
+    return msgspec.defstruct(
+        "Record",
+        list(zip(names, fields.values())),
+        rename=names,
+        tag_field=tag_field,
+        tag=tag,
+        array_like=ordered,
+        forbid_unknown_fields=True,
+    )
+
+
+def type_of(text: str) -> Any:
+    """Returns a type for msgspec whose values are written as those of the type with this text. Raises
+    `ValueError` if the text is not one that this release knows."""
+    reader = _Reader(text)
+    kind = reader.union()
+    if reader.at != len(text):
+        raise ValueError(f"{text!r} is no type: it goes on at {reader.at}")
+    return kind

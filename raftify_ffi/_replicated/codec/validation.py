@@ -1,0 +1,88 @@
+"""What is in a value, and whether a call of anybody has neither more nor less in it than its types say.
+
+msgspec passes over what a dataclass does not have, and leaves to the class what is missing and has a
+default. Then a call, and the state that it makes, would mean something else once the program has
+other defaults.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import gc
+from collections import Counter
+from collections.abc import Hashable, Iterator
+from itertools import chain
+from operator import attrgetter
+from typing import Any, Final
+
+import msgspec
+from msgspec import msgpack
+
+from .compare import field_names
+
+#: The containers whose contents Python tells without running code of theirs.
+_CONTAINERS: Final = (dict, list, tuple, set, frozenset)
+
+
+def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
+    """Yields the value and everything in it, level by level, those of one type together."""
+    level = [value]
+    while level:
+        kinds = set(map(type, level))
+        below: list[Any] = []
+        for kind in kinds:
+            if issubclass(kind, type):
+                continue  # an object refers to its class, too
+            ones = level if len(kinds) == 1 else [one for one in level if type(one) is kind]
+            yield kind, ones
+            if issubclass(kind, _CONTAINERS):
+                # For a dict these are its values, and its keys unless it has only ever had str keys.
+                below += gc.get_referents(*ones)
+            elif names := field_names(kind):
+                values = map(attrgetter(*names), ones)
+                below += values if len(names) == 1 else chain.from_iterable(values)
+        level = below
+
+
+def _check_defaults(read: Any) -> None:
+    """Raises `ValueError` if a field of a dataclass was not sent. The object does not have it then."""
+    for kind, ones in contents(read):
+        if dataclasses.is_dataclass(kind) and hasattr(ones[0], "__dict__"):
+            names = {field.name for field in dataclasses.fields(kind)}
+            for one in ones:
+                if not names <= one.__dict__.keys():
+                    raise ValueError(f"unknown or missing: {', '.join(sorted(names - one.__dict__.keys()))}")
+
+
+def _shape(data: bytes) -> Counter[Hashable]:
+    """Returns the names and the length of each map, and the length of each list. Their order does not
+    count, because sets have another one on each node."""
+    found: Counter[Hashable] = Counter()
+    level: list[Any] = [msgpack.decode(data)]
+    while level:
+        below: list[Any] = []
+        for one in level:
+            if isinstance(one, dict):
+                found[frozenset(key for key in one if isinstance(key, str)), len(one)] += 1
+                below += one.keys()
+                below += one.values()
+            elif isinstance(one, (list, tuple)):
+                found[len(one)] += 1
+                below += one
+        level = below
+    return found
+
+
+def check_shape(sent: bytes | memoryview | msgspec.Raw, read: Any, again: bytes) -> None:
+    """Raises `ValueError` if the arguments that were sent have more or less in them than their types.
+    `again` is what was read of them, as bytes."""
+    _check_defaults(read)
+    if (data := bytes(sent)) == again:
+        return
+    theirs, ours = _shape(data), _shape(again)
+    if theirs != ours:
+        names = [
+            {name for one in shape if isinstance(one, tuple) for name in one[0]}
+            for shape in (theirs - ours, ours - theirs)
+        ]
+        raise ValueError(f"unknown or missing: {', '.join(sorted(names[0] ^ names[1])) or 'an item of a list'}")

@@ -1,0 +1,177 @@
+"""Encodes and decodes fields and results, so that every node produces the same bytes.
+
+msgspec encodes a value by its actual type, not by its annotation. Each value is therefore decoded again with
+its annotation before it is accepted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+from msgspec import msgpack
+
+from ..._util.canonical import SETS, ordered
+from ..context import OURS, RUNNING
+from .annotations import Kind
+from .compare import identical, loss
+from .stored import StoredDecoder
+from .validation import contents
+
+_encode: Final = msgpack.Encoder().encode
+
+#: The containers that may be empty answers.
+_EMPTY: Final = frozenset((list, dict))
+
+
+class Codec:
+    """Encodes and decodes the values of one type."""
+
+    __slots__ = ("_kind", "_lenient", "_stored", "_strict", "read", "read_result")
+
+    #: Decodes input: values are converted to their declared types, and `__post_init__` may change them.
+    read: Callable[[Any], Any]
+    #: Like `read`, but `__post_init__` cannot change a field.
+    read_result: Callable[[Any], Any]
+
+    def __init__(self, kind: Kind) -> None:
+        self._kind = kind
+        self._strict = msgpack.Decoder(kind.annotation).decode
+        self._lenient = msgpack.Decoder(kind.annotation, strict=False).decode
+        self._stored: dict[bool, StoredDecoder] = {}
+        self.read = self._read_ints if kind.ints else self._strict
+        self.read_result = self._read_stored if kind.hooks else self.read
+
+    def _read_ints(self, data: Any) -> Any:
+        try:
+            return self._strict(data)
+        except msgspec.ValidationError:
+            return self._lenient(data)  # an int beyond 64 bits is the text of its digits
+
+    def restore(self, data: Any) -> Any:
+        """Decodes a piece of a snapshot to exactly the value that was encoded."""
+        return self._as_stored(data, self.read(data), keep_ints=True)
+
+    def _read_stored(self, data: Any) -> Any:
+        return self._as_stored(data, self.read(data), keep_ints=False)
+
+    def _as_stored(self, data: Any, decoded: Any, keep_ints: bool) -> Any:
+        """Returns `decoded`, or decodes `data` again if the ordinary decoder has changed a value."""
+        if not (self._kind.hooks or (keep_ints and self._kind.nans)):
+            return decoded
+        with suppress(TypeError):  # `__post_init__` may have stored something that cannot be encoded
+            if self.encode(decoded) == bytes(data):
+                return decoded
+        if keep_ints not in self._stored:
+            self._stored[keep_ints] = StoredDecoder(self._kind.annotation, self.encode, keep_ints)
+        return self._stored[keep_ints].decode(data)
+
+    def encode(self, value: Any) -> bytes:
+        """Encodes a value without validating it. Large ints, UTC offsets and defaults are preserved."""
+        if not (self._kind.unassigned or (self._kind.dates and has_offsets(value))):
+            with suppress(OverflowError):
+                return _encode(value)
+        return _encode(ordered(value, digits=True, offsets=True))
+
+    def round_trip(self, value: Any, keep_ints: bool) -> tuple[bytes, Any]:
+        """Returns the encoded value, and what `restore` (with `keep_ints`) or `read_result` makes of it.
+        Raises if the value is not of this type."""
+        data = self.encode(value)
+        try:
+            decoded = self._strict(data)
+        except msgspec.ValidationError:
+            if not has_large_ints(value):
+                raise
+            decoded = self.read(data)
+        return data, self._as_stored(data, decoded, keep_ints)
+
+    def round_trip_in_format_1(self, value: Any) -> tuple[bytes, Any]:
+        """The same for results in library format 1, which loses UTC offsets and reapplies `__post_init__`."""
+        try:
+            data = _encode(value)
+        except OverflowError:
+            data = _encode(ordered(value, digits=True))
+            back = self.read(data)
+            if back != value or types_in(back) != types_in(value):
+                raise
+            return data, back
+        return data, self._strict(data)
+
+
+def types_in(value: Any) -> set[type]:
+    """Returns the types of the value and of everything in it."""
+    return {kind for kind, _ in contents(value)}
+
+
+def has_offsets(value: Any) -> bool:
+    """Whether the value contains a datetime that a MessagePack timestamp would convert to UTC."""
+    return any(kind is datetime and any(map(datetime.utcoffset, found)) for kind, found in contents(value))
+
+
+def has_large_ints(value: Any) -> bool:
+    return any(kind is int and not -(1 << 63) <= min(found) <= max(found) < 1 << 64 for kind, found in contents(value))
+
+
+def answering(kind: Kind) -> Callable[..., bytes]:
+    """Returns a function that encodes the results of a method of `state`. It returns the same bytes on every
+    node, or raises on every node."""
+    exact, flat, codec = kind.exact, kind.flat, Codec(kind)
+    #: The answers that are empty containers, by their types.
+    empty: dict[type, bytes] = {}
+
+    def answer(value: Any, state: Any = None) -> bytes:
+        if type(value) in exact:
+            try:
+                return _encode(value)
+            except OverflowError:
+                return codec.round_trip_in_format_1(value)[0]
+        if type(value) in flat:
+            try:
+                data, back = codec.round_trip_in_format_1(value)
+                if isinstance(value, tuple) or getattr(value, "__dict__", None) == getattr(back, "__dict__", None):
+                    return data
+            except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+                pass  # the slow path says what is wrong, with the same text in every release
+        if type(value) in _EMPTY and not value:
+            if type(value) not in empty:
+                empty[type(value)] = in_format_1(value)
+            return empty[type(value)]
+        if type(value) is bool and int in exact:
+            return _encode(int(value))  # as Python has it, and type checkers
+        if state is None or is_exact(state):
+            return checked(value, state is None or state.__dict__[OURS]._strict)
+        return in_format_1(value)
+
+    def checked(value: Any, strict: bool) -> bytes:
+        data, back = codec.round_trip(value, keep_ints=False)
+        if not identical(value, back):
+            reject_sets(value)
+            if lost := loss(value, back):
+                if strict:
+                    raise TypeError(f"it contains {lost}")
+                return in_format_1(value)
+            data = _encode(ordered(back, digits=True, offsets=True)) if kind.sparse else codec.encode(back)
+        return _encode(ordered(back, digits=True, offsets=True)) if kind.sets else data
+
+    def in_format_1(value: Any) -> bytes:
+        reject_sets(value)
+        data, back = codec.round_trip_in_format_1(value)
+        if kind.sets:
+            return _encode(ordered(back, digits=True))
+        # An int where a float is declared is a float on the nodes that have restored a snapshot since.
+        return codec.round_trip_in_format_1(back)[0] if kind.floats else data
+
+    def reject_sets(value: Any) -> None:
+        if not kind.sets and not types_in(value).isdisjoint(SETS):
+            raise TypeError("a set has another order on each node; give sorted(…)")
+
+    return answer
+
+
+def is_exact(state: Any) -> bool:
+    """Whether the running method gets and returns values unchanged. Commands in library format 1 do not,
+    because they must replay to their original results."""
+    return bool(state.__dict__[OURS]._format >= 2 or RUNNING.asks)

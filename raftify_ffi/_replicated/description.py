@@ -1,0 +1,109 @@
+"""The commands and queries of a class as plain data, for programs that do not have the class."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from typing import Any, Literal
+
+import msgspec
+from msgspec import msgpack
+
+from .formats import NEWEST_FORMAT
+from .layout import Layout, Part
+from .methods import Query
+from .replicated import Interface, signature_of
+from .signature import Signature
+
+
+class ParameterDescription(msgspec.Struct, omit_defaults=True):
+    """A parameter of a method."""
+
+    name: str
+    #: The type as text, which `_type_text.type_of` reads.
+    type: str
+    #: The value that a caller sends who leaves the argument out.
+    default: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+    #: Whether the argument has to be given by its name.
+    by_name: bool = False
+
+
+class MethodDescription(msgspec.Struct, omit_defaults=True):
+    """A command or a query."""
+
+    #: The name in the log.
+    name: str
+    kind: Literal["command", "query"]
+    parameters: list[ParameterDescription]
+    #: The type of the result as text.
+    result: str
+
+    def __str__(self) -> str:
+        shown = [f"{one.name}: {one.type}" for one in self.parameters]
+        return f"{self.name}({', '.join(shown)}) -> {self.result}"
+
+
+class Description(msgspec.Struct, omit_defaults=True):
+    """One version of a class."""
+
+    cls: str = msgspec.field(name="class")
+    version: int
+    methods: list[MethodDescription]
+    #: The names of the classes that it derives from.
+    bases: list[str] = []
+
+
+def base_names(cls: type[Any]) -> list[str]:
+    """Returns the names in the log of the `Replicated` classes that this one derives from."""
+    return [vars(base)["__raftify__"].name for base in cls.__mro__[1:] if "__raftify__" in vars(base)]
+
+
+@functools.cache
+def queries_of(interface: Interface) -> dict[str, Signature]:
+    """Returns the signatures of the queries that the class of this version has."""
+    return _queries_in(interface.cls)
+
+
+def _queries_in(cls: type[Any]) -> dict[str, Signature]:
+    found = {name: getattr(cls, name, None) for name in dir(cls)}
+    return {name: signature_of(one) for name, one in found.items() if isinstance(one, Query)}
+
+
+def description_of(interface: Interface) -> Description:
+    """Returns the description of one version. It is also what a node answers to whoever asks it for the
+    interface of its class."""
+    commands = _public_commands(interface.layout, interface)
+    return Description(
+        interface.name, interface.version, _methods(commands, queries_of(interface)), base_names(interface.cls)
+    )
+
+
+def description_of_part(interface: Interface, part: Part) -> Description:
+    """Returns the description of a part. It has the version of the whole."""
+    commands = _public_commands(part.layout, interface)
+    return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls)), base_names(part.cls))
+
+
+def _public_commands(layout: Layout, interface: Interface) -> dict[str, Signature]:
+    """Returns the commands of the active library format, without the internal ones."""
+    public = layout.commands_in(interface.version, NEWEST_FORMAT)
+    active = layout.commands_in(interface.version, interface.format)
+    return {name: one for name, one in active.items() if name in public}
+
+
+def _methods(commands: dict[str, Signature], queries: dict[str, Signature]) -> list[MethodDescription]:
+    methods = [describe_method(name, "command", signature) for name, signature in commands.items()]
+    return methods + [describe_method(name, "query", signature) for name, signature in queries.items()]
+
+
+def describe_method(name: str, kind: Literal["command", "query"], signature: Signature) -> MethodDescription:
+    parameters = [
+        ParameterDescription(
+            name,
+            signature.kinds[name].text,
+            msgspec.UNSET if one.default is one.empty else msgspec.Raw(msgpack.encode(one.default)),
+            one.kind is inspect.Parameter.KEYWORD_ONLY,
+        )
+        for name, one in signature.parameters.items()
+    ]
+    return MethodDescription(name, kind, parameters, signature.result_text)

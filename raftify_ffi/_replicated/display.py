@@ -1,0 +1,29 @@
+"""Log entries as people read them: a call by its name, without the class that has the command."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec import msgpack
+
+from .._model.call_format import read_call
+from .formats import INTERNAL_PREFIX
+from .snapshot import head_of
+from .snapshot_chunks import ROW
+
+
+def shown(entry: bytes) -> dict[str, Any] | None:
+    """Returns a readable form of an entry, or None if it is not one of a `Replicated` class."""
+    try:
+        if entry.startswith(ROW):
+            head = head_of(entry)
+            return {"state": head["class"], "version": head["version"]}
+        call = read_call(entry.removeprefix(INTERNAL_PREFIX))
+        arguments = msgpack.decode(call.arguments)
+        path = {"at": msgpack.decode(call.path)} if bytes(call.path) else {}
+    except (ValueError, LookupError, TypeError, RecursionError, msgspec.MsgspecError):
+        return None
+    if not isinstance(arguments, dict):
+        return None
+    return {"call": f"{call.cls}.{call.name}", **path, "arguments": arguments}

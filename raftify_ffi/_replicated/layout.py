@@ -1,0 +1,214 @@
+"""The fields of a `Replicated` class as a state has them: its own, and those of its parts.
+
+A part is a field whose value is an object of another `Replicated` class, or a dict of such objects. The
+fields of all parts are rows of the state beside those of the class itself, so that large ones are
+written in pieces. A dot in a name leads into a part: `locks.owner`.
+"""
+
+from __future__ import annotations
+
+import copy
+import types
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from .._util.introspect import signature
+from .codec.annotations import Kind, fixed_parts
+from .codec.validation import check_shape
+from .codec.values import Codec
+from .context import OURS, RUNNING, Moment
+from .formats import Added
+from .signature import Signature, look_at
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class Layout:
+    """The facts about a class itself, whatever its versions are."""
+
+    __slots__ = ("added", "attributes", "commands", "fields", "formats", "parts", "since")
+
+    def __init__(
+        self,
+        fields: dict[str, Kind],
+        parts: dict[str, Part],
+        commands: dict[str, Signature],
+        since: dict[str, int],
+        added: dict[str, Added],
+        formats: dict[str, range],
+    ) -> None:
+        #: The fields that are plain values, and those that are parts.
+        self.fields, self.parts = fields, parts
+        #: The signatures of the commands, by their names in the log.
+        self.commands = commands
+        #: The versions that brought commands, for those that were not there from the beginning.
+        self.since = since
+        #: The fields and the commands that exist only in some library formats.
+        self.added, self.formats = added, formats
+        self.attributes = frozenset((*fields, *parts))
+
+    def commands_in(self, version: int, format: int | None) -> dict[str, Signature]:
+        """Returns the commands of a class version in one library format, or in any if `format` is None."""
+        return {
+            name: one
+            for name, one in self.commands.items()
+            if self.since.get(name, 0) <= version and (format is None or format in self.formats.get(name, (format,)))
+        }
+
+    def defaults(self, format: int) -> dict[str, Any]:
+        """Returns the default values of the fields that are newer than this library format."""
+        return {name: added.default() for name, added in self.added.items() if added.format > format}
+
+
+class Part:
+    """A field that holds an object of another `Replicated` class, or a dict of such objects."""
+
+    __slots__ = ("_key", "attribute", "begins", "cls", "key", "kind", "layout", "name", "text", "where")
+
+    def __init__(self, where: str, attribute: str, cls: type[Any], layout: Layout, key: Kind | None) -> None:
+        #: The field in messages, and in the whole state: `locks`, or `shops.locks`.
+        self.where, self.name = where, attribute
+        self.attribute = attribute
+        self.cls = cls
+        #: The name of the class in the log.
+        self.kind: str = cls.__raftify__.name
+        self.layout = layout
+        #: The type of the keys. None if the field is one object.
+        self.key = key
+        self._key = None if key is None else msgspec.msgpack.Decoder(key.annotation).decode
+        self.text = self.kind if key is None else f"dict[{key.text}, {self.kind}]"
+        #: Whether a part is made when its key is first called, and let go when it is false.
+        self.begins = key is not None and _needs_nothing(cls)
+
+    def within(self, whole: str, above: str) -> Part:
+        """Returns the same part as one of a whole state."""
+        mine = copy.copy(self)
+        mine.name = f"{above}{self.attribute}"
+        mine.where = f"{whole}.{mine.name}"
+        return mine
+
+    def read_key(self, data: msgspec.Raw) -> Any:
+        """Raises `ValueError` if the data are no key of this field."""
+        assert self._key is not None and self.key is not None
+        try:
+            key = self._key(data)
+            if self.key.loose:
+                check_shape(data, key, _encode(key))
+            hash(key)
+        except (TypeError, ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise ValueError(f"{self.where} is {self.text}: {error}") from None
+        return key
+
+    def of(self, attributes: dict[str, Any]) -> Any:
+        """Returns the part, or the dict of parts, of an object with these attributes."""
+        try:
+            value = attributes[self.attribute]
+        except KeyError:
+            raise TypeError(f"{self.where} is declared and has no value; a command that sets it mends that") from None
+        if self.key is None:
+            return self.checked(value)
+        if type(value) is not dict:
+            raise TypeError(f"{self.where} holds {type(value).__name__}, and is declared as {self.text}")
+        return value
+
+    def checked(self, one: Any) -> Any:
+        """Returns the object if it is one of this part's class."""
+        if type(one) is not self.cls:
+            other = type(one).__name__
+            what = f"another {other}" if other == self.cls.__name__ else other
+            raise TypeError(f"{self.where} holds {what}, and is declared as {self.text}")
+        return one
+
+    def blank(self, moment: Moment) -> Any:
+        """Returns a part whose fields are set by the caller."""
+        one = object.__new__(self.cls)
+        one.__dict__[OURS] = moment
+        return one
+
+    def first(self, moment: Moment) -> Any:
+        """Returns a part as `__init__` makes it."""
+        before, RUNNING.moment = RUNNING.moment, moment
+        try:
+            one = self.cls()
+        finally:
+            RUNNING.moment = before
+        if missing := sorted(self.layout.attributes - one.__dict__.keys()):
+            raise AttributeError(f"{self.kind}.{missing[0]} is declared, and __init__ does not set it")
+        return one
+
+    def keeps_data(self, one: Any, moment: Moment) -> bool:
+        """Returns whether a part that is false must stay. `__bool__` is an explicit request to delete it. A
+        `__len__` of 0 is not, so the part stays unless it equals a new one."""
+        return not hasattr(self.cls, "__bool__") and self._contents(one) != self._contents(self.first(moment))
+
+    def _contents(self, one: Any) -> list[Any]:
+        contents = [one.__dict__.get(name) for name in self.layout.fields]
+        for part in self.layout.parts.values():
+            inner = part.of(one.__dict__)
+            parts = {None: inner} if part.key is None else inner
+            contents.append({key: part._contents(value) for key, value in parts.items()})
+        return contents
+
+    def renewed(self, value: Any, moment: Moment) -> Any:
+        """Returns the part, or the dict of parts, as objects of this class. The value is one of another
+        class with the same fields."""
+        if self.key is not None:
+            return {key: self._renewed(one, moment) for key, one in value.items()}
+        return self._renewed(value, moment)
+
+    def _renewed(self, one: Any, moment: Moment) -> Any:
+        if type(one) is self.cls:
+            return one
+        new = self.blank(moment)
+        for name in self.layout.fields:
+            new.__dict__[name] = one.__dict__[name]
+        for name, part in self.layout.parts.items():
+            new.__dict__[name] = part.renewed(one.__dict__[name], moment)
+        return new
+
+
+def _needs_nothing(cls: type[Any]) -> bool:
+    """Returns whether `cls()` makes an object."""
+    if cls.__init__ is object.__init__:
+        return True
+    _, *parameters = signature(cls.__init__).parameters.values()
+    return all(one.default is not one.empty or one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in parameters)
+
+
+class Field:
+    """A row of a state: the value of a field. If the field is one of parts that stand in a dict, the
+    row has the values of all of them, by their keys."""
+
+    __slots__ = ("above", "attribute", "codec", "depth", "fixed_parts", "kind", "name", "own")
+
+    def __init__(self, name: str, kind: Kind, above: tuple[Part, ...] = ()) -> None:
+        self.name = name
+        self.attribute = name.rpartition(".")[2]
+        #: The parts that lead to the field, and the number of keys on the way.
+        self.above = above
+        self.depth = sum(part.key is not None for part in above)
+        #: The type of the field itself, and that of the row.
+        self.own = self.kind = kind
+        if self.depth:
+            annotation = kind.annotation
+            for part in reversed(above):
+                if part.key is not None:
+                    annotation = types.GenericAlias(dict, (part.key.annotation, annotation))
+            self.kind = look_at(name, annotation)
+        self.codec = Codec(self.kind)
+        self.fixed_parts = kind.container is not None and fixed_parts(kind.annotation)
+
+
+def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:
+    """Yields all fields of a state in that library format, and all its parts. `whole` is the name of its class in
+    the log."""
+    prefix = f"{above[-1].name}." if above else ""
+    for name, kind in layout.fields.items():
+        if name not in layout.added or layout.added[name].format <= format:
+            yield Field(f"{prefix}{name}", kind, above)
+    for part in layout.parts.values():
+        placed = part.within(whole, prefix)
+        yield placed
+        yield from rows(whole, part.layout, format, (*above, placed))

@@ -1,0 +1,139 @@
+"""`@command` and `@query`: methods of a `Replicated` class that are called through the cluster.
+Type checkers know all their arguments."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+
+if TYPE_CHECKING:
+    from .signature import Signature
+
+S = TypeVar("S")
+S_contra = TypeVar("S_contra", contravariant=True)
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Method(Generic[S_contra, P, R_co]):
+    """A method that can be given to `call`, as `Accounts.withdraw`. `Accounts().withdraw` is an
+    ordinary method. The attributes are for the library alone, and may change."""
+
+    #: The kind of the method, for messages.
+    what = "method"
+
+    def __init__(self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None) -> None:
+        if not inspect.isfunction(function):
+            raise TypeError(f"@{self.what} stands directly above a method, not above {function!r}")
+        self.function: Callable[..., R_co] = function
+        # `help()` and `inspect.signature` follow this.
+        self.__wrapped__ = function
+        self.__doc__ = function.__doc__
+        self.__name__: str = function.__name__
+        self._given = name
+        #: The class in whose body the method stands.
+        self.home: type[Any] | None = None
+        #: The class through which the method was reached, and its signature there.
+        self.owner: type[Any] | None = None
+        self.signature: Signature | None = None
+
+    @property
+    def name(self) -> str:
+        """The name of the command in the log."""
+        return self.__name__ if self._given is None else self._given
+
+    def __set_name__(self, owner: type[Any], name: str) -> None:
+        self.__name__ = name
+        self.home = owner
+
+    def of(self, owner: type[Any]) -> Method[S_contra, P, R_co]:
+        """Returns the same method for another class, which inherits it."""
+        mine = copy.copy(self)
+        mine.owner, mine.signature = owner, None
+        return mine
+
+    @overload
+    def __get__(self, instance: None, owner: type[Any]) -> Method[S_contra, P, R_co]: ...
+    @overload
+    def __get__(self, instance: S_contra, owner: type[Any] | None = None) -> Callable[P, R_co]: ...
+    def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
+        return self if instance is None else self.function.__get__(instance)
+
+    if not TYPE_CHECKING:  # type checkers refuse the call by themselves
+
+        def __call__(self, *args: object, **kwargs: object) -> None:
+            name = f"{self.owner.__name__ if self.owner else '…'}.{self.__name__}"
+            raise TypeError(
+                f"{name}(…) has no state to work on: give the method and its arguments to a node or client, `await raft.call({name}, …)`, "
+                f"or call it on an object: `self.{self.__name__}(…)`"
+            )
+
+    def __repr__(self) -> str:
+        return f"<{self.what} {self.owner.__name__ if self.owner else '?'}.{self.__name__}>"
+
+
+class Command(Method[S_contra, P, R_co]):
+    """A method that changes the state: through the log, on every node alike."""
+
+    what = "command"
+
+    def __init__(
+        self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None, since: int | None = None
+    ) -> None:
+        super().__init__(function, name)
+        #: The version of the class that brought the command. None if the class has had it from the
+        #: beginning.
+        self.since = since
+        #: The library formats in which callers may use the command, or None for all (`formats.py`).
+        self.formats: range | None = None
+
+    @overload
+    def __get__(self, instance: None, owner: type[Any]) -> Command[S_contra, P, R_co]: ...
+    @overload
+    def __get__(self, instance: S_contra, owner: type[Any] | None = None) -> Callable[P, R_co]: ...
+    def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
+        return self if instance is None else instance.raft._bound(self.function, instance)
+
+
+class Query(Method[S_contra, P, R_co]):
+    """A method that looks at the state and changes nothing."""
+
+    what = "query"
+
+    @overload
+    def __get__(self, instance: None, owner: type[Any]) -> Query[S_contra, P, R_co]: ...
+    @overload
+    def __get__(self, instance: S_contra, owner: type[Any] | None = None) -> Callable[P, R_co]: ...
+    def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
+        return super().__get__(instance, owner)
+
+
+@overload
+def command(function: Callable[Concatenate[S, P], R], /) -> Command[S, P, R]: ...
+@overload
+def command(
+    *, name: str | None = None, since: int | None = None
+) -> Callable[[Callable[Concatenate[S, P], R]], Command[S, P, R]]: ...
+def command(function: Any = None, /, *, name: str | None = None, since: int | None = None) -> Any:
+    """Marks a method that changes the state, and is carried out on every node alike.
+
+    `name` is the command's name in the log, for a method that was renamed. `since` is the version of
+    the class that added the command: `@command(since=2)` in a class with `version=2`.
+    """
+    # Names with a dot are kept for the commands of a part of the state.
+    if name is not None and (not isinstance(name, str) or not name or "." in name):
+        raise TypeError(f"@command(name={name!r}): a name is text without a dot")
+    if since is not None and (type(since) is not int or since < 2):
+        raise TypeError(f"@command(since={since!r}): a version is a number; the first one that can add commands is 2")
+    if function is None:
+        return lambda function: Command(function, name, since)
+    return Command(function, name, since)
+
+
+def query(function: Callable[Concatenate[S, P], R], /) -> Query[S, P, R]:
+    """Marks a method that looks at the state. It is a linearizable read and makes no entry in the
+    log."""
+    return Query(function)

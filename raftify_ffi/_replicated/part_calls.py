@@ -1,0 +1,209 @@
+"""`at`: calls of the commands and queries of a part, from a member or from a client."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import time
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from msgspec import msgpack
+
+from .._errors import InvalidArgument, Refused
+from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from .methods import Command, Method, P, Query, R, S
+from .part_paths import PartMethod, Place
+from .replicated import Interface, layout_of, signature_of
+from .signature import Signature
+from .versions import refused
+
+if TYPE_CHECKING:
+    from .._client.client import RaftServiceClient
+    from .._model.watch import Watch
+    from .._node.call import Within
+    from .machine import Machine
+
+#: Watches a query of a part: the method, and its arguments by place and by name.
+WatchPart = Callable[[Query[Any, Any, Any], tuple[Any, ...], dict[str, Any]], "Watch[Any]"]
+
+#: The seconds between two tries of a client while the cluster is being founded.
+_AGAIN: Final = 0.05
+#: The characters of a path that a message repeats.
+_SHOWN: Final = 200
+
+
+class Path:
+    """The names and keys that lead to a part, as they were given to `at`."""
+
+    __slots__ = ("_text", "data")
+
+    def __init__(self, path: tuple[object, ...]) -> None:
+        text = ", ".join(map(repr, path))
+        self._text = f"at({text if len(text) <= _SHOWN else f'{text[:_SHOWN]}…'})"
+        if not path:
+            raise InvalidArgument('at(): it has the name of a part, as in at("locks"), and a key where there are many')
+        try:
+            #: The path as it stands in the log, behind the arguments.
+            self.data = msgpack.encode(path)
+        except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+            raise InvalidArgument(f"{self._text}: {error}") from None
+
+    def __repr__(self) -> str:
+        return self._text
+
+    def look_up(self, interface: Interface, method: Method[Any, Any, Any]) -> tuple[Place, str, Signature | None]:
+        """Returns the part, the name that the method has there, and its signature if it is there in that
+        version of the whole."""
+        owner = _owner(method)
+        try:
+            place = Place(interface, self.data)
+        except ValueError as error:
+            raise InvalidArgument(f"{self}: {error}") from None
+        part = place.part
+        if not issubclass(part.cls, owner) and owner.__raftify__.name != part.kind:
+            raise InvalidArgument(f"{self} is {part.kind}, and {method!r} is a method of another class")
+        mine = getattr(part.cls, method.__name__, None)
+        if isinstance(method, Command):
+            name = mine.name if isinstance(mine, Command) else method.name
+            return place, name, interface.part_commands.get(f"{place.name}.{name}")
+        return place, method.__name__, signature_of(mine) if isinstance(mine, Query) else None
+
+    def method_on(self, machine: Machine, method: Method[Any, Any, Any]) -> tuple[PartMethod, bytes | None]:
+        """Returns the method of the part in the version in force, and the first bytes of its calls (None
+        for a query)."""
+        known: tuple[PartMethod, bytes | None] | None = machine.part_methods.get((self.data, method))
+        if known is not None:
+            return known
+        found = self._look_up_on(machine, method)
+        machine.part_methods.keep((self.data, method), found, len(self.data))
+        return found
+
+    def _look_up_on(self, machine: Machine, method: Method[Any, Any, Any]) -> tuple[PartMethod, bytes | None]:
+        interface = machine.interface
+        place, name, signature = self.look_up(interface, method)
+        if signature is None:
+            raise refused(
+                f"{method!r} is not there in version {interface.version} of {interface.name}, which is in force",
+                interface.version,
+            ).of_the_library()
+        if isinstance(method, Command):
+            beginning = beginning_of(place.part.kind, interface.version, name)
+            return machine.of_part(place, signature, self.data), beginning
+        return machine.of_part(place, signature, None), None
+
+
+def _owner(method: object) -> type[Any]:
+    if not isinstance(method, Method) or method.owner is None:
+        raise InvalidArgument(
+            f"call({method!r}): give it a method of the part's class, Lock.…, that is marked with @command or @query"
+        )
+    return method.owner
+
+
+@functools.cache
+def beginning_of(kind: str, version: int, command: str) -> bytes:
+    """Returns the first bytes of a part's call: those of an array of five, up to the arguments."""
+    return b"\x95" + b"".join(map(msgpack.encode, (kind, version, command)))
+
+
+class At:
+    """A part of a member's state: `await raft.at("queues", "mail").call(Queue.put, …)`."""
+
+    __slots__ = ("_within",)
+
+    def __init__(self, within: Callable[[Timeout, bool], Within[Any]]) -> None:
+        self._within = within
+
+    async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Calls a command or a query of the part, as `raft.call` does it for the whole state."""
+        return await self._within(DEFAULT, True).call(method, *args, **kwargs)
+
+    def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[Any]:
+        """Gives calls a deadline in seconds, or none, as `raft.within` does."""
+        return self._within(timeout, session)
+
+
+class NodeAt(At):
+    """A part of the state of a running node."""
+
+    __slots__ = ("_watch",)
+
+    def __init__(self, within: Callable[[Timeout, bool], Within[Any]], watch: WatchPart) -> None:
+        super().__init__(within)
+        self._watch = watch
+
+    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
+        """Returns an async iterator over the answers to a query of the part, as `raft.watch` does for the
+        whole state."""
+        return self._watch(what, args, kwargs)
+
+
+class ClientWithin:
+    """Calls of a client with a deadline: `client.within(2.0).call(…)`."""
+
+    __slots__ = ("_call",)
+
+    def __init__(
+        self, call: Callable[[Method[Any, Any, Any], tuple[Any, ...], dict[str, Any]], Awaitable[Any]]
+    ) -> None:
+        self._call = call
+
+    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return await self._call(method, args, kwargs)  # type: ignore[no-any-return]
+
+
+class ClientAt:
+    """A part of a cluster's state: `await client.at("queues", "mail").call(Queue.put, …)`."""
+
+    __slots__ = ("_call", "_watch")
+
+    def __init__(
+        self,
+        call: Callable[[Method[Any, Any, Any], tuple[Any, ...], dict[str, Any], Timeout], Awaitable[Any]],
+        watch: WatchPart,
+    ) -> None:
+        self._call = call
+        self._watch = watch
+
+    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
+        """Returns an async iterator over the answers to a query of the part, as `client.watch` does for the
+        whole state."""
+        return self._watch(what, args, kwargs)
+
+    async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Calls a command or a query of the part, as `client.call` does it for the whole state."""
+        return await self._call(method, args, kwargs, DEFAULT)  # type: ignore[no-any-return]
+
+    def within(self, timeout: float | None) -> ClientWithin:
+        """Gives calls a deadline in seconds, or none, as `client.within` does."""
+        milliseconds(timeout)
+        return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))
+
+
+async def call_client_at(
+    client: RaftServiceClient,
+    path: Path,
+    method: Method[Any, Any, Any],
+    arguments: tuple[Any, ...],
+    named: dict[str, Any],
+    limit: float | None,
+) -> Any:
+    """Calls a command of a part from a client. The client knows the class of the part alone. A command of
+    a part keeps its arguments under its name, so the version that brought it says all."""
+    owner = _owner(method)
+    if not isinstance(method, Command):
+        raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
+    signature = signature_of(method)
+    version = layout_of(owner).since.get(method.name, 1)
+    data = beginning_of(owner.__raftify__.name, version, method.name) + signature.write(arguments, named) + path.data
+    begun, left = time.monotonic(), limit
+    while True:
+        try:
+            return signature.result(await client._propose_once(data, left))
+        except Refused as error:
+            if not error.retryable or (left is not None and left <= _AGAIN):
+                raise
+        await asyncio.sleep(_AGAIN)  # the cluster is being founded
+        left = None if limit is None else max(0.0, begun + limit - time.monotonic())

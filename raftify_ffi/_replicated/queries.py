@@ -1,0 +1,110 @@
+"""The queries that clients and others ask of a state machine that is a class: as calls, in the form that
+commands have in the log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec import msgpack
+
+from .._errors import Refused
+from .._model.call_format import EncodedCall, read_call
+from .context import RUNNING
+from .description import base_names, description_of, description_of_part, queries_of
+from .methods import Query
+from .part_paths import PartMethod, Place
+from .replicated import LIBRARY, signature_of
+from .signature import Signature
+from .versions import refused
+
+if TYPE_CHECKING:
+    from .machine import Machine
+
+_encode: Final = msgpack.Encoder().encode
+
+
+def run_query(
+    machine: Machine,
+    signature: Signature | PartMethod,
+    arguments: bytes | msgspec.Raw,
+    ended: Callable[[], None] | None,
+) -> bytes:
+    """Runs a query, and calls `ended` once it needs the state no more."""
+    RUNNING.asks = True
+    try:
+        answer = signature.ask(machine.state, arguments, ended)
+    except Refused as error:
+        error._include_subclass()
+        raise
+    finally:
+        RUNNING.asks = False
+    machine.forget_strays()  # no command runs before the answer is there
+    return answer
+
+
+def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
+    """Answers a query from the present state. Whatever this raises goes to whoever has asked."""
+    try:
+        asked = read_call(data)
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise _wrong(f"a query is [class, version, query, arguments]: {error}") from None
+    interface = machine.interface
+    if not machine.has_begun:
+        raise Refused(f"{interface.name} has no state yet; ask again", code="raftify.no_state")
+    if asked.cls == LIBRARY:
+        if asked.name != "interface":
+            raise _wrong(f"the library has no query {asked.name!r}; it has interface")
+        if bytes(asked.path):
+            return _encode(description_of_part(interface, _place(machine, asked).part))
+        return _encode(description_of(interface))
+    if bytes(asked.path):
+        return run_query(machine, _of_part(machine, asked), asked.arguments, ended)
+    if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
+        raise _wrong(f"the state machine of this cluster is {interface.name}, and the query is for {asked.cls}")
+    return run_query(machine, _signature(machine, asked), asked.arguments, ended)
+
+
+def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
+    """Returns the query of a part. Its arguments are checked where it runs, and its answer where it is
+    read, because parts have no versions of their own."""
+    place = _place(machine, asked)
+    part = place.part
+    if asked.cls != part.kind and asked.cls not in base_names(part.cls):
+        raise _wrong(f"{part.where} is {part.text}, and the query is for {asked.cls}")
+    query = getattr(part.cls, asked.name, None)
+    if not isinstance(query, Query):
+        raise _wrong(f"{asked.cls} has no query {asked.name!r} on this node")
+    return machine.of_part(place, signature_of(query), None)
+
+
+def _place(machine: Machine, asked: EncodedCall) -> Place:
+    try:
+        return Place(machine.interface, asked.path)
+    except ValueError as error:
+        raise _wrong(str(error)) from None
+
+
+def _wrong(text: str) -> Refused:
+    return Refused(text, code="raftify.wrong_call")
+
+
+def _signature(machine: Machine, asked: EncodedCall) -> Signature:
+    """Returns the signature of the query in the version in force. Raises if the caller means another
+    one, as far as this program can know."""
+    interface = machine.interface
+    mine = queries_of(interface).get(asked.name)
+    if asked.cls != interface.name:
+        asked = msgspec.structs.replace(asked, version=interface.version)  # a base class has no version of the whole
+    meant = machine.interfaces.get(asked.version)
+    its = queries_of(meant).get(asked.name) if meant is not None else None
+    where, in_force = f"{interface.name}.{asked.name}", interface.version
+    if mine is not None and (asked.version == in_force or (its is not None and its.text == mine.text)):
+        return mine
+    if mine is not None and meant is None and asked.version < in_force:
+        return mine  # a version that nobody here remembers; the types are checked all the same
+    if mine is None and asked.version == in_force:
+        have = ", ".join(queries_of(interface)) or "none"
+        raise _wrong(f"{interface.name} has no query {asked.name!r} on this node; it has {have}")
+    raise refused(f"{where} was asked with version {asked.version}, and version {in_force} is in force", in_force)

@@ -1,0 +1,121 @@
+"""A query of a `Replicated` class as its caller writes it: in the version that the cluster has in force,
+as far as that is known."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from .._apply.query_threads import ADVICE
+from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
+from .._model.store import command_bytes
+from .._model.watch import Plain, Question
+from .methods import Command, Query
+from .part_calls import Path, beginning_of
+from .replicated import interface_of, signature_of, versions_of
+from .signature import Signature
+
+
+def question_of(
+    what: object,
+    arguments: tuple[Any, ...],
+    named: dict[str, Any],
+    versions: dict[str, int] | None = None,
+    path: Path | None = None,
+) -> Question[Any]:
+    """Returns the question for a query of a class with its arguments, or for bytes. `versions` has the
+    versions that a client has seen in force, by class, and learns of others. `path` leads to the part
+    that is asked, if there is one."""
+    if isinstance(what, Query) and path is not None:
+        return OfPart(what, arguments, named, path)
+    if isinstance(what, Query):
+        return Called(what, arguments, named, {} if versions is None else versions)
+    if isinstance(what, Command):
+        raise InvalidArgument(f"{what!r} changes the state, and cannot be watched; give a method with @query")
+    if arguments or named:
+        raise InvalidArgument(
+            f"{what!r} takes no arguments: give a query of a class with them, as Accounts.total, or bytes"
+        )
+    return Plain(command_bytes(what))
+
+
+class Called:
+    """A query of a class with its arguments."""
+
+    def __init__(
+        self, method: Query[Any, Any, Any], arguments: tuple[Any, ...], named: dict[str, Any], versions: dict[str, int]
+    ) -> None:
+        signature_of(method)  # raises for a method outside of a class
+        assert method.owner is not None
+        self._name = method.__name__
+        self._arguments = arguments
+        self._named = named
+        self._interfaces = versions_of(method.owner)
+        self._newest = interface_of(method.owner)
+        self._versions = versions
+        #: The version in force, as far as it is known.
+        self._version = versions.get(self._newest.name, self._newest.version)
+        self.write()  # raises for wrong arguments before anything is sent
+
+    def _signature(self) -> Signature:
+        """Returns the signature in that version. If this program does not know the version, the query
+        counts as unchanged: the node checks the arguments, and `read` the answer."""
+        interface = self._interfaces.get(self._version, self._newest)
+        there = getattr(interface.cls, self._name, None)
+        return signature_of(there if isinstance(there, Query) else getattr(self._newest.cls, self._name))
+
+    def write(self) -> bytes:
+        written = self._signature().write(self._arguments, self._named)
+        return self._newest.beginning(self._name, self._version) + written
+
+    def read(self, answer: bytes) -> Any:
+        return _read(self._signature(), answer)
+
+    def asks_again(self, error: Refused) -> bool:
+        if error.code == "raftify.version" and isinstance(error.data, dict):
+            in_force = error.data.get("version")
+            if type(in_force) is int and in_force != self._version:
+                self._versions[self._newest.name] = self._version = in_force
+                return True
+        return error.code == "raftify.no_state"
+
+
+class OfPart:
+    """A query of a part with its arguments. The caller knows the class of the part alone."""
+
+    def __init__(
+        self, method: Query[Any, Any, Any], arguments: tuple[Any, ...], named: dict[str, Any], path: Path
+    ) -> None:
+        self._signature = signature_of(method)  # raises for a method outside of a class
+        assert method.owner is not None
+        beginning = beginning_of(method.owner.__raftify__.name, 1, method.__name__)
+        self._data = beginning + self._signature.write(arguments, named) + path.data
+
+    def write(self) -> bytes:
+        return self._data
+
+    def read(self, answer: bytes) -> Any:
+        return _read(self._signature, answer)
+
+    def asks_again(self, error: Refused) -> bool:
+        return error.code == "raftify.no_state"
+
+
+def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
+    """Returns the error for a query without an answer by its deadline. It names the query, and what to do if a
+    node has had it."""
+    if type(error) is not RaftTimeout:
+        return error  # there was no leader
+    advice = f"; {ADVICE}" if "has not answered" in str(error) else ""
+    return RaftTimeout(f"{signature_of(method).where}: {error}{advice}", retryable=error.retryable)
+
+
+def _read(signature: Signature, answer: bytes) -> Any:
+    try:
+        return signature.result(answer)
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise RaftError(
+            f"{signature.where}: the answer is not of the type {signature.result_text} that this program declares ({error}); install the "
+            "program that the nodes have"
+        ) from None

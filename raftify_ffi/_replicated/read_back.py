@@ -1,0 +1,60 @@
+"""Encodes the pieces of a state, and decodes each one again to check that a restore would not change it."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+from .codec.compare import difference, loss
+from .codec.values import has_large_ints, types_in
+from .layout import Field
+from .replicated import Interface
+
+
+class ReadBack:
+    """Verifies one state. The mode decides what happens to a value that would change:
+
+    - `strict`: `encode` raises.
+    - `lenient`: for class versions that an older release activated, whose snapshots must keep working. The
+      change is noted in `changes`, and `encode` only raises where that release did.
+    - `initial`: like `lenient`, for the initial state. All nodes decode it from the log, so lossless
+      conversions to the declared type are harmless.
+    """
+
+    def __init__(
+        self, interface: Interface, mode: Literal["strict", "lenient", "initial"], changes: dict[str, str]
+    ) -> None:
+        self.interface = interface
+        self._mode = mode
+        #: A description of the first tolerated change in each field.
+        self._changes = changes
+
+    def encode(self, field: Field, value: Any) -> bytes:
+        """Encodes a field or a piece of one. Raises a `TypeError` that names the field."""
+        where, codec = f"{self.interface.cls.__name__}.{field.name}", field.codec
+        try:
+            data, restored = codec.round_trip(value, keep_ints=True)
+            if self._mode == "initial":
+                restored = codec.read(data)
+            changed = difference(value, restored)
+            if not changed:
+                return data
+            fails = self._mode == "strict" or _every_release_rejects(value, codec.read(data))
+            if not fails and self._mode == "initial":
+                changed = loss(value, restored)
+        except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+            raise TypeError(
+                f"{where} holds what {field.kind.text} does not: {error}; run a command that corrects the value"
+            ) from None
+        text = f"{where} holds {changed}; it is declared as {field.kind.text}"
+        if fails:
+            raise TypeError(text)
+        if changed:
+            self._changes.setdefault(field.name, text)
+        return data
+
+
+def _every_release_rejects(value: Any, decoded: Any) -> bool:
+    """Whether a type has disappeared entirely, or a large int has become text."""
+    return bool(types_in(value) - types_in(decoded) - {int}) or (has_large_ints(value) and value != decoded)

@@ -1,0 +1,428 @@
+"""`Replicated`: the base class of state machines that are written as classes, and the facts about
+such a class that the log and the snapshots depend on."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import types
+import typing
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
+
+from msgspec import msgpack
+
+from .._errors import InvalidConfig
+from .codec.annotations import Kind
+from .codec.generics import filled, home_of, open_parameters, types_given
+from .codec.hints import enclosing_names, field_hints, method_hints
+from .context import OURS, RUNNING, Moment, MomentAlone
+from .formats import NEWEST_FORMAT, Added, without_marker
+from .layout import Field, Layout, Part, rows
+from .methods import Command, Method
+from .signature import Signature, look_at
+from .upgrades import check_upgrade, lowest_version
+
+T = TypeVar("T")
+
+#: The class that the library's own calls name. No class of a user may have this name in the log.
+LIBRARY: Final = "raftify"
+
+
+class Interface:
+    """One version of a class as the log and the snapshots know it: its name, fields and commands.
+
+    A class whose newest versions only added commands (`@command(since=…)`) has one interface for
+    each of them. They share their fields and signatures.
+
+    An interface without a `format` is the caller's view: it has the commands of all library formats. A node
+    uses `in_format`.
+    """
+
+    def __init__(self, cls: type[Any], name: str, version: int, layout: Layout, format: int | None = None) -> None:
+        self.cls = cls
+        self.name = name
+        self.version = version
+        self.layout = layout
+        self.format = format or NEWEST_FORMAT
+        #: The names of the object's attributes.
+        self.attributes = layout.attributes
+        places = {one.name: one for one in rows(name, layout, self.format)}
+        #: The fields of the object and of all its parts, and the parts, by their names in the state.
+        self.fields = {name: one for name, one in places.items() if isinstance(one, Field)}
+        self.parts = {name: one for name, one in places.items() if isinstance(one, Part)}
+        #: The signatures of the commands, by their names in the log.
+        self.commands = layout.commands_in(version, format)
+        #: The same of the parts: `locks.acquire`.
+        self.part_commands = {
+            f"{part.name}.{name}": signature
+            for part in self.parts.values()
+            for name, signature in part.layout.commands_in(version, format).items()
+        }
+        self._in_format: dict[int, Interface] = {} if format is None else {format: self}
+
+    def in_format(self, format: int) -> Interface:
+        """Returns this version with the fields and commands of one library format."""
+        if format not in self._in_format:
+            self._in_format[format] = Interface(self.cls, self.name, self.version, self.layout, format)
+        return self._in_format[format]
+
+    @property
+    def digest(self) -> bytes:
+        """A hash of the version. Members compare it, so that no version is activated on which they disagree."""
+        return hashlib.sha256(msgpack.encode(self.in_format(1).described())).digest()[:16]
+
+    def beginning(self, command: str, version: int | None = None) -> bytes:
+        """Returns the first bytes of each call of the command: those of an array of four, up to the
+        arguments."""
+        return b"\x94" + b"".join(map(msgpack.encode, (self.name, version or self.version, command)))
+
+    def places(self) -> Iterator[tuple[str, str]]:
+        """Yields each field and each part with the part to which it belongs, or `""`."""
+        for name in (*self.fields, *self.parts):
+            yield name, name.rpartition(".")[0]
+
+    def described(self) -> dict[str, Any]:
+        """Returns the facts in a state's head that other nodes compare with theirs."""
+        fields = {name: field.kind.text for name, field in self.fields.items()}
+        fields |= {name: part.text for name, part in self.parts.items()}
+        commands = self.commands | self.part_commands
+        return {
+            "class": self.name,
+            "version": self.version,
+            "fields": dict(sorted(fields.items())),
+            "commands": {name: signature.text for name, signature in sorted(commands.items())},
+        }
+
+
+class Declared(NamedTuple):
+    """The words of a `class` statement that derives from `Replicated`."""
+
+    name: str
+    version: int
+    before: type[Any] | None
+    activate: str | None
+    #: The names that the function has in which the class was defined.
+    names: dict[str, Any]
+    #: The layout of the class, and its interfaces by version, those of older classes too, once they
+    #: were looked at.
+    layouts: list[Layout]
+    versions: dict[int, Interface]
+
+
+#: The classes whose fields are being looked at.
+_LOOKING: Final[list[type[Any]]] = []
+
+
+def _layout_of(cls: type[Any]) -> Layout:
+    """Returns the fields and commands of the class. Raises `NameError` for a type that is not defined
+    yet."""
+    declared: Declared = cls.__raftify__
+    if not declared.layouts:
+        if cls in _LOOKING:
+            raise TypeError(
+                f"{cls.__name__} is a part of itself, so that its state would have no end; keep all of them in one dict, and name those "
+                "below by their keys"
+            )
+        _LOOKING.append(cls)
+        try:
+            declared.layouts.append(_look_into(cls, declared.names))
+        finally:
+            _LOOKING.pop()
+        declared.names.clear()
+    return declared.layouts[0]
+
+
+def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
+    if parameters := open_parameters(cls):
+        raise TypeError(
+            f"{cls.__name__} leaves {parameters[0]} open; derive a class that says what it is, as in `class Numbers({cls.__name__}[int])`"
+        )
+    hints, given = field_hints(cls, names), types_given(cls)
+    if OURS in hints:
+        raise _ours(cls)
+    fields: dict[str, Kind] = {}
+    parts: dict[str, Part] = {}
+    added: dict[str, Added] = {}
+    for field, annotation in hints.items():
+        where = f"{cls.__name__}.{field}"
+        if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
+            continue
+        if typing.get_origin(annotation) is Final or annotation is Final:
+            raise TypeError(
+                f"{where}: Final does not say whether it is state; for a constant write `{field}: ClassVar[…] = …`"
+            )
+        annotation, marker = without_marker(annotation)
+        if marker is not None:
+            added[field] = marker
+        annotation = filled(annotation, given[home_of(cls, field)])
+        if (part := _part(where, field, annotation)) is not None:
+            parts[field] = part
+        else:
+            fields[field] = look_at(where, annotation)
+    commands: dict[str, Signature] = {}
+    since: dict[str, int] = {}
+    formats: dict[str, range] = {}
+    for attribute, method in _methods_of(cls).items():
+        where = f"{cls.__name__}.{attribute}"
+        if attribute in hints:
+            raise TypeError(f"{where} is a field and a {method.what}; choose another name for one of them")
+        types_here = {} if method.home is None else given.get(method.home, {})
+        annotations = method_hints(method.function, method.home or cls, names)
+        method.signature = Signature(
+            where, method.function, {name: filled(one, types_here) for name, one in annotations.items()}
+        )
+        if isinstance(method, Command):
+            if method.name in commands:
+                raise TypeError(f"{where}: another command has the name {method.name!r} in the log already")
+            commands[method.name] = method.signature
+            if method.since is not None:
+                since[method.name] = method.since
+            if method.formats is not None:
+                formats[method.name] = method.formats
+    return Layout(fields, parts, commands, since, added, formats)
+
+
+def _part(where: str, field: str, annotation: Any) -> Part | None:
+    """Returns the facts about a field that is a part. Returns None for any other."""
+    key = None
+    if typing.get_origin(annotation) is dict:
+        key, annotation = typing.get_args(annotation)
+    if typing.get_origin(annotation) is not None or not isinstance(annotation, type):
+        return None
+    if not issubclass(annotation, Replicated):
+        return None
+    layout, kind = layout_of(annotation), annotation.__name__
+    declared = annotation.__raftify__
+    if declared.version != 1 or declared.before is not None or declared.activate is not None:
+        raise TypeError(
+            f"{where}: a part has the version of the class in which it stands; delete version=, before= and activate= of {kind}"
+        )
+    if not layout.attributes:
+        raise TypeError(f"{where}: {kind} has no fields, so there is nothing to keep; make its commands functions")
+    for name in layout.attributes:
+        if isinstance(getattr(annotation, name, None), types.MemberDescriptorType):
+            raise TypeError(f"{where}: {kind} has __slots__, also by slots=True; delete that")
+    keys = None if key is None else look_at(where, key)
+    if keys is not None and keys.nans:
+        raise TypeError(f"{where}: keys of parts are no float and no Decimal, because nan would lead to none of them")
+    if annotation.__setattr__ is object.__setattr__:
+        annotation.__setattr__ = _set_declared  # type: ignore[method-assign]
+    return Part(where, field, annotation, layout, keys)
+
+
+def _set_declared(part: Any, name: str, value: Any) -> None:
+    """Sets an attribute of a part. One that is not declared would be in no snapshot, and nodes would
+    differ after a restart."""
+    if name not in part.__dict__ and name not in layout_of(type(part)).attributes:
+        kind = type(part).__name__
+        raise AttributeError(f"{kind}.{name} is set and not declared; write `{name}: its type` in {kind}")
+    object.__setattr__(part, name, value)
+
+
+def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
+    """Returns the interfaces of all versions that the class covers, oldest first."""
+    name, version, before = declared.name, declared.version, declared.before
+    layout = _layout_of(cls)
+    marks = {mark for one in rows(name, layout, 1) if isinstance(one, Part) for mark in one.layout.since.values()}
+    older = {} if before is None else dict(versions_of(before))
+    lowest = lowest_version(cls, version, max(older, default=0), set(layout.since.values()), marks)
+    for number in range(lowest, version + 1):
+        older[number] = Interface(cls, name, number, layout)
+    return older
+
+
+def _ours(cls: type[Any]) -> TypeError:
+    return TypeError(
+        f"{cls.__name__}.{OURS} is the library's: in commands it has now, index and random; choose another name"
+    )
+
+
+def _methods_of(cls: type[Any]) -> dict[str, Method[Any, Any, Any]]:
+    # Not `getattr`: on Python 3.14 it would evaluate `__annotations__`, whose names may not be defined yet.
+    found = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}
+    return {name: method for name, method in found.items() if isinstance(method, Method)}
+
+
+class Replicated:
+    """The base class of a state machine. Its annotated fields are the state, `@command` methods
+    change it, `@query` methods look at it.
+
+    Words of the `class` statement:
+
+    - `name="Accounts"` is the name of the class in the log, for a class that was renamed.
+    - `version=2` is the version of fields and commands. The cluster goes on with the version that it
+      has until somebody sets the new one.
+    - `before=AccountsV1` is the class of the version before. Commands run in it until the new version
+      comes into force, and so do they in a replay. Then `upgrade(old)` makes the new state.
+    - `activate="auto"` sets the new version as soon as every member has told that it knows it.
+    """
+
+    __raftify__: ClassVar[Declared]
+
+    def __init_subclass__(
+        cls,
+        *,
+        name: str | None = None,
+        version: int = 1,
+        before: type[Any] | None = None,
+        activate: str | None = None,
+        **more: Any,
+    ) -> None:
+        super().__init_subclass__(**more)
+        kind = cls.__name__
+        if name is not None and (not isinstance(name, str) or not name):
+            raise TypeError(f"class {kind}(name={name!r}): a name is text")
+        if type(version) is not int or version < 1:
+            raise TypeError(f"class {kind}(version={version!r}): versions are numbers from 1 on")
+        if activate not in (None, "auto"):
+            raise TypeError(f'class {kind}(activate={activate!r}): it is "auto", or left out')
+        name = kind if name is None else name
+        if name == LIBRARY:
+            raise TypeError(f"class {kind}: the name {LIBRARY!r} is the library's in the log; choose another one")
+        if before is not None:
+            _check_before(cls, name, version, before)
+        if OURS in cls.__dict__:
+            raise _ours(cls)
+        for attribute, method in _methods_of(cls).items():
+            if method.owner is None:
+                method.owner = cls
+            else:
+                setattr(cls, attribute, method.of(cls))
+        # Types that are defined in the same function are known there alone.
+        cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {})
+        if open_parameters(cls):
+            return
+        try:
+            # The marks of a part (`since=`) are versions of the class in which it stands.
+            if _layout_of(cls).since and version == 1:
+                return
+            _versions_of(cls)
+        except NameError:
+            pass  # a type is defined further down, so the class is looked at when it is used
+
+    @property
+    def raft(self) -> Moment:
+        """The facts that a command may use beside the state and its arguments: `now`, `index`,
+        `random`."""
+        moment: Moment = self.__dict__[OURS]
+        return moment
+
+    if not TYPE_CHECKING:  # type checkers would take any arguments, and editors would forget the class
+
+        def __new__(cls, *arguments, **named):
+            self = super().__new__(cls)
+            self.__dict__[OURS] = RUNNING.moment or MomentAlone()
+            return self
+
+
+def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
+    kind = cls.__name__
+    if not isinstance(before, type) or not issubclass(before, Replicated) or before is Replicated:
+        raise TypeError(
+            f"class {kind}(before={before!r}): it is the class of the version before, which derives from Replicated"
+        )
+    old = before.__raftify__
+    if old.version != version - 1:
+        raise TypeError(
+            f"class {kind}(version={version}, before={before.__name__}): {before.__name__} has version {old.version}, so this is version "
+            f"{old.version + 1}"
+        )
+    if old.name != name:
+        raise TypeError(
+            f"class {kind}(before={before.__name__}): in the log the old class is {old.name!r} and the new one {name!r}; write "
+            f"`class {before.__name__}(…, name={name!r})`"
+        )
+
+
+def versions_of(cls: type[Any]) -> dict[int, Interface]:
+    """Returns the interfaces of all versions that the class covers, oldest first. Raises `TypeError`
+    for a class that cannot work."""
+    return _named(cls, _versions_of)
+
+
+def in_format(interfaces: dict[int, Interface], format: int) -> dict[int, Interface]:
+    """Returns the same versions with the fields and commands of one library format."""
+    return {version: one.in_format(format) for version, one in interfaces.items()}
+
+
+def layout_of(cls: type[Any]) -> Layout:
+    """Returns the fields and commands of the class, which may be a part. Raises `TypeError` for a class
+    that cannot work."""
+    return _named(cls, _layout_of)
+
+
+def _named(cls: type[Any], look: Callable[[type[Any]], T]) -> T:
+    if cls is Replicated:
+        raise TypeError("Replicated is the base of state machines; derive a class from it")
+    try:
+        return look(cls)
+    except NameError as error:
+        raise TypeError(
+            f"{cls.__name__} names {error.name} in an annotation, and nothing has that name when the program runs; import it outside of "
+            "`if TYPE_CHECKING:`"
+        ) from None
+
+
+def _versions_of(cls: type[Any]) -> dict[int, Interface]:
+    """Returns the same. Raises `NameError` for a type that is not defined yet."""
+    declared: Declared = cls.__raftify__
+    if not declared.versions:
+        declared.versions.update(_look_at(cls, declared))
+        if declared.before is not None:
+            old, new = (declared.versions[one] for one in (declared.version - 1, declared.version))
+            try:
+                check_upgrade(cls, declared.before, old, new)
+            except TypeError:
+                declared.versions.clear()
+                raise
+    return declared.versions
+
+
+def interface_of(cls: type[Any]) -> Interface:
+    """Returns the interface of the class's newest version."""
+    return versions_of(cls)[cls.__raftify__.version]
+
+
+def signature_of(method: Method[Any, Any, Any]) -> Signature:
+    if method.signature is None:
+        if method.owner is None:
+            raise TypeError(f"{method.__name__} is a {method.what} outside of a class that derives from Replicated")
+        layout_of(method.owner)
+    assert method.signature is not None
+    return method.signature
+
+
+def _home_that_sets(cls: type[Any], field: str) -> str:
+    """Returns the name of the base class that declares this field and has an `__init__` which the class replaces."""
+    home = home_of(cls, field)
+    return home.__name__ if home is not cls and "__init__" in home.__dict__ and "__init__" in cls.__dict__ else ""
+
+
+def check_fields(state: Any, interface: Interface) -> None:
+    """Raises `InvalidConfig` if `__init__` made other fields than the class declares."""
+    have, want = state.__dict__.keys() - {OURS}, interface.attributes
+    kind = interface.cls.__name__
+    if more := sorted(have - want):
+        raise InvalidConfig(
+            f"store: {kind}.{more[0]} is set and not declared, so that no snapshot would have it; write `{more[0]}: its type` in the class",
+            field="store",
+            value=state,
+        )
+    if missing := sorted(want - have):
+        shared = getattr(interface.cls, missing[0], None)
+        if isinstance(shared, types.MemberDescriptorType):
+            raise InvalidConfig(
+                f"store: {kind} has __slots__, also by slots=True; delete that", field="store", value=state
+            )
+        has = "no value" if shared is None else "only a value that all objects of the class share"
+        cure = "set it in __init__, or write @dataclass above the class"
+        if shared is not None:
+            cure += f"; for a constant write `{missing[0]}: ClassVar[…] = …`"
+        if home := _home_that_sets(interface.cls, missing[0]):
+            cure = f"{home} sets it, so begin {kind}.__init__ with super().__init__()"
+        raise InvalidConfig(
+            f"store: {kind}.{missing[0]} is declared and has {has}; {cure}",
+            field="store",
+            value=state,
+        )

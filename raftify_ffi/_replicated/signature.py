@@ -1,0 +1,223 @@
+"""The arguments and the result of a command or a query, as the codec takes them: always all
+arguments, each by its name."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+from msgspec import msgpack
+
+from .._errors import InvalidArgument, Refused
+from .._ffi.logs import raft_log
+from .._util.canonical import ordered
+from .codec.annotations import look
+from .codec.compare import identical, loss
+from .codec.validation import check_shape
+from .codec.values import Codec, answering, has_offsets, is_exact
+
+_encode: Final = msgpack.Encoder().encode
+_values_of: Final = msgspec.structs.astuple
+_Parameter: Final = inspect.Parameter
+_TAKEN: Final = (_Parameter.POSITIONAL_ONLY, _Parameter.POSITIONAL_OR_KEYWORD, _Parameter.KEYWORD_ONLY)
+#: The number of times that a query is looked at, to see whether it changes the state.
+_LOOKS: Final = 100
+#: The types of fields that grow and shrink in place.
+_SIZED: Final = frozenset((dict, list, set))
+
+
+class Signature:
+    """The signature of a command or a query. It is made when the class is defined, and raises
+    `TypeError` for a method that cannot be called from elsewhere."""
+
+    def __init__(self, where: str, function: Callable[..., Any], hints: Mapping[str, Any]) -> None:
+        self.where = where
+        self.function = function
+        if (
+            inspect.iscoroutinefunction(function)
+            or inspect.isasyncgenfunction(function)
+            or inspect.isgeneratorfunction(function)
+        ):
+            raise TypeError(
+                f"{where} is {'a generator' if inspect.isgeneratorfunction(function) else 'async'}: others would see its state half changed; "
+                "make it plain, and do what has to be awaited before the call or after it"
+            )
+        self._signature = inspect.signature(function)
+        _, *parameters = self._signature.parameters.values()
+        for one in parameters:
+            if one.kind not in _TAKEN:
+                raise TypeError(
+                    f"{where}: {one} has no names for its arguments, by which they are sent; name each, or take a list or a dict"
+                )
+            if one.name not in hints:
+                raise TypeError(f"{where}: {one.name} has no annotation; its type decides how it is sent")
+        if "return" not in hints:
+            raise TypeError(f"{where}: it has no annotation for its result; write `-> None` if it has none")
+        #: The facts about the type of each parameter.
+        self.kinds = kinds = {one.name: look_at(f"{where}: {one.name}", hints[one.name]) for one in parameters}
+        for one in parameters:
+            if one.default is not _Parameter.empty:
+                _check_default(f"{where}: {one}", one.default, hints[one.name])
+        result = look_at(f"{where}: its result", hints["return"])
+        self.result_kind = result
+        self.result_text = result.text
+        #: The parameters as Python has them, by their names.
+        self.parameters = {one.name: one for one in parameters}
+        named = [f"{name}: {kind.text}" for name, kind in kinds.items()]
+        #: The signature as text, by which nodes compare it. Arguments are sent by name, so their order
+        #: does not count.
+        self.text = f"({', '.join(sorted(named))}) -> {result.text}"
+        #: The method as messages name it.
+        self._shown = f"{where}({', '.join(named)}) -> {result.text}"
+        #: Whether every parameter can be given by place and by name. With keyword-only parameters
+        #: between others, msgspec's own call would take arguments that Python refuses.
+        self._plain = all(one.kind is _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
+        self._named = [one.name for one in parameters if one.kind is _Parameter.KEYWORD_ONLY]
+        self._arguments = msgspec.defstruct(
+            "Arguments", [(name, kind.annotation) for name, kind in kinds.items()], forbid_unknown_fields=True
+        )
+        if self._plain:
+            self._call = msgspec.defstruct("Call", [_with_default(one, hints[one.name]) for one in parameters])
+        self._decode = msgpack.Decoder(self._arguments).decode
+        #: Whether the codec may take arguments that are not written as a Python program does.
+        self._exactly = any(kind.loose or kind.dates for kind in kinds.values())
+        #: Whether they may be others although they are written like that.
+        self._closely = any(kind.sparse or kind.dates for kind in kinds.values())
+        #: The positions of the arguments that decoding could change. All others are plain scalars.
+        self._compared = [number for number, kind in enumerate(kinds.values()) if not kind.scalar]
+        self._dates = any(kind.dates for kind in kinds.values())
+        self._unassigned = any(kind.unassigned for kind in kinds.values())
+        self._answer = answering(result)
+        #: Reads a result.
+        self.result = Codec(result).read_result
+        #: How often it is still looked at when it runs as a query.
+        self._looks_left = _LOOKS
+
+    def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """Returns the arguments of a call as bytes. Raises `InvalidArgument` for wrong ones, before
+        anything is sent."""
+        try:
+            if self._plain:
+                call = self._call(*arguments, **named)
+            else:
+                bound = self._signature.bind(None, *arguments, **named)
+                bound.apply_defaults()
+                call = self._arguments(*list(bound.arguments.values())[1:])
+            if self._compared:
+                return self._write_compared(call)
+            data = _encode(call)
+            self._decode(data)
+        except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+            hint = ""
+            if "timeout" in named and "timeout" not in self.kinds:
+                hint = f"; a deadline stands before the call: within({named['timeout']!r}).call(…)"
+            raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
+        return data
+
+    def _write_compared(self, call: Any) -> bytes:
+        """Encodes the arguments, and raises if one of them would lose data on its way to the nodes."""
+        # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require every field.
+        data = _encode(ordered(call, offsets=True)) if self._unassigned else self._encode(call)
+        read = self._decode(data)
+        sent, received = _values_of(call), _values_of(read)
+        for number in self._compared:
+            if not identical(sent[number], received[number]):
+                break
+        else:
+            return data
+        for (name, kind), value, decoded in zip(self.kinds.items(), sent, received):
+            if lost := loss(value, decoded):
+                hint = (
+                    "; __post_init__ runs again on each node and must leave the fields unchanged" if kind.hooks else ""
+                )
+                raise TypeError(f"{name} contains {lost}{hint}")
+        return _encode(ordered(read, offsets=True)) if self._exactly else data
+
+    def _encode(self, call: Any) -> bytes:
+        return _encode(ordered(call, offsets=True) if self._dates and has_offsets(call) else call)
+
+    def values(self, data: msgspec.Raw) -> tuple[Any, ...]:
+        """Returns the arguments of a call. Raises `ValueError` if the codec may take them in several forms."""
+        if self._exactly:
+            raise ValueError(f"{self.where} has arguments of several forms")
+        return _values_of(self._decode(data))
+
+    def run(
+        self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
+    ) -> bytes:
+        """Runs the method on a node and returns its result as bytes. The types are checked again,
+        because the call may come from anybody. `ended` is called between the two."""
+        try:
+            read = self._decode(data)
+            if self._exactly:
+                again = self._encode(read) if self._dates and is_exact(state) else _encode(read)
+                if self._closely or bytes(data) != again:
+                    check_shape(data, read, again)
+                    if not is_exact(state):
+                        read = self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise Refused(f"{self._shown}: {error}", code="raftify.wrong_call") from None
+        arguments = _values_of(read)
+        if self._named:
+            split = len(arguments) - len(self._named)
+            value = self.function(state, *arguments[:split], **dict(zip(self._named, arguments[split:])))
+        else:
+            value = self.function(state, *arguments)
+        if ended is not None:
+            ended()
+        try:
+            return self._answer(value, state)
+        except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+            raise TypeError(
+                f"{self.where} was carried out, and what it returned, {type(value).__name__}, is not what it declares: {error}"
+            ) from None
+
+    def ask(
+        self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
+    ) -> bytes:
+        """Runs the method as a query. If it changes the state, which it would do on this node alone, the log says so.
+        That costs more than most queries, so only the first calls are looked at."""
+        self._looks_left -= 1
+        if self._looks_left <= 0:
+            self.ask = self.run  # type: ignore[method-assign]
+        before = [(name, one, _size(one)) for name, one in list(vars(state).items())]
+        answer = self.run(state, data, ended)
+        now = vars(state)
+        changed = [name for name, one, size in before if now.get(name) is not one or _size(one) != size]
+        if changed:
+            self.ask = self.run  # type: ignore[method-assign]
+            raft_log.error(
+                "%s is a query, and has changed %s on this node alone, so the nodes drift apart; mark it with @command",
+                self.where, ", ".join(changed), extra={"node_id": None, "term": None},
+            )  # fmt: skip
+        return answer
+
+
+def _size(field: Any) -> int:
+    """Returns the number of things in a field that is a collection, and otherwise 0."""
+    return len(field) if type(field) in _SIZED else 0
+
+
+def _check_default(where: str, default: object, annotation: Any) -> None:
+    """Raises `TypeError` for a default that is not of its parameter's type: the first call that
+    leaves it out would fail."""
+    try:
+        msgpack.decode(_encode(default), type=annotation)
+    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
+        raise TypeError(f"{where}: the default is not of that type: {error}") from None
+
+
+def look_at(where: str, annotation: Any) -> Any:
+    try:
+        return look(annotation)
+    except TypeError as error:
+        raise TypeError(f"{where}: {error}") from None
+
+
+def _with_default(parameter: inspect.Parameter, annotation: Any) -> Any:
+    if parameter.default is _Parameter.empty:
+        return parameter.name, annotation
+    default = parameter.default
+    return parameter.name, annotation, msgspec.field(default_factory=lambda: default)

@@ -1,0 +1,300 @@
+"""A state as bytes: a row of MessagePack `bin 32` values. The head comes first, then the fields, large
+ones in pieces, and a nil at the end.
+
+Values that nothing can change are copied, and written while commands go on. Values that commands
+could change inside of the copy are written before commands go on. No step takes the event loop for
+longer than some milliseconds. Every piece is read back by the class before it counts.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from itertools import chain, islice
+from typing import Any, Final
+
+import msgspec
+from msgspec import msgpack
+
+from .._errors import FormatTooNew, WrongDirectory
+from .class_checks import Enums, enums_of, renumbered
+from .context import Moment
+from .formats import NEWEST_FORMAT
+from .layout import Field
+from .read_back import ReadBack
+from .replicated import Interface, in_format, versions_of
+from .snapshot_chunks import ROW, Leaf, Pace, cut, leaves, pieces, pieces_of_parts, row, value_of, written
+from .snapshot_loader import Filling
+from .versions import Versions
+
+_MAGIC: Final = "raftify"
+#: The keys that the head of a state always has.
+_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
+#: The number of references that are copied in one go, which takes about a millisecond.
+_COPIED: Final = 20_000
+#: The same for values that are spread over many parts.
+_COPIED_LEAVES: Final = 4_000
+
+#: The last value of each state.
+_END: Final = row(msgpack.encode(None))
+
+
+def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
+    place = {"index": index, "time": round(now * 1e6)}
+    facts = {**interface.described(), **place, **versions.head()}
+    if enums := enums_of(interface):
+        facts["enums"] = enums
+    return row(msgpack.encode([_MAGIC, interface.format, facts]))
+
+
+def head_of(state: bytes) -> dict[str, Any]:
+    """Returns the head of the state that begins there, with its library format under `format`. Raises
+    `ValueError` if there is no state, and `FormatTooNew` for a state of a later release."""
+    read = msgpack.decode(state[5 : 5 + int.from_bytes(state[1:5], "big")])
+    if not (isinstance(read, list) and len(read) >= 2 and read[0] == _MAGIC and isinstance(read[1], int)):
+        raise ValueError("it does not begin like one")
+    if read[1] > NEWEST_FORMAT:
+        raise FormatTooNew(
+            f"the state was written by a later release of raftify_ffi (format {read[1]}, and this one knows {NEWEST_FORMAT}); install that release"
+        )
+    if len(read) != 3 or not isinstance(read[2], dict) or not read[2].keys() >= _KEYS:
+        raise ValueError("its head is not whole")
+    return {**read[2], "format": max(read[1], 1)}
+
+
+def whole(interface: Interface, state: Any, changes: dict[str, str] | None = None) -> bytes:
+    """Returns a first state as bytes, in one go. It is in library format 1, which every member can read. Values
+    that would lose data are described in `changes`."""
+    interface = interface.in_format(1)
+    read_back = ReadBack(interface, "initial", {} if changes is None else changes)
+    versions = Versions.first(in_format(versions_of(interface.cls), 1))
+    fields = (_now(read_back, field, state) for field in interface.fields.values())
+    return head(interface, 0, 0.0, versions) + b"".join(chain.from_iterable(fields)) + _END
+
+
+def _now(read_back: ReadBack, field: Field, state: Any) -> Iterator[bytes]:
+    """Yields the pieces of a field. The state must not change meanwhile."""
+    if field.depth:
+        return pieces_of_parts(read_back, field, leaves(read_back.interface, field, state))
+    return written(read_back, field, value_of(read_back.interface, field, state))
+
+
+Rest = Callable[[], Awaitable[None]]
+
+
+async def captured(
+    read_back: ReadBack, state: Any, index: int, now: float, versions: Versions, rest: Rest
+) -> AsyncIterator[bytes]:
+    """Captures the state. Commands may go on when this returns; the iterator does the rest of the
+    work. `rest` gives the event loop a turn."""
+    interface = read_back.interface
+    first = head(interface, index, now, versions)
+    fields: list[Iterable[bytes]] = []
+    for field in interface.fields.values():
+        if field.depth:
+            if field.fixed_parts or field.own.fixed:
+                copied = await _copied_leaves(interface, field, state, rest)
+                fields.append(pieces_of_parts(read_back, field, copied))
+                continue
+        else:
+            value = value_of(interface, field, state)
+            if field.fixed_parts and type(value) is field.kind.container:
+                fields.append(pieces(read_back, field, type(value), await _copied(value, rest)))
+                continue
+            if field.kind.fixed:
+                fields.append(written(read_back, field, value))
+                continue
+        encoded = []
+        for piece in _now(read_back, field, state):
+            encoded.append(piece)
+            await rest()
+        fields.append(encoded)
+    return _all(first, fields, rest)
+
+
+async def _copied(value: Any, rest: Rest) -> Iterator[Any]:
+    """Returns an iterator over a copy of the container. Only references are copied, without a new
+    pair for each of a million keys."""
+    keys: deque[tuple[Any, ...]] = deque()
+    values: deque[tuple[Any, ...]] = deque()
+    mine = iter(value)
+    theirs = iter(value.values()) if type(value) is dict else iter(())
+    while part := tuple(islice(mine, _COPIED)):
+        keys.append(part)
+        values.append(tuple(islice(theirs, _COPIED)))
+        if gc.isenabled():
+            # The collector looks through a new tuple once, and never again if it holds numbers and
+            # text. Left to itself it would look through all of them in one go.
+            gc.collect(0)
+        await rest()
+    items = chain.from_iterable(_let_go(keys))
+    return zip(items, chain.from_iterable(_let_go(values))) if type(value) is dict else items
+
+
+async def _copied_leaves(interface: Interface, field: Field, state: Any, rest: Rest) -> Iterator[Leaf]:
+    """Returns an iterator over a copy of the values that the parts have in a field."""
+    copies: deque[tuple[Leaf, ...]] = deque()
+    step, size, most = list[Leaf](), 0, Pace(_COPIED_LEAVES, _COPIED_LEAVES)
+    container = field.own.container
+    for leaf in leaves(interface, field, state):
+        for part, items in cut(field, leaf, most) if type(leaf[1]) is container else ((leaf[1], 1),):
+            step.append((leaf[0], part))
+            size += items
+            if size >= _COPIED_LEAVES:
+                copies.append(tuple(step))
+                step, size = [], 0
+                if gc.isenabled():
+                    gc.collect(0)  # as in `_copied`
+                await rest()
+    copies.append(tuple(step))
+    return chain.from_iterable(_let_go(copies))
+
+
+def _let_go(parts: deque[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+    """Yields the parts and frees each one after its turn. Freeing all of them at the end would
+    block the event loop for a while."""
+    while parts:
+        yield parts.popleft()
+
+
+async def _all(first: bytes, fields: Iterable[Iterable[bytes]], rest: Rest) -> AsyncIterator[bytes]:
+    yield first
+    for field in fields:
+        for piece in field:
+            yield piece
+            await rest()
+    yield _END
+
+
+class Reading:
+    """Takes a state in chunks of any size. `into` sets it when all is there.
+
+    `interfaces` are those that the class of this node covers, by version. The state's head decides
+    which of them reads it. Raises `FormatTooNew` for a later version. `moment` is for the parts that
+    are made.
+    """
+
+    def __init__(self, interfaces: dict[int, Interface], moment: Moment) -> None:
+        self._interfaces = interfaces
+        #: The interface of the state's version, once the head is there. Before that the newest one.
+        self.interface = interfaces[max(interfaces)]
+        self._data = bytearray()
+        self.head: dict[str, Any] | None = None
+        self._ended = False
+        self._moment = moment
+        self._filling = Filling(moment, self.interface)
+
+    def take(self, chunk: bytes) -> Iterator[None]:
+        """Reads the pieces that are complete, and yields after each of them."""
+        self._data += chunk
+        at = 0
+        while len(self._data) - at >= 5:
+            end = at + 5 + int.from_bytes(self._data[at + 1 : at + 5], "big")
+            if self._data[at : at + 1] != ROW or end > len(self._data):
+                break
+            self._row(bytes(self._data[at:end]))
+            at = end
+            yield
+        if self.head is None and self._data and not self._data.startswith(ROW):
+            raise self._foreign()
+        del self._data[:at]
+
+    def _foreign(self) -> WrongDirectory:
+        return WrongDirectory(
+            f"the state there is not one of a class that derives from Replicated, and this node's store is: {self.interface.cls.__name__}; "
+            "give it a directory of its own, or go on with the store that wrote it"
+        )
+
+    def _row(self, row: bytes) -> None:
+        if self.head is None:
+            self.head = self._checked_head(row)
+            self._filling = Filling(self._moment, self.interface)
+            return
+        if self._ended:
+            raise ValueError("it goes on after its end")
+        if row == _END:
+            self._ended = True
+            return
+        name, raw = msgpack.decode(row[5:], type=tuple[str, msgspec.Raw])
+        field = self.interface.fields.get(name)
+        if field is None:
+            raise ValueError(f"it has a field {name}, which its head does not name")
+        # The first state is a log entry, which has to decode as it does in every other release.
+        decode = field.codec.restore if self.head["index"] else field.codec.read
+        self._filling.put(field, decode(raw))
+
+    def _checked_head(self, row: bytes) -> dict[str, Any]:
+        try:
+            theirs = head_of(row)
+        except (ValueError, msgspec.MsgspecError):
+            raise self._foreign() from None
+        name, version = theirs["class"], theirs["version"]
+        kind = self.interface.cls.__name__
+        if name == self.interface.name and isinstance(version, int):
+            if version > max(self._interfaces):
+                raise FormatTooNew(
+                    f"the state is of version {version} of {name}, and this program knows {max(self._interfaces)}; start the new program here"
+                )
+            if version < min(self._interfaces):
+                raise WrongDirectory(
+                    f"the cluster's state is of version {version} of {name}, and this {kind} begins with version {min(self._interfaces)}; keep "
+                    f"the class of version {version} in the program, too, and write `before=` its name, until `raftify_cli version show` "
+                    "says that it may go"
+                )
+            self.interface = self._interfaces[version]
+        self.interface = self.interface.in_format(theirs["format"])
+        mine = self.interface.described()
+        if found := _difference(mine, theirs):
+            cure = _cure(kind, mine, theirs, self.interface.version + 1)
+            raise WrongDirectory(
+                f"the cluster's state is not of this {kind}: {found}; start the program that it was made with{cure}"
+            )
+        recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)
+        if change := next(renumbered(recorded, enums_of(self.interface)), ""):
+            raise WrongDirectory(
+                f"the cluster's state is not of this {kind}: {change}, so stored values would change their meaning; give each "
+                "member its original value explicitly, because auto() depends on the order of the members"
+            )
+        return theirs
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing came: the snapshot is from before the first state."""
+        return self.head is None and not self._data
+
+    def into(self, state: Any) -> None:
+        """Sets all fields of the state at once. Raises `ValueError` if a part is missing."""
+        if self._data or not self._ended or not self._filling.is_whole(self.interface):
+            raise ValueError(f"the state of {self.interface.name} is not whole")
+        state.__dict__.update(self._filling.attributes)
+
+
+def _difference(mine: dict[str, Any], theirs: dict[str, Any]) -> str:
+    for what in ("class", "version"):
+        if mine[what] != theirs.get(what):
+            return f"its {what} is {theirs.get(what)!r}, here {mine[what]!r}"
+    for what, one in (("fields", "field"), ("commands", "command")):
+        for name in sorted({*mine[what], *theirs.get(what, {})}):
+            here, there = mine[what].get(name), theirs.get(what, {}).get(name)
+            if there is None:
+                return f"it has no {one} {name}, which is {here} here"
+            if here is None:
+                return f"its {one} {name}, {there}, is not there here"
+            if here != there:
+                return f"its {one} {name} is {there}, here {here}"
+    return ""
+
+
+def _cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int) -> str:
+    """Returns what to write where the class was changed on purpose."""
+    if mine["class"] != theirs["class"]:
+        return f". If you renamed the class, keep its name in the log: `class {kind}(Replicated, name={theirs['class']!r})`"
+    before = theirs.get("commands", {})
+    added = sorted(mine["commands"].keys() - before.keys())
+    if mine["fields"] == theirs.get("fields") and before.items() <= mine["commands"].items():
+        return f". To add commands, write `class {kind}(Replicated, version={version})`, and `@command(since={version})` above {', '.join(added)}"
+    return (
+        f". To change fields or commands, keep the old class in the program, and write `class {kind}(Replicated, version={version}, "
+        "before=…)` for the new one"
+    )

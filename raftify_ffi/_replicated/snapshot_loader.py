@@ -1,0 +1,70 @@
+"""The fields of a state while its rows are read: parts are made as their rows come."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from .context import Moment
+from .layout import Field, Part
+
+if TYPE_CHECKING:
+    from .replicated import Interface
+
+
+class Filling:
+    """The attributes of the object that will be the state."""
+
+    def __init__(self, moment: Moment, interface: Interface) -> None:
+        self.attributes = interface.layout.defaults(interface.format)
+        self._format = interface.format
+        self._moment = moment
+        #: The number of objects that have got a field, and of objects made for a part, by name.
+        self._set: Counter[str] = Counter()
+        self._made: Counter[str] = Counter()
+
+    def put(self, field: Field, value: Any) -> None:
+        """Takes a field or a piece of one. Raises `ValueError` if there is one too many."""
+        self._put(self.attributes, field, field.above, value)
+
+    def _put(self, attributes: dict[str, Any], field: Field, above: tuple[Part, ...], value: Any) -> None:
+        if not above:
+            self._set_value(attributes, field, value)
+            return
+        part, below = above[0], above[1:]
+        if part.attribute not in attributes:
+            attributes[part.attribute] = self._new(part) if part.key is None else {}
+            self._set[part.name] += 1
+        there = attributes[part.attribute]
+        if part.key is None:
+            self._put(there.__dict__, field, below, value)
+            return
+        for key, inner in value.items():
+            one = there.get(key)
+            if one is None:
+                one = there[key] = self._new(part)
+            self._put(one.__dict__, field, below, inner)
+
+    def _new(self, part: Part) -> Any:
+        self._made[part.name] += 1
+        one = part.blank(self._moment)
+        if part.layout.added:
+            one.__dict__.update(part.layout.defaults(self._format))
+        return one
+
+    def _set_value(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
+        name = field.attribute
+        if name not in attributes:
+            attributes[name] = value
+            self._set[field.name] += 1
+        elif field.own.container is None:
+            raise ValueError(f"it has the field {field.name} twice")
+        elif type(value) is list:
+            attributes[name].extend(value)
+        else:
+            attributes[name].update(value)
+
+    def is_whole(self, interface: Interface) -> bool:
+        """Returns whether each object has all its fields."""
+        wanted = {name: self._made[above] if above else 1 for name, above in interface.places()}
+        return all(self._set[name] == count for name, count in wanted.items())

@@ -1,0 +1,198 @@
+"""`Timed`: a class whose commands can set alarms, for whatever ends after a while: a lease, a lock, a key.
+
+A command cannot look at a clock, because each node would see another time. So the leader says how much
+time has passed, by a command that stands in the log like any other (`_node/alarm_clock.py`). It does so only
+while an alarm is set, and only by its monotonic clock. So no clock that is set ahead makes an alarm
+ring early, and the time without a leader does not count.
+"""
+
+from __future__ import annotations
+
+from heapq import heapify, heappop, heappush
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+from msgspec import Meta
+
+from .._apply.faults import is_of_this_node
+from .formats import internal_from
+from .methods import command
+from .replicated import Interface, Replicated
+
+if TYPE_CHECKING:
+    from .layout import Part
+
+#: The most alarms that ring in one command. The program stands still meanwhile.
+_TOGETHER: Final = 1000
+
+
+class Alarms(Replicated):
+    """The alarms of one part. An alarm has a name, and rings once."""
+
+    #: The seconds that have passed so far, and the last word about them: the leader's term, and the
+    #: seconds since it began to lead.
+    passed: float
+    term: int
+    told: float
+    #: The alarms that were set since then, by name: the index of the command, and the seconds until it
+    #: rings. They count from the leader's next word, so that none rings early.
+    fresh: dict[str, tuple[int, float]]
+    #: The shortest time among them, or a shorter one.
+    shortest: float
+    #: The other alarms: when each of them rings, by name, and the same in the order of a heap. The heap
+    #: may have some that were set anew or cancelled since.
+    times: dict[str, float]
+    heap: list[tuple[float, str]]
+
+    def __init__(self) -> None:
+        self.passed, self.term, self.told = 0.0, 0, 0.0
+        self.fresh, self.shortest = {}, 0.0
+        self.times, self.heap = {}, []
+
+    def set(self, name: str, seconds: float) -> None:
+        """Lets the alarm ring once after so many seconds, and not at the time that it had before."""
+        self.cancel(name)
+        seconds, fresh, moment = float(seconds), self.fresh, self.raft
+        if not fresh or seconds < self.shortest:
+            self.shortest = seconds
+        fresh[name] = moment.index, seconds
+        moment._alarmed.set()
+
+    def set_early(self, name: str, seconds: float) -> None:
+        """Lets the alarm ring once, after so many seconds at the latest. They count from the leader's last
+        word, which may be long ago. So this is for an alarm that looks whether it is time, and is set anew
+        if it is not: to a date, or in a fixed rhythm."""
+        self.cancel(name)
+        self.times[name] = self.passed + max(0.0, float(seconds))
+        heappush(self.heap, (self.times[name], name))
+        self.raft._alarmed.set()
+
+    def cancel(self, name: str) -> None:
+        """Takes the alarm back, if it is set."""
+        self.fresh.pop(name, None)
+        if self.times.pop(name, None) is not None:
+            self._tidy()
+
+    def _tidy(self) -> None:
+        """Removes from the front of the heap what was cancelled or set anew, so that the first one is
+        the next that rings."""
+        while self.heap and self.times.get(self.heap[0][1]) != self.heap[0][0]:
+            heappop(self.heap)
+
+    def pass_time(self, term: int, at: float, seen: int) -> None:
+        """Takes the leader's word: so many seconds ago it began to lead, and commands up to the index
+        `seen` were applied there when it looked at its clock."""
+        if term != self.raft._term:
+            return  # another node leads by now, and counts the same time
+        self.passed += max(0.0, at - (self.told if term == self.term else 0.0))
+        self.term, self.told = term, at
+        counting = []
+        for name, (index, _) in self.fresh.items():
+            if index > seen:
+                break
+            counting.append(name)
+        for name in counting:
+            _, seconds = self.fresh.pop(name)
+            self.times[name] = self.passed + seconds
+            heappush(self.heap, (self.times[name], name))
+        if counting and self.fresh:
+            self.shortest = min(seconds for _, seconds in self.fresh.values())
+        if len(self.heap) > 2 * len(self.times) + _TOGETHER:
+            self.heap = [(time, name) for name, time in self.times.items()]
+            heapify(self.heap)
+
+    def next(self) -> float | None:
+        """Returns the seconds from the leader's last word until the next alarm rings. None if none is
+        counting."""
+        return self.heap[0][0] - self.passed if self.heap else None
+
+    def ringing(self) -> str | None:
+        """Takes out an alarm that rings now, the earliest first, and returns its name."""
+        left = self.next()
+        if left is None or left > 0:
+            return None
+        name = self.heap[0][1]
+        self.cancel(name)
+        return name
+
+
+class Timed(Replicated):
+    """The base class of a state machine, or of a part of one, in which something ends after a while.
+
+        class Guests(Timed):
+            names: list[str]
+
+            def __init__(self) -> None:
+                super().__init__()
+                self.names = []
+
+            @command
+            def come(self, name: str) -> None:
+                self.names.append(name)
+                self.alarms.set(name, 60.0)
+
+            def on_alarm(self, name: str) -> None:
+                self.names.remove(name)
+
+    An alarm never rings early. It rings late by up to a tenth of its time, by the time in which the
+    cluster had no leader, and by the time that a command takes. Each change of the leader may add 10
+    seconds, or a tenth of the time that is left.
+    """
+
+    alarms: Alarms
+
+    def __init__(self) -> None:
+        self.alarms = Alarms()
+
+    def on_alarm(self, name: str) -> None:
+        """Is called on every node alike when an alarm rings. It may change the state, as a command
+        does."""
+        raise NotImplementedError(f"{type(self).__name__} sets alarms and has no on_alarm(self, name)")
+
+    @internal_from(2)
+    @command
+    def pass_time(self, term: int, at: Annotated[float, Meta(ge=0)], seen: int) -> None:
+        """Advances the clock of the alarms. Only the leader proposes this command."""
+        self.alarms.pass_time(term, at, seen)
+        failure: Exception | None = None
+        for _ in range(_TOGETHER):
+            if (name := self.alarms.ringing()) is None:
+                break
+            try:
+                self.on_alarm(name)
+            except Exception as error:
+                if is_of_this_node(error):
+                    raise  # the command is applied again at the next start
+                failure = failure or error  # the other alarms ring all the same
+        if failure is not None:
+            raise failure
+
+
+def timed_parts(interface: Interface) -> list[tuple[str, ...]]:
+    """Returns the names that lead to each timed part, and an empty row of names for the whole. Raises
+    `TypeError` for one that stands in a dict, where its alarms would not be found."""
+    found: list[tuple[str, ...]] = [()] if issubclass(interface.cls, Timed) else []
+    for name, part in interface.parts.items():
+        if not issubclass(part.cls, Timed):
+            continue
+        names = name.split(".")
+        above = [interface.parts[".".join(names[: end + 1])] for end in range(len(names))]
+        for one in above:
+            if one.key is not None:
+                raise TypeError(_in_dict(one, part))
+        found.append(tuple(names))
+    return found
+
+
+def _in_dict(keyed: Part, part: Part) -> str:
+    return (
+        f"{keyed.where} is {keyed.text}, and {part.kind} sets alarms, which are found in a single part alone; let one {part.kind} keep all of "
+        "them by their keys"
+    )
+
+
+def alarms_at(state: Any, names: tuple[str, ...]) -> Alarms:
+    """Returns the alarms of the part to which the names lead."""
+    for name in names:
+        state = state.__dict__[name]
+    alarms: Alarms = state.__dict__["alarms"]
+    return alarms

@@ -1,0 +1,91 @@
+"""The metrics of a node in the text format of Prometheus (version 0.0.4)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from itertools import accumulate
+from typing import Final
+
+from .._model.status import Role, Status
+from .histograms import Durations
+
+#: The type of the answer of a web server that sends metrics.
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+#: The descriptions of the histograms. Their names are `raftify_<key>_duration_seconds`.
+_DURATIONS: Final = {
+    "propose": "The time from a call of this program until its outcome is known.",
+    "commit": "The time from the append of an entry to its commit, on the leader.",
+    "sync": "The time of a write to the log with its sync.",
+    "apply": "The time in which the store applies a batch of commands.",
+}
+
+
+class _Page:
+    """The lines of the answer. Every value has the label `node_id`."""
+
+    def __init__(self, node_id: int) -> None:
+        self._node = f'node_id="{node_id}"'
+        self.lines: list[str] = []
+
+    def add(self, name: str, kind: str, text: str, values: Iterable[tuple[str, str, float]]) -> None:
+        """Adds a metric with its values: the end of the name, more labels, and the number. A metric
+        without values is left out."""
+        lines = [
+            f"raftify_{name}{end}{{{self._node}{',' if more else ''}{more}}} {_number(value)}"
+            for end, more, value in values
+        ]
+        if lines:
+            self.lines += [f"# HELP raftify_{name} {text}", f"# TYPE raftify_{name} {kind}", *lines]
+
+    def add_one(self, name: str, kind: str, text: str, value: float) -> None:
+        self.add(name, kind, text, [("", "", value)])
+
+    def add_histogram(self, name: str, text: str, durations: Durations) -> None:
+        counts = list(accumulate(durations.counts))
+        bounds = [*map(_number, durations.bounds), "+Inf"]
+        buckets = [("_bucket", f'le="{bound}"', float(count)) for bound, count in zip(bounds, counts)]
+        self.add(name, "histogram", text, [*buckets, ("_sum", "", durations.seconds), ("_count", "", counts[-1])])
+
+
+def _number(value: float) -> str:
+    return str(int(value)) if value == int(value) else repr(value)
+
+
+def metrics_of(
+    status: Status, durations: Mapping[str, Durations] | None = None, failures: Mapping[str, int] | None = None
+) -> str:
+    """Returns the metrics of one node. Those about peers have the label `peer`. `failures` has the
+    number of failed calls by their errors."""
+    page, peers = _Page(status.node_id), status.peers.items()
+    for name, text, value in (
+        ("running", "Whether the node runs.", status.role not in (Role.STOPPED, Role.REMOVED)),
+        ("has_leader", "Whether the node knows a leader.", status.leader_id is not None),
+        ("is_leader", "Whether the node leads.", status.role is Role.LEADER),
+        ("has_error", "Whether something keeps the node from its cluster; its status says what.", bool(status.error)),
+        ("term", "The term of the node.", status.term),
+        ("voters", "The voters of the cluster.", len(status.voters)),
+        ("learners", "The learners of the cluster.", len(status.learners)),
+        ("last_log_index", "The index of the last entry in the log.", status.last_index),
+        ("snapshot_index", "The index of the last entry in the newest snapshot.", status.snapshot_index),
+    ):
+        page.add_one(name, "gauge", text, value)
+    page.add_one(
+        "committed_entries_total", "counter", "The entries that the node knows to be committed.", status.commit_index
+    )
+    page.add_one("applied_entries_total", "counter", "The entries that the store has.", status.applied_index)
+    page.add(
+        "peer_connected", "gauge", "Whether the node is connected to that member.",
+        [("", f'peer="{peer}"', its.connected) for peer, its in peers],
+    )  # fmt: skip
+    page.add(
+        "peer_lag_entries", "gauge", "The entries that the member is behind; only the leader knows.",
+        [("", f'peer="{peer}"', its.lag) for peer, its in peers if its.lag is not None],
+    )  # fmt: skip
+    for name, its in (durations or {}).items():
+        page.add_histogram(f"{name}_duration_seconds", _DURATIONS[name], its)
+    page.add(
+        "failed_calls_total", "counter", "The calls of this program that failed, by the class of the error.",
+        [("", f'error="{error}"', count) for error, count in sorted((failures or {}).items())],
+    )  # fmt: skip
+    return "\n".join(page.lines) + "\n"

@@ -1,0 +1,167 @@
+"""Spans of OpenTelemetry for proposals: one from the call until the command is applied and has its result,
+and within it one for `apply` on the node that has proposed.
+
+They are made for nodes and clients of programs that have set up OpenTelemetry before. There, the methods
+that propose are replaced on the object itself, and the applier calls `apply` by way of `ApplySpans`. So other
+programs pay nothing, and do not import it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from functools import wraps
+from typing import Any, Final
+
+from .._model.call_format import name_of_call
+from .._model.store_requests import ENTRY
+
+Attributes = Mapping[str, str | int]
+
+_BYTES: Final = (bytes, bytearray, memoryview)
+
+
+def trace_proposals(
+    proposer: object, methods: tuple[str, ...], attributes: Attributes, *, applies: bool = False
+) -> ApplySpans | None:
+    """Makes these methods of a node or client write spans, if the program uses OpenTelemetry. Returns what
+    makes the spans of `apply`, if the proposer is a node that `applies`."""
+    api = sys.modules.get("opentelemetry.trace")
+    if api is None or isinstance(api.get_tracer_provider(), api.ProxyTracerProvider):
+        return None  # no provider was set: nobody would get the spans
+    spans = ApplySpans(api, attributes) if applies else None
+    tracer = api.get_tracer("raftify_ffi")
+    for name in methods:
+        # The method of the class is taken, because a node whose start has failed comes here once more.
+        propose = getattr(type(proposer), name).__get__(proposer)
+        vars(proposer)[name] = _traced(tracer, api.SpanKind.CLIENT, propose, attributes, spans)
+    return spans
+
+
+def _traced(
+    tracer: Any, kind: Any, propose: Callable[..., Awaitable[Any]], attributes: Attributes, spans: ApplySpans | None
+) -> Callable[..., Awaitable[Any]]:
+    @wraps(propose)
+    async def traced(*args: Any, **kwargs: Any) -> Any:
+        command = args[0] if args else None
+        with tracer.start_as_current_span(f"raftify {_name(command)}", kind=kind, attributes=attributes) as span:
+            if spans is None or command is None:
+                return await propose(*args, **kwargs)
+            one = isinstance(command, _BYTES)
+            commands = [command] if one else list(command)  # `propose_many` takes an iterator, too
+            proposal = spans.expect(commands, span)
+            try:
+                return await propose(command if one else commands, *args[1:], **kwargs)
+            finally:
+                spans.forget(proposal)
+
+    return traced
+
+
+def _name(command: object) -> str:
+    """Returns the name of the command, if it is one of a `Replicated` class."""
+    return name_of_call(command, "propose") if isinstance(command, bytes) else "propose"
+
+
+class _Proposal:
+    """The commands of one call, and the span of their `apply`: from the first one to the last."""
+
+    __slots__ = ("applying", "call", "commands", "left")
+
+    def __init__(self, commands: list[bytes], call: Any) -> None:
+        self.commands = commands
+        #: The number of commands that are not applied yet.
+        self.left = len(commands)
+        #: The span of the call.
+        self.call = call
+        #: The span of `apply` while that is under way.
+        self.applying: Any = None
+
+    def end(self) -> None:
+        span, self.applying = self.applying, None
+        if span is not None:
+            span.end()
+
+
+class ApplySpans:
+    """Makes the spans of `apply` for the proposals of one node. Proposals come from any thread. They are applied
+    on the home loop."""
+
+    def __init__(self, api: Any, attributes: Attributes) -> None:
+        self._api = api
+        self._tracer: Final = api.get_tracer("raftify_ffi")
+        self._attributes = attributes
+        #: The proposals that are under way, by their commands. Equal commands are applied in their order.
+        self._under_way: dict[bytes, deque[_Proposal]] = {}
+
+    def expect(self, commands: list[Any], call: Any) -> _Proposal:
+        """Notes commands that are about to be proposed within the span `call`."""
+        proposal = _Proposal([bytes(command) for command in commands if isinstance(command, _BYTES)], call)
+        for command in proposal.commands:
+            self._under_way.setdefault(command, deque()).append(proposal)
+        return proposal
+
+    def forget(self, proposal: _Proposal) -> None:
+        """Notes that the caller has its result, or waits no longer."""
+        if proposal.left:
+            for command in proposal.commands:
+                waiting = self._under_way.get(command)
+                if waiting and proposal in waiting:
+                    waiting.remove(proposal)
+                self._drop(command)
+        proposal.end()
+
+    def _take(self, command: bytes) -> _Proposal | None:
+        waiting = self._under_way.get(command)
+        if not waiting:
+            return None
+        proposal = waiting.popleft()
+        self._drop(command)
+        return proposal
+
+    def _drop(self, command: bytes) -> None:
+        if not self._under_way.get(command, True):
+            self._under_way.pop(command, None)
+
+    def around(self, apply: Callable[[bytes], Any], table: bytes, begun: float | None) -> Callable[[bytes], Any]:
+        """Returns `apply` with spans. It has to be called for the entries of this table in their order. If the
+        store has applied them all at once, `begun` is the time at which it began."""
+        entries = ENTRY.iter_unpack(table)
+        since = None if begun is None else time.time_ns() - int((time.monotonic() - begun) * 1e9)
+
+        def traced(command: bytes) -> Any:
+            # A command without a token was proposed on another node.
+            proposal = self._take(command) if next(entries)[-1] else None
+            return apply(command) if proposal is None else self._apply(apply, command, proposal, since)
+
+        return traced
+
+    def _apply(self, apply: Callable[[bytes], Any], command: bytes, proposal: _Proposal, since: int | None) -> Any:
+        proposal.left -= 1
+        if proposal.applying is None:
+            within = self._api.set_span_in_context(proposal.call)
+            proposal.applying = self._tracer.start_span(
+                "raftify apply", within, attributes=self._attributes, start_time=since
+            )
+        span, result = proposal.applying, None
+        try:
+            with self._api.use_span(span):
+                result = apply(command)
+            if inspect.isawaitable(result):
+                result = self._awaited(result, proposal, span)
+        finally:
+            if not proposal.left and not inspect.iscoroutine(result):
+                proposal.end()
+        return result
+
+    async def _awaited(self, result: Awaitable[Any], proposal: _Proposal, span: Any) -> Any:
+        """Awaits an async `apply` within its span."""
+        try:
+            with self._api.use_span(span):
+                return await result
+        finally:
+            if not proposal.left:
+                proposal.end()

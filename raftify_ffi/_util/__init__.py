@@ -1,0 +1,1 @@
+"""Small helpers for threads, cancellation and text. They know nothing about Raft."""

@@ -1,0 +1,32 @@
+"""A part of the cluster's state, from a member or from a client."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..._ffi.timeouts import DEFAULT, Timeout
+from ..._model.watch import Watch
+from ..._replicated.methods import P, Query, R
+from ..._replicated.part_calls import ClientAt, NodeAt
+
+#: A part of the state, with `call`, `within` and `watch`.
+Place = NodeAt | ClientAt
+
+
+def bounded(place: Place, limit: Timeout) -> Place:
+    """Returns the same part. Its calls have this deadline, unless they name another one."""
+    if limit is DEFAULT:
+        return place
+    if isinstance(place, ClientAt):
+        call = place._call
+        return ClientAt(
+            lambda method, args, kwargs, timeout: call(method, args, kwargs, limit if timeout is DEFAULT else timeout),
+            place._watch,
+        )
+    within = place._within
+    return NodeAt(lambda timeout, session: within(limit if timeout is DEFAULT else timeout, session), place._watch)
+
+
+def watch(place: Place, query: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
+    """Watches a query of the part. It waits through outages, including one that is under way when it starts."""
+    return place.watch(query, *args, **kwargs)._patient()

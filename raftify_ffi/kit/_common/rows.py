@@ -1,0 +1,105 @@
+"""`Rows`: any number of small or large dicts in one field, for the parts that keep much."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Generic, TypeVar
+
+from ... import Replicated
+
+N = TypeVar("N")
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Rows(Replicated, Generic[N, K, V]):
+    """Rows of items. A row has a name, and an item has a key and a value that nothing can change.
+
+    A dict of dicts would do the same, but a snapshot writes each value of a dict in one go, and a row may
+    have a million items. So the items of all rows stand in one dict, and each knows its neighbours.
+    """
+
+    #: By row and key: the value, and the keys of the items before and behind this one.
+    items: dict[tuple[N, K], tuple[V, K | None, K | None]]
+    #: By row: the first key, the last key, and the number of items. Rows without items are not there.
+    ends: dict[N, tuple[K, K, int]]
+
+    def __init__(self) -> None:
+        self.items, self.ends = {}, {}
+
+    def has(self, row: N, key: K) -> bool:
+        return (row, key) in self.items
+
+    def get(self, row: N, key: K) -> V | None:
+        item = self.items.get((row, key))
+        return None if item is None else item[0]
+
+    def count(self, row: N) -> int:
+        return self.ends[row][2] if row in self.ends else 0
+
+    def first(self, row: N) -> K | None:
+        return self.ends[row][0] if row in self.ends else None
+
+    def keys(self, row: N) -> Iterator[K]:
+        """Yields the keys of a row in their order. The row must not change meanwhile."""
+        key = self.first(row)
+        while key is not None:
+            yield key
+            key = self.items[row, key][2]
+
+    def put(self, row: N, key: K, value: V, *, first: bool = False) -> None:
+        """Sets the value of an item. A new one comes to the end of the row, or to its beginning."""
+        items, ends = self.items, self.ends
+        at = row, key
+        item = items.get(at)
+        if item is not None:
+            items[at] = value, item[1], item[2]
+            return
+        end = ends.get(row)
+        if end is None:
+            items[at] = value, None, None
+            ends[row] = key, key, 1
+            return
+        head, tail, count = end
+        if first:
+            items[at] = value, None, head
+            other = items[row, head]
+            items[row, head] = other[0], key, other[2]
+            ends[row] = key, tail, count + 1
+        else:
+            items[at] = value, tail, None
+            other = items[row, tail]
+            items[row, tail] = other[0], other[1], key
+            ends[row] = head, key, count + 1
+
+    def pop(self, row: N, key: K) -> V | None:
+        """Takes an item out, if it is there, and returns its value."""
+        items, ends = self.items, self.ends
+        item = items.pop((row, key), None)
+        if item is None:
+            return None
+        value, before, behind = item
+        head, tail, count = ends.pop(row)
+        if before is not None:
+            other = items[row, before]
+            items[row, before] = other[0], other[1], behind
+        elif behind is not None:
+            head = behind
+        if behind is not None:
+            other = items[row, behind]
+            items[row, behind] = other[0], before, other[2]
+        elif before is not None:
+            tail = before
+        if count > 1:
+            ends[row] = head, tail, count - 1
+        return value
+
+
+def pair(one: str, other: str) -> str:
+    """Returns one text for two, as a name of an alarm."""
+    return f"{len(one)} {one}{other}"
+
+
+def unpair(text: str) -> tuple[str, str]:
+    size, _, both = text.partition(" ")
+    return both[: int(size)], both[int(size) :]

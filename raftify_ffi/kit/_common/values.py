@@ -1,0 +1,119 @@
+"""The values that users give: what JSON can say, and bytes. The state has them as MessagePack."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import math
+from collections.abc import Awaitable
+from datetime import date, time, timedelta
+from decimal import Decimal
+from typing import Any, Final, TypeVar
+from uuid import UUID
+
+import msgspec
+from msgspec import msgpack
+
+from ..._errors import InvalidArgument
+from ..._replicated.codec.validation import contents
+from .._leases.state import LONGEST
+
+T = TypeVar("T")
+
+#: A time as users may give it.
+Span = float | str | timedelta
+
+_encode: Final = msgpack.Encoder().encode
+_decode: Final = msgpack.Decoder().decode
+_PLAIN: Final = frozenset((str, int, bytes, bool, type(None)))
+_TYPES: Final = _PLAIN | {float, list, tuple, dict}
+_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def written(where: str, value: object) -> bytes:
+    """Returns the value as bytes. Raises `InvalidArgument` for one that would come back as something else."""
+    try:
+        data = _encode(value)
+        if type(value) not in _PLAIN:
+            _check(value)
+    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+        raise InvalidArgument(f"{where}: a value is what JSON can say, or bytes: {error}") from None
+    return data
+
+
+def _check(value: object) -> None:
+    for kind, ones in contents(value):
+        if kind not in _TYPES:
+            raise TypeError(f"there is {kind.__name__} in it{_instead(kind)}")
+        if kind is float and not all(map(math.isfinite, ones)):
+            raise ValueError("there is nan or inf in it")
+        if kind is dict and not all(type(key) is str for one in ones for key in one):
+            raise TypeError("a key in it is not text")
+
+
+def _instead(kind: type[Any]) -> str:
+    """Returns what to write in place of a value of this type, where that is known."""
+    if issubclass(kind, (date, time)):
+        return "; write its isoformat()"
+    if issubclass(kind, (Decimal, UUID)):
+        return "; write its str(…)"
+    if issubclass(kind, (set, frozenset)):
+        return "; write a list"
+    return "; write dataclasses.asdict(…)" if dataclasses.is_dataclass(kind) else ""
+
+
+def value_of(data: bytes) -> Any:
+    """Returns the value that `written` wrote. What another program has put there in another form comes as
+    it is: it must not hold up a queue, or hide the other keys of a dict."""
+    try:
+        return _decode(data)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return data
+
+
+def text_of(where: str, text: object) -> str:
+    """Returns the text, such as a name. Raises `InvalidArgument` for anything else."""
+    if not isinstance(text, str):
+        raise InvalidArgument(f"{where}: {text!r} is no text")
+    return text
+
+
+async def result_of(value: Awaitable[T]) -> T:
+    """Returns what a function of the user comes to. One that is not async counts, too: when that is known, it has done
+    its work, and an error would let it be done again."""
+    if inspect.isawaitable(value):
+        return await value
+    return value
+
+
+def time_of(where: str, span: object, *, may_be_0: bool = False) -> float:
+    """Returns the seconds of a time that the state takes."""
+    length = seconds_of(where, span)
+    if not (0 < length <= LONGEST or (may_be_0 and length == 0)):
+        least = "0 seconds or more" if may_be_0 else "more than 0 seconds"
+        raise InvalidArgument(f"{where}={span!r}: give a time of {least}, up to {LONGEST:,.0f}")
+    return length
+
+
+def seconds_of(where: str, span: object) -> float:
+    """Returns a time given as a number of seconds, as a `timedelta`, or as text: `90`, `1.5h`, `1h 30m`."""
+    if isinstance(span, timedelta):
+        return span.total_seconds()
+    if isinstance(span, (int, float)) and not isinstance(span, bool):
+        try:
+            return float(span)
+        except OverflowError:
+            raise InvalidArgument(f"{where}: a time must be between 0 and {LONGEST:,.0f} seconds") from None
+    try:
+        if not isinstance(span, str) or not span.split():
+            raise ValueError
+        return sum(_seconds(part) for part in span.split())
+    except ValueError:
+        raise InvalidArgument(
+            f"{where}: {span!r} is no time; give seconds, a timedelta, or text as '90s', '15m', '1h 30m', '1d'"
+        ) from None
+
+
+def _seconds(part: str) -> float:
+    unit = _UNITS.get(part[-1])
+    return float(part) if unit is None else float(part[:-1]) * unit

@@ -1,0 +1,152 @@
+"""Dicts, counters, sets and limits, for threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from .._common.runner import BlockingHandle, BlockingValues, plain, refuse_async
+from .._common.values import Span
+from .._small_handles import Counter, Limiter, Member, Set
+from .handles import Change, Contents, Dict, Entry, Transaction
+
+T = TypeVar("T")
+
+
+class BlockingDict(BlockingHandle[Dict]):
+    """A dict whose keys are text, and whose values are what JSON can say, or bytes. The calls are those of
+    `Dict`."""
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Returns the value of a key, or `default`."""
+        return self._run("get()", lambda one: one.get(key, default))
+
+    def entry(self, key: str) -> Entry | None:
+        """Returns the value of a key with its version, or None."""
+        return self._run("entry()", lambda one: one.entry(key))
+
+    def set(self, key: str, value: Any, *, ttl: Span | None = None, if_version: int | None = None) -> int:
+        """Sets a key, and returns its new version."""
+        return self._run("set()", lambda one: one.set(key, value, ttl=ttl, if_version=if_version))
+
+    def delete(self, key: str, *, if_version: int | None = None) -> None:
+        """Deletes a key, if it is there."""
+        self._run("delete()", lambda one: one.delete(key, if_version=if_version))
+
+    def update(self, values: Mapping[str, Any], *, ttl: Span | None = None) -> int:
+        """Sets several keys in one step, and returns their new version."""
+        return self._run("update()", lambda one: one.update(values, ttl=ttl))
+
+    def contents(self) -> Contents:
+        """Returns the whole dict at one moment."""
+        return self._run("contents()", lambda one: one.contents())
+
+    def transaction(self, work: Callable[[BlockingTransaction], T]) -> T:
+        """Reads and writes several keys as a whole, or not at all, and returns what `work` returns. It is
+        called again if somebody else has changed meanwhile what it has read."""
+
+        async def begin(one: Dict) -> Transaction:
+            return Transaction(one)
+
+        refuse_async("transaction()", work)
+        tries = 0
+        while True:
+            transaction = self._run("transaction()", begin)
+            failure: Exception | None = None
+            try:
+                result = plain("transaction()", work(BlockingTransaction(self, transaction)))
+            except Exception as error:
+                failure = error
+            if self._ends(transaction, failure, tries):
+                return result
+            tries += 1
+
+    def _ends(self, transaction: Transaction, failure: Exception | None, tries: int) -> bool:
+        return self._run("transaction()", lambda _: transaction._ends(failure, tries))
+
+    def watch(self, key: str | None = None, default: Any = None) -> Iterator[Any]:
+        """Returns an iterator over the values of a key, or over the contents of the dict: the present one, and
+        then another one whenever it has changed."""
+        return BlockingValues(self, lambda one: one.watch() if key is None else one.watch(key, default))
+
+    def changes(self, *, since: int | None = None) -> Iterator[Change]:
+        """Returns an iterator over every change, as `Dict.changes` does."""
+        return BlockingValues(self, lambda one: one.changes(since=since))
+
+
+class BlockingTransaction:
+    """What a transaction has read, and what it is going to write."""
+
+    def __init__(self, of: BlockingDict, transaction: Transaction) -> None:
+        self._of = of
+        self._transaction = transaction
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Returns the value of a key, or `default`."""
+        return self._of._run("get()", lambda _: self._transaction.get(key, default))
+
+    def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
+        """Sets a key at the end of the transaction, as `Dict.set` does."""
+        self._transaction.set(key, value, ttl=ttl)
+
+    def delete(self, key: str) -> None:
+        """Deletes a key at the end of the transaction."""
+        self._transaction.delete(key)
+
+
+class BlockingCounter(BlockingHandle[Counter]):
+    """A whole number that programs add to."""
+
+    def add(self, number: int = 1) -> int:
+        """Adds to the counter, and returns the sum."""
+        return self._run("add()", lambda counter: counter.add(number))
+
+    def set(self, number: int) -> int:
+        """Gives the counter this number, and returns the one that it had."""
+        return self._run("set()", lambda counter: counter.set(number))
+
+    def value(self) -> int:
+        return self._run("value()", lambda counter: counter.value())
+
+    def watch(self) -> Iterator[int]:
+        """Returns an iterator over the number: the present one, and then each change."""
+        return BlockingValues(self, lambda counter: counter.watch())
+
+
+class BlockingSet(BlockingHandle[Set]):
+    """A set whose members are text, whole numbers or bytes."""
+
+    def add(self, *members: Member) -> int:
+        """Adds members, and returns how many of them are new."""
+        return self._run("add()", lambda one: one.add(*members))
+
+    def discard(self, *members: Member) -> int:
+        """Takes members out, and returns how many of them were there."""
+        return self._run("discard()", lambda one: one.discard(*members))
+
+    def has(self, member: Member) -> bool:
+        return self._run("has()", lambda one: one.has(member))
+
+    def size(self) -> int:
+        """Returns the number of members."""
+        return self._run("size()", lambda one: one.size())
+
+    def contents(self) -> set[Any]:
+        """Returns all members."""
+        return self._run("contents()", lambda one: one.contents())
+
+    def watch(self) -> Iterator[set[Any]]:
+        """Returns an iterator over all members: the present ones, and then each change."""
+        return BlockingValues(self, lambda one: one.watch())
+
+
+class BlockingLimiter(BlockingHandle[Limiter]):
+    """A limit on how often something may be done by all programs together."""
+
+    def allows(self, count: int = 1) -> bool:
+        """Returns whether it may be done now. If so, it counts as done."""
+        return self._run("allows()", lambda limiter: limiter.allows(count))
+
+    def wait(self, count: int = 1) -> None:
+        """Returns when it may be done, which then counts as done."""
+        self._run("wait()", lambda limiter: limiter.wait(count))

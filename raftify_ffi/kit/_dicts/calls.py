@@ -1,0 +1,59 @@
+"""The reads and writes of dicts by the tasks of one program. Those of one dict that are made at the same time
+share a call (`kit/_common/batcher.py`)."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import Any, NamedTuple
+
+from ..._client.abandoned_batches import AbandonedBatches
+from ..._ffi.timeouts import Timeout
+from .._common.batcher import ByName
+from .._common.part import Place, bounded
+from .state import Dicts, Item
+
+
+class Write(NamedTuple):
+    """Keys to set, or to delete where the value is None, and the seconds after which some of them end."""
+
+    values: dict[str, bytes | None]
+    ttls: dict[str, float]
+
+
+#: The name of a dict, and the deadline of its calls. Those with the same one go together.
+At = tuple[str, Timeout]
+
+
+class DictCalls:
+    """Reads keys, and writes them without conditions."""
+
+    def __init__(self, place: Place, abandoned: AbandonedBatches) -> None:
+        self.place = place
+        self._reads = ByName(self._find, None)
+        self._writes = ByName(self._write, abandoned)
+
+    async def read(self, at: At, key: str) -> Item | None:
+        return await self._reads.of(at).ask(key)
+
+    def write(self, at: At, write: Write) -> Coroutine[Any, Any, int]:
+        """Returns the new version of the keys."""
+        size = sum(len(data) for data in write.values.values() if data)
+        return self._writes.of(at).ask(write, size, write.values.keys())
+
+    async def _find(self, at: At, keys: list[str]) -> list[Item | None]:
+        name, place = at[0], bounded(self.place, at[1])
+        if len(keys) == 1:
+            return [await place.call(Dicts.get, name, keys[0])]
+        found: list[Item | None] = []
+        while len(found) < len(keys):
+            found += await place.call(Dicts.find, name, keys[len(found) :])
+        return found
+
+    async def _write(self, at: At, writes: list[Write]) -> list[int]:
+        name, place = at[0], bounded(self.place, at[1])
+        if len(writes) == 1:
+            return [await place.call(Dicts.write, name, writes[0].values, {}, writes[0].ttls)]
+        values = {key: data for write in writes for key, data in write.values.items()}
+        ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
+        # A cluster in library format 1 rejects this command. The writes are then sent one by one.
+        return await place.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)

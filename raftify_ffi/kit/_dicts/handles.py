@@ -1,0 +1,261 @@
+"""Dicts that programs share, for async code."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
+
+from ..._errors import RaftError, Refused
+from ..._ffi.timeouts import Timeout
+from ..._model.watch import Watch
+from .._common.part import bounded, watch
+from .._common.retry import patiently
+from .._common.values import Span, result_of, text_of, time_of, value_of, written
+from .calls import DictCalls, Write
+from .state import Dicts, Item
+
+T = TypeVar("T")
+
+#: The most seconds between two tries of a transaction, for each try before.
+_PAUSE: Final = 0.01
+
+
+class BeginAgain(RaftError):
+    """The changes of a dict from there on are not kept any more. Read the dict, and go on with
+    `changes(since=contents.version)`."""
+
+
+class Entry(NamedTuple):
+    """A key's value, and the version in which it was set."""
+
+    value: Any
+    version: int
+
+
+class Change(NamedTuple):
+    """A change of a key. If the key was deleted or has expired, `deleted` is true and the value is None.
+
+    Every change has its own `version`, which you can pass to `changes(since=…)` and as `if_version`.
+    """
+
+    key: str
+    value: Any
+    version: int
+    deleted: bool
+
+
+class Contents(dict[str, Any]):
+    """A whole dict at one moment. `changes(since=contents.version)` goes on from there."""
+
+    version: int
+
+
+class Dict:
+    """A dict whose keys are text, and whose values are what JSON can say, or bytes."""
+
+    def __init__(self, calls: DictCalls, name: str, limit: Timeout) -> None:
+        self._calls = calls
+        self._place = bounded(calls.place, limit)
+        self.name = text_of("dict()", name)
+        self._at = name, limit
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Returns the value of a key, or `default`."""
+        entry = await self.entry(key)
+        return default if entry is None else entry.value
+
+    async def entry(self, key: str) -> Entry | None:
+        """Returns the value of a key with its version, or None."""
+        item = await self._calls.read(self._at, key)
+        return None if item is None else Entry(value_of(item.data), item.version)
+
+    async def set(self, key: str, value: Any, *, ttl: Span | None = None, if_version: int | None = None) -> int:
+        """Sets a key, and returns its new version.
+
+        With `ttl` the key is deleted after so many seconds, unless it is set again. With `if_version` it is
+        set only if it still has that version, or with 0 if it is not there. Otherwise `Refused` is raised,
+        whose code is `changed`.
+        """
+        if if_version is not None:
+            return await self._write({key: value}, {key: if_version}, ttl)
+        values: dict[str, bytes | None] = {text_of("a key", key): written(repr(key), value)}
+        return await self._calls.write(self._at, Write(values, {} if ttl is None else {key: time_of("ttl", ttl)}))
+
+    async def delete(self, key: str, *, if_version: int | None = None) -> None:
+        """Deletes a key, if it is there. `if_version` is that of `set`."""
+        transaction = Transaction(self)
+        transaction.delete(key)
+        if if_version is not None:
+            transaction._versions[key] = if_version
+        await transaction._write()
+
+    async def update(self, values: Mapping[str, Any], *, ttl: Span | None = None) -> int:
+        """Sets several keys in one step, and returns their new version."""
+        return await self._write(values, {}, ttl)
+
+    async def _write(
+        self, values: Mapping[str, Any], versions: Mapping[str, int | None], ttl: Span | None = None
+    ) -> int:
+        transaction = Transaction(self)
+        for key, value in values.items():
+            transaction.set(key, value, ttl=ttl)
+        transaction._versions.update({key: version for key, version in versions.items() if version is not None})
+        return await transaction._write()
+
+    async def contents(self) -> Contents:
+        """Returns the whole dict at one moment."""
+        state = await self._place.call(Dicts.contents, self.name)
+        found = Contents({key: value_of(item.data) for key, item in state.items.items()})
+        found.version = state.version
+        return found
+
+    async def transaction(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Reads and writes several keys as a whole, or not at all, and returns what `work` returns:
+
+            async def move(money: Transaction) -> None:
+                money.set("ann", await money.get("ann") - 10)
+                money.set("bob", await money.get("bob") + 10)
+
+            await accounts.transaction(move)
+
+        `work` is called again if somebody else has changed meanwhile what it has read. If it raises, nothing
+        is written.
+        """
+        tries = 0
+        while True:
+            transaction = Transaction(self)
+            failure: Exception | None = None
+            try:
+                result = await result_of(work(transaction))
+            except Exception as error:
+                failure = error
+            if await transaction._ends(failure, tries):
+                return result
+            tries += 1
+
+    @overload
+    def watch(self) -> Values[dict[str, Any]]: ...
+    @overload
+    def watch(self, key: str, default: Any = None) -> Values[Any]: ...
+    def watch(self, key: str | None = None, default: Any = None) -> Values[Any]:
+        """Returns an async iterator over the values of a key, or over the contents of the dict: the present
+        one, and then another one whenever it has changed. Those that follow each other quickly may be left
+        out, and the last one always comes."""
+        if key is None:
+            return Values(
+                watch(self._place, Dicts.all_data, self.name),
+                lambda found: {key: value_of(data) for key, data in found.items()},
+            )
+        return Values(
+            watch(self._place, Dicts.data, self.name, key),
+            lambda data: default if data is None else value_of(data),
+        )
+
+    def changes(self, *, since: int | None = None) -> Changes:
+        """Returns an async iterator over every change, each once: those after the version `since`, or from now
+        on. Raises `BeginAgain` if some of them are not kept any more."""
+        return Changes(self, since)
+
+
+class Transaction:
+    """What a transaction has read, and what it is going to write."""
+
+    def __init__(self, of: Dict) -> None:
+        self._of = of
+        self._reads: dict[str, Item | None] = {}
+        self._versions: dict[str, int] = {}
+        self._values: dict[str, bytes | None] = {}
+        self._ttls: dict[str, float] = {}
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Returns the value of a key, or `default`. It sees the transaction's own writes, and reading
+        a key again returns the same value."""
+        if key in self._values:
+            data = self._values[key]
+            return default if data is None else value_of(data)
+        if key not in self._reads:
+            # Another task of this transaction may read the key meanwhile. The first answer counts.
+            self._reads.setdefault(key, await self._of._calls.read(self._of._at, key))
+        item = self._reads[key]
+        self._versions[key] = 0 if item is None else item.version
+        return default if item is None else value_of(item.data)
+
+    def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
+        """Sets a key at the end of the transaction, as `Dict.set` does."""
+        self._values[text_of("a key", key)] = written(repr(key), value)
+        self._ttls.pop(key, None)
+        if ttl is not None:
+            self._ttls[key] = time_of("ttl", ttl)
+
+    def delete(self, key: str) -> None:
+        """Deletes a key at the end of the transaction."""
+        self._values[key] = None
+
+    async def _write(self) -> int:
+        if not self._versions:
+            return await self._of._calls.write(self._of._at, Write(self._values, self._ttls))
+        return await self._of._place.call(Dicts.write, self._of.name, self._values, self._versions, self._ttls)
+
+    async def _ends(self, failure: Exception | None, tries: int) -> bool:
+        """Writes everything. Returns False if that has to begin again, because somebody else has changed what
+        was read. Otherwise raises the exception with which the work has failed, if it has. That does not count
+        if it has seen keys of different moments."""
+        if failure is not None:
+            self._values, self._ttls = {}, {}
+        if self._versions or self._values:
+            try:
+                await self._write()
+            except Refused as refused:
+                if refused.code != "changed":
+                    raise
+                await asyncio.sleep(random.random() * _PAUSE * tries)
+                return False
+        if failure is not None:
+            raise failure
+        return True
+
+
+class Values(AsyncIterator[T], Generic[T]):
+    """The answers of a `Watch` as the values that users have given. An exception does not end it."""
+
+    def __init__(self, watch: Watch[Any], read: Callable[[Any], T]) -> None:
+        self._watch = watch
+        self._read = read
+
+    async def __anext__(self) -> T:
+        return self._read(await anext(self._watch))
+
+
+class Changes(AsyncIterator[Change]):
+    """Every change of a dict, in order. While no leader is there, it waits."""
+
+    def __init__(self, of: Dict, since: int | None) -> None:
+        self._of = of
+        self._since = since
+        self._newest = watch(of._place, Dicts.newest, of.name)
+        self._found: deque[Change] = deque()
+
+    async def __anext__(self) -> Change:
+        if self._since is None:
+            self._since = await anext(self._newest)
+        while not self._found:
+            if not await self._read(self._since):
+                await anext(self._newest)
+        return self._found.popleft()
+
+    async def _read(self, since: int) -> bool:
+        """Reads the changes after that version, as far as there are some."""
+        place, name = self._of._place, self._of.name
+        try:
+            part = await patiently(partial(place.call, Dicts.changes_since, name, since))
+        except Refused as refused:
+            raise BeginAgain(refused.text) if refused.code == "begin_again" else refused from None
+        for one in part.changes:
+            value = None if one.data is None else value_of(one.data)
+            self._found.append(Change(one.key, value, one.version, one.data is None))
+        self._since = part.version
+        return bool(part.changes)

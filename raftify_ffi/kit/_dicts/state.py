@@ -1,0 +1,268 @@
+"""`Dicts`: dicts whose keys have versions, and a time to live if they are given one.
+
+Versions rise with every write and are never reused, even if a key is deleted and set again.
+
+In library format 1, a write and all its changes have the index of their log entry as their version. From format 2,
+every change has a version of its own, so a reader can resume after any of them. A write of several keys takes
+consecutive versions, and all its keys get the last one. That version is chosen so that its lowest set bit covers
+the others, which lets `if_version` recognise them without storing anything.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from itertools import islice
+from typing import Annotated, ClassVar, Final, NamedTuple
+
+from msgspec import Meta
+
+from ... import Refused, Timed, command, query
+from ..._replicated.formats import Added, added_in
+from .._common.rows import Rows, pair, unpair
+from .._leases.state import Seconds
+
+#: The most changes that are kept, and the most bytes that their keys and values have together.
+_CHANGES: Final = 10_000
+_BYTES: Final = 1 << 24
+#: The most changes in an answer, beside those of its last version, and the most bytes.
+_ANSWER: Final = 1000
+_ANSWER_BYTES: Final = 1 << 20
+
+
+class Item(NamedTuple):
+    """The value of a key."""
+
+    data: bytes
+    version: int
+
+
+class Change(NamedTuple):
+    """A change of a key. The data are None if the key was deleted, or its time has ended."""
+
+    name: str
+    key: str
+    data: bytes | None
+    version: int
+
+    @property
+    def size(self) -> int:
+        return len(self.key) + len(self.data or b"")
+
+
+class Changes(NamedTuple):
+    """Changes of one dict, and the version up to which there are no others."""
+
+    changes: list[Change]
+    version: int
+
+
+class Contents(NamedTuple):
+    """A whole dict, and the version of its newest change."""
+
+    items: dict[str, Item]
+    version: int
+
+
+class Items(Rows[str, str, Item]):
+    """Items by dict and key."""
+
+
+class Dicts(Timed):
+    """Dicts by their names. A dict without keys is not there."""
+
+    #: The queries whose changes the commands name.
+    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("data", "all_data", "newest"))
+
+    items: Items
+    #: The newest changes of all dicts, by consecutive numbers, and the first of these numbers.
+    changes: dict[int, Change]
+    oldest: int
+    #: The number of bytes that these changes have.
+    size: int
+    #: By dict: the version of the newest change that is not kept any more, and of the newest one at all.
+    #: Dicts that are not there have the pair `gone`.
+    versions: dict[str, tuple[int, int]]
+    gone: int
+    #: The range of versions that were assigned to single changes. Both are 0 before the first such write.
+    _first_version: Annotated[int, Added(2, int)]
+    _last_version: Annotated[int, Added(2, int)]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.items = Items()
+        self.changes, self.oldest, self.size = {}, 0, 0
+        self.versions, self.gone = {}, 0
+        self._first_version = self._last_version = 0
+
+    @command
+    def write(
+        self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, Seconds]
+    ) -> int:
+        """Sets keys, and deletes those whose value is None, if all keys in `versions` have the versions there: 0
+        stands for a key that is not there. Otherwise nothing is changed. Returns the new version. Keys in
+        `ttls` are deleted after so many seconds, unless they are set again."""
+        for key, version in sorted(versions.items()):
+            item = self.items.get(name, key)
+            has = 0 if item is None else item.version
+            if version != has and not self._is_same_write(version, has):
+                raise Refused(
+                    f"{key[:100]!r} has version {has} in the dict {name[:100]!r}, and not {version}: somebody else has changed it",
+                    code="changed",
+                    data={"version": has},
+                )
+        return self._write(name, values, ttls)
+
+    @added_in(2)
+    @command
+    def write_each(
+        self,
+        name: str,
+        values: dict[str, bytes | None],
+        sizes: list[Annotated[int, Meta(ge=0)]],
+        ttls: dict[str, Seconds],
+    ) -> list[int]:
+        """Makes several unconditional writes, and returns their versions. `sizes` splits `values` among them."""
+        if sum(sizes) != len(values):
+            raise Refused(
+                f"the sizes add up to {sum(sizes)}, but there are {len(values)} values", code="raftify.wrong_call"
+            )
+        write, left = self.write, iter(values.items())
+        return [write(name, dict(islice(left, size)), {}, ttls) for size in sizes]
+
+    def _next_version(self, changes: int) -> int:
+        """Reserves versions for a write with this many changes, and returns the last one."""
+        if not self._first_version:
+            self._last_version = max([self.gone, *(newest for _, newest in self.versions.values())])
+            self._first_version = self._last_version + 1
+        span = 1 << max(changes - 1, 0).bit_length()
+        # Following the log index keeps versions rising after a cluster is restored from a backup.
+        lowest = max(self._last_version, self.raft.index - 1) + span
+        self._last_version = version = lowest + (span - lowest) % (2 * span)
+        return version
+
+    def _is_same_write(self, version: int, of_key: int) -> bool:
+        """Returns whether `version` belongs to a change of the write that gave a key its version."""
+        return 0 < self._first_version <= of_key and of_key - (of_key & -of_key) < version < of_key
+
+    def _write(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> int:
+        items, alarms = self.items, self.alarms
+        version = change_version = self.raft.index
+        step = 0
+        if self.raft._format >= 2:
+            count = len(values)
+            if None in values.values():
+                count = sum(data is not None or items.has(name, key) for key, data in values.items())
+            version = self._next_version(count)
+            change_version, step = version - count, 1
+        changes, oldest, size, versions = self.changes, self.oldest, self.size, self.versions
+        may_end = bool(alarms.fresh or alarms.times)
+        if (changed := self.raft._changed) is not None:
+            changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
+        for key, data in values.items():
+            if data is not None:
+                items.put(name, key, Item(data, version))
+            elif items.pop(name, key) is None:
+                continue
+            if data is not None and key in ttls:
+                alarms.set(pair(name, key), ttls[key])
+            elif may_end:
+                alarms.cancel(pair(name, key))
+            change_version += step
+            change = Change(name, key, data, change_version)
+            versions[name] = versions.get(name, (self.gone, 0))[0], change_version
+            changes[oldest + len(changes)] = change
+            size += change.size
+            while len(changes) > _CHANGES or size > _BYTES:
+                size -= self._let_go(changes.pop(oldest))
+                oldest += 1
+        self.oldest, self.size = oldest, size
+        return version
+
+    def on_alarm(self, name: str) -> None:
+        dict_name, key = unpair(name)
+        self._write(dict_name, {key: None}, {})
+
+    # ---- changes -----------------------------------------------------------------------------------------
+
+    def _let_go(self, old: Change) -> int:
+        """Notes that a change is not kept any more, and returns its size."""
+        _, newest = self.versions.get(old.name, (0, 0))
+        if newest > old.version or self.items.count(old.name):
+            self.versions[old.name] = old.version, newest
+        else:
+            self.versions.pop(old.name, None)
+            self.gone = old.version
+            self.raft._changes_all()  # this is the version of all dicts that are not there
+        return old.size
+
+    @query
+    def changes_since(self, name: str, version: int) -> Changes:
+        """Returns the changes of a dict after that version, all or the first ones."""
+        before, newest = self.versions.get(name, (self.gone, self.gone))
+        if version < before:
+            raise Refused(
+                f"the changes of the dict {name[:100]!r} after version {version} are not kept any more; read the dict, and go on from there",
+                code="begin_again",
+            )
+        found, size = list[Change](), 0
+        if newest > version:
+            numbers = range(self.oldest, self.oldest + len(self.changes))
+            start = bisect_right(numbers, version, key=lambda number: self.changes[number].version)
+            for number in numbers[start:]:
+                change = self.changes[number]
+                if change.name != name:
+                    continue
+                if found and change.version != found[-1].version and (len(found) >= _ANSWER or size >= _ANSWER_BYTES):
+                    return Changes(found, found[-1].version)
+                found.append(change)
+                size += change.size
+        return Changes(found, max(version, self.raft.index, self._last_version))
+
+    @query
+    def newest(self, name: str) -> int:
+        """Returns the version of the newest change of a dict. It is another number after each change."""
+        return self.versions.get(name, (0, self.gone))[1]
+
+    # ---- what is there -----------------------------------------------------------------------------------
+
+    @query
+    def get(self, name: str, key: str) -> Item | None:
+        return self.items.get(name, key)
+
+    @query
+    def find(self, name: str, keys: list[str]) -> list[Item | None]:
+        """Returns the values of the first of these keys: all, or as many as an answer should have."""
+        found, size = list[Item | None](), 0
+        for key in keys:
+            item = self.items.get(name, key)
+            found.append(item)
+            size += 0 if item is None else len(item.data)
+            if size >= _ANSWER_BYTES:
+                break
+        return found
+
+    @query
+    def contents(self, name: str) -> Contents:
+        """Returns a whole dict, which is empty if there is none of that name."""
+        found = {}
+        for key in self.items.keys(name):
+            item = self.items.get(name, key)
+            assert item is not None
+            found[key] = item
+        return Contents(found, self.newest(name))
+
+    @query
+    def data(self, name: str, key: str) -> bytes | None:
+        """Returns the value of a key alone, for those who watch it."""
+        item = self.items.get(name, key)
+        return None if item is None else item.data
+
+    @query
+    def all_data(self, name: str) -> dict[str, bytes]:
+        """Returns the values of a dict alone."""
+        return {key: item.data for key, item in self.contents(name).items.items()}
+
+    @query
+    def names(self) -> list[str]:
+        """Returns the names of all dicts."""
+        return sorted(self.items.ends)

@@ -1,0 +1,1 @@
+"""Locks, elections, groups, barriers and partitions, which are all built on leases."""

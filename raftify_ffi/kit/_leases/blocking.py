@@ -1,0 +1,222 @@
+"""What a thread has for a while: locks, semaphores, elections, groups and barriers."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from contextvars import ContextVar
+from types import FrameType, TracebackType
+from typing import NamedTuple, TypeVar
+
+from ..._errors import InvalidArgument, RaftError
+from .._common.errors import LeaseLost
+from .._common.runner import BlockingHandle, BlockingValues, Runner, plain, refuse_async
+from .._connect import Shared
+from .handles import Barrier, Election, Group, Lease, ReadWriteLock
+from .keeper import Claimed
+from .state import Holder
+
+T = TypeVar("T")
+L = TypeVar("L", bound=Lease)
+
+
+class Held:
+    """A lock, an election or the like that a thread has: `with shared.lock("report") as held:`."""
+
+    __slots__ = ("_claimed", "_pid")
+
+    def __init__(self, claimed: Claimed) -> None:
+        self._claimed = claimed
+        self._pid = os.getpid()
+
+    @property
+    def token(self) -> int:
+        """The fencing token. Whoever has it later gets a higher one."""
+        return self._claimed.token
+
+    @property
+    def lost(self) -> bool:
+        """Whether somebody else may have it by now. Nothing interrupts a thread, so look here before each
+        step that must not be done twice."""
+        return self._pid != os.getpid() or self._claimed.lost
+
+
+class Term(int):
+    """The argument of the function that `BlockingElection.run` calls: the number of the term, with the `token` and
+    `lost` of `Held`."""
+
+    _held: Held
+
+    @property
+    def token(self) -> int:
+        return self._held.token
+
+    @property
+    def lost(self) -> bool:
+        return self._held.lost
+
+
+class _Caller:
+    """Identifies the code that holds a lock, in order to detect when it would wait for itself.
+
+    The thread alone is not enough. A thread pool, such as FastAPI's, runs unrelated requests on one thread, each in
+    its own context.
+    """
+
+    _current: ContextVar[_Caller] = ContextVar("raftify_caller")
+
+    def __init__(self) -> None:
+        self._thread = threading.get_ident()
+
+    @classmethod
+    def current(cls) -> _Caller:
+        caller = cls._current.get(None)
+        if caller is None or caller._thread != threading.get_ident():
+            cls._current.set(caller := cls())
+        return caller
+
+
+class _Block(NamedTuple):
+    """A `with` block that has been entered."""
+
+    held: Held
+    frame: FrameType
+    caller: _Caller
+
+
+class BlockingLease(BlockingHandle[L]):
+    """A lease that is held while a `with` block runs. If it was lost, the end of the block raises `LeaseLost`.
+
+    Any number of threads may use the same object, and a block may end on another thread than it began on.
+    """
+
+    def __init__(self, runner: Runner, make: Callable[[Shared], L]) -> None:
+        super().__init__(runner, make)
+        self._blocks: list[_Block] = []
+
+    def __enter__(self) -> Held:
+        caller = _Caller.current()
+        claimed = self._begin("a lease", lambda lease: lease._claim(caller), lambda lease, one: lease._release(one))
+        held = Held(claimed)
+        self._blocks.append(_Block(held, sys._getframe(1), caller))
+        return held
+
+    def _ending_block(self, frame: FrameType) -> _Block:
+        """Removes and returns the block that ends. A `with` statement enters and exits in the same frame, even in a
+        generator that moves between threads. An `ExitStack` does not, so the caller decides then."""
+        caller = _Caller.current()
+        while blocks := self._blocks[::-1]:
+            block = max(blocks, key=lambda one: (one.frame is frame, one.caller is caller))
+            with suppress(ValueError):  # another thread has just taken it
+                self._blocks.remove(block)
+                return block
+        raise InvalidArgument("this lock is not held; release it through the object that acquired it")
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        held = self._ending_block(sys._getframe(1)).held
+        claimed = held._claimed
+        if held._pid != os.getpid():
+            if kind is None:
+                raise LeaseLost(f"{claimed.terms.name} belongs to the process from which this one was forked")
+            return
+        with suppress(RaftError):  # what is not released lapses
+            self._run("a lease", lambda lease: lease._release(claimed))
+        if kind is None and claimed.lost:
+            raise claimed.error()
+
+    def holders(self) -> list[Holder]:
+        """Returns who has it at this moment: the value and the token of each."""
+        return self._run("holders()", lambda lease: lease.holders())
+
+
+class BlockingReadWriteLock:
+    """A lock that any number of readers have at once, or one writer alone."""
+
+    def __init__(self, runner: Runner, make: Callable[[Shared], ReadWriteLock]) -> None:
+        make(runner.checker)  # raises if an argument is wrong
+        self._runner = runner
+        self._make = make
+
+    def read(self) -> BlockingLease[Lease]:
+        """Returns the lock of a reader, for `with`."""
+        return BlockingLease(self._runner, lambda shared: self._make(shared).read())
+
+    def write(self) -> BlockingLease[Lease]:
+        """Returns the lock of a writer, for `with`."""
+        return BlockingLease(self._runner, lambda shared: self._make(shared).write())
+
+
+class BlockingElection(BlockingLease[Election]):
+    """An office that one program has at a time: `with shared.election("mailer") as held:`."""
+
+    def leader(self) -> str | None:
+        """Returns the value of the program that is elected, or None."""
+        return self._run("leader()", lambda election: election.leader())
+
+    def watch(self) -> Iterator[str | None]:
+        """Returns an iterator over the leader's value: the current one, and then each change."""
+        return BlockingValues(self, lambda election: election.watch())
+
+    def run(self, work: Callable[[Term], T]) -> T:
+        """Calls `work(term)` once this client is elected, and returns its result.
+
+        Nothing interrupts a thread, so `work` should return when `term.lost` is true. It is then called again in
+        this client's next term.
+        """
+        refuse_async("run()", work)
+        name, was_elected = self._make(self._runner.checker)._terms.name, False
+        while True:
+            try:
+                with self._candidacy(was_elected) as held:
+                    term = Term(held.token)
+                    term._held = held
+                    return plain("run()", work(term))
+            except LeaseLost as error:
+                if error.lease != name:
+                    raise  # `work` has lost a lease of its own
+            was_elected = True
+
+    def _candidacy(self, was_elected: bool) -> BlockingLease[Election]:
+        return BlockingLease(self._runner, lambda shared: self._make(shared)._candidacy(was_elected))
+
+
+class BlockingGroup(BlockingHandle[Group]):
+    """Those who are here: `with shared.group("web", "10.0.0.5:8000"):`."""
+
+    def __init__(self, runner: Runner, make: Callable[[Shared], Group]) -> None:
+        super().__init__(runner, make)
+        self._joined: list[tuple[int, Group]] = []
+
+    def __enter__(self) -> None:
+        async def join(group: Group) -> Group:
+            await group.__aenter__()
+            return group
+
+        self._joined.append((os.getpid(), self._begin("a group", join, lambda _, group: group.__aexit__())))
+
+    def __exit__(self, *_: object) -> None:
+        pid, group = self._joined.pop()
+        if pid == os.getpid():
+            with suppress(RaftError):  # who does not leave is taken for gone after a while
+                self._run("a group", lambda _: group.__aexit__())
+
+    def members(self) -> list[str]:
+        """Returns the values of those who are here, in the order in which they came."""
+        return self._run("members()", lambda group: group.members())
+
+    def watch(self) -> Iterator[list[str]]:
+        """Returns an iterator over the members' values: the current ones, and then each change."""
+        return BlockingValues(self, lambda group: group.watch())
+
+
+class BlockingBarrier(BlockingHandle[Barrier]):
+    """A place where programs wait until there are enough of them."""
+
+    def wait(self, *, timeout: float | None = None) -> int:
+        """Returns when all are here, as `Barrier.wait` does."""
+        return self._run("wait()", lambda barrier: barrier.wait(timeout=timeout))

@@ -1,0 +1,230 @@
+"""What a program has for a while: locks, semaphores, elections, groups and barriers, for async code."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from types import TracebackType
+from typing import Final, TypeVar
+
+from ..._errors import InvalidArgument, RaftError, Refused
+from ..._ffi.timeouts import DEFAULT, Timeout, seconds
+from ..._model.watch import Watch
+from ..._util.cancel_scope import CancelScope
+from .._common.errors import LeaseLost
+from .._common.part import Place, bounded, watch
+from .._common.renewal import MIN_TTL_S
+from .._common.retry import log_failure
+from .._common.values import Span, result_of, seconds_of
+from .keeper import Claimed, Keeper, Terms
+from .state import ANY, LONGEST, Claimant, Holder, Leases
+
+T = TypeVar("T")
+
+#: The seconds for which a claim lasts if the program does not renew it.
+TTL: Final = 10.0
+
+
+def terms(
+    kind: str,
+    name: str,
+    ttl: Span,
+    limit: Timeout,
+    *,
+    room: int = 1,
+    together: int = 1,
+    value: str | None = None,
+) -> Terms:
+    """Returns the terms of a claim. Raises `InvalidArgument` for one that cannot work."""
+    if not isinstance(name, str):
+        raise InvalidArgument(f"{kind}({name!r}): a name is text")
+    length = seconds_of(f"{kind}({name!r})", ttl)
+    if not 0 < length <= LONGEST:
+        raise InvalidArgument(f"{kind}({name!r}, ttl={ttl!r}): use a number of seconds above 0, up to {LONGEST:,.0f}")
+    if value is None:
+        value = f"{socket.gethostname()}:{os.getpid()}"
+    elif not isinstance(value, str):
+        raise InvalidArgument(
+            f"{kind}({name!r}, {value!r}): a value is text, such as an address or what json.dumps(…) returns"
+        )
+    return Terms(f"{kind}/{name}", max(length, MIN_TTL_S), room, together, value, limit)
+
+
+def count(kind: str, name: str, number: int) -> int:
+    """Returns the number. Raises `InvalidArgument` if it is none that works."""
+    if isinstance(number, bool) or not isinstance(number, int) or not 1 <= number < ANY:
+        raise InvalidArgument(f"{kind}({name!r}, {number!r}): use a whole number of 1 or more")
+    return number
+
+
+async def claimants(leases: Place, name: str) -> list[Claimant]:
+    """Returns who holds a name or waits for it, or all of them."""
+    try:
+        return await leases.call(Leases.claimants, name)
+    except Refused as error:
+        if error.code != "raftify.wrong_call" or "has no query" not in error.text:
+            raise
+        raise Refused(
+            "the node that was asked runs an older release of raftify_ffi, which does not tell who has the locks; upgrade all nodes",
+            code="raftify.older_release",
+        ).of_the_library() from None
+
+
+class Lease:
+    """Something that a program has while the body of an `async with` runs. The value is its token.
+
+    If it is lost, the body is cancelled, and `LeaseLost` is raised. Any number of tasks may use the same
+    object.
+    """
+
+    def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None, *, is_patient: bool = False) -> None:
+        self._keeper = keeper
+        self._terms = terms
+        self._timeout = seconds(timeout, None)
+        self._is_patient = is_patient
+        #: The claims whose bodies run, with the scopes of these.
+        self._bodies: list[tuple[Claimed, CancelScope]] = []
+
+    async def _claim(self, whose: object = None) -> Claimed:
+        return await self._keeper.claim(self._terms, self._timeout, whose, is_patient=self._is_patient)
+
+    async def _release(self, claimed: Claimed) -> None:
+        await self._keeper.release(claimed)
+
+    async def __aenter__(self) -> int:
+        claimed = await self._claim()
+        scope = CancelScope()
+        claimed.renewal.on_lost[scope] = partial(scope.cancel, f"{self._terms.name} was lost")
+        claimed.renewal.start()
+        self._bodies.append((claimed, scope))
+        return claimed.token
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        claimed, scope = self._bodies.pop(self._last_body())
+        claimed.renewal.on_lost.pop(scope, None)
+        was_lost = scope.ends(kind)
+        await self._release(claimed)
+        if was_lost or (kind is None and claimed.lost):
+            raise claimed.error() from error
+
+    def _last_body(self) -> int:
+        """Returns the place of the body that ends: the last one of this task. A body that another task has
+        begun, as test fixtures do, is the last one of all."""
+        task = asyncio.current_task()
+        places = [place for place, (claimed, _) in enumerate(self._bodies) if claimed.whose is task]
+        return places[-1] if places else -1
+
+    async def holders(self) -> list[Holder]:
+        """Returns who has it at this moment: the value and the token of each, in the order in which they got
+        it."""
+        return await bounded(self._keeper.leases, self._terms.limit).call(Leases.holders, self._terms.name)
+
+
+class ReadWriteLock:
+    """A lock that any number of readers have at once, or one writer alone."""
+
+    def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None) -> None:
+        self._keeper = keeper
+        self._terms = terms
+        self._timeout = timeout
+
+    def read(self) -> Lease:
+        """Returns the read lock, for `async with`. A task that holds it can take it again."""
+        return Lease(self._keeper, replace(self._terms, room=ANY, is_reentrant=True), self._timeout)
+
+    def write(self) -> Lease:
+        """Returns the lock of a writer, for `async with`. Readers who come later wait for it."""
+        return Lease(self._keeper, self._terms, self._timeout)
+
+
+class Election(Lease):
+    """An office that one program has at a time: `async with shared.election("mailer") as term:`."""
+
+    async def run(self, work: Callable[[int], Awaitable[T]]) -> T:
+        """Calls `work(term)` when this program is elected, and again at its next term if the office was lost
+        meanwhile. Returns what `work` returns."""
+        was_elected = False
+        while True:
+            try:
+                async with self._candidacy(was_elected) as term:
+                    return await result_of(work(term))
+            except LeaseLost as error:
+                if error.lease != self._terms.name:
+                    raise  # `work` has lost something of its own
+            was_elected = True
+
+    def _candidacy(self, was_elected: bool) -> Election:
+        """Returns the election for one term of `run`. A former leader waits through outages."""
+        return Election(self._keeper, replace(self._terms, limit=DEFAULT), self._timeout, is_patient=was_elected)
+
+    async def leader(self) -> str | None:
+        """Returns the value of the program that is elected, or None."""
+        return await bounded(self._keeper.leases, self._terms.limit).call(Leases.leader, self._terms.name)
+
+    def watch(self) -> Watch[str | None]:
+        """Returns an async iterator over the same: the present one, and then each change."""
+        return watch(self._keeper.leases, Leases.leader, self._terms.name)
+
+
+class Group:
+    """Those who are here: `async with shared.group("web", "10.0.0.5:8000"):`.
+
+    The body goes on if the cluster is away. Who was taken for gone joins again by itself.
+    """
+
+    def __init__(self, keeper: Keeper, terms: Terms) -> None:
+        self._keeper = keeper
+        self._terms = terms
+        #: For each body: its last claim, and the task that stays.
+        self._stays: list[tuple[list[Claimed], asyncio.Task[None]]] = []
+
+    async def __aenter__(self) -> None:
+        last = [await self._keeper.claim(self._terms)]
+        self._stays.append((last, self._keeper.in_background(self._stay(last))))
+
+    async def __aexit__(self, *_: object) -> None:
+        last, stay = self._stays.pop()
+        stay.cancel()  # it may not have begun yet
+        await self._keeper.release(last[0])
+
+    async def _stay(self, last: list[Claimed]) -> None:
+        """Joins again whenever the last claim has lapsed, until it is cancelled."""
+        try:
+            while True:
+                lapsed = asyncio.Event()
+                last[0].renewal.on_lapsed = lapsed.set
+                if not last[0].renewal.has_lapsed:
+                    await lapsed.wait()
+                self._keeper.forget(last[0])
+                last[0] = await self._keeper.claim(self._terms, is_patient=True)
+        except RaftError as error:
+            log_failure(error)  # the node or the client has ended
+
+    async def members(self) -> list[str]:
+        """Returns the values of those who are here, in the order in which they came."""
+        return await bounded(self._keeper.leases, self._terms.limit).call(Leases.members, self._terms.name)
+
+    def watch(self) -> Watch[list[str]]:
+        """Returns an async iterator over the same: the present ones, and then each change."""
+        return watch(self._keeper.leases, Leases.members, self._terms.name)
+
+
+class Barrier:
+    """A place where programs wait until there are enough of them."""
+
+    def __init__(self, keeper: Keeper, terms: Terms) -> None:
+        self._keeper = keeper
+        self._terms = terms
+
+    async def wait(self, *, timeout: float | None = None) -> int:
+        """Returns when all are here. The number is the same for all that went on together. Raises
+        `NotAcquired` after `timeout` seconds; the others then wait for one more."""
+        claimed = await self._keeper.claim(self._terms, seconds(timeout, None))
+        await self._keeper.release(claimed)
+        return claimed.token

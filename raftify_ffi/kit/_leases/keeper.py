@@ -1,0 +1,297 @@
+"""Acquires, renews and releases the claims of one client: its locks, elections, groups and barriers.
+
+Invariants:
+- A claim that nobody waits for or holds is released, whatever ended the wait. If the release does not arrive, the
+  claim expires.
+- An owner name is used for one claim only. A waiter whose claim has expired starts again with a new one, so a late
+  answer about the old claim cannot affect it.
+- Claims with similar TTLs are renewed in one call. A short TTL never shortens the deadline of a long one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import secrets
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from ..._errors import InvalidArgument, RaftError
+from ..._ffi.timeouts import DEFAULT, Timeout
+from ..._util.cancel_scope import CancelScope, finishes
+from .._common.errors import LeaseLost, NotAcquired, unavailable
+from .._common.part import Place, bounded
+from .._common.releases import SOON, Releases
+from .._common.renewal import CALL_DEADLINE, MAX_LATE_GRANTS, Renewal, clock
+from .._common.retry import TRANSIENT, log_failure, patiently
+from .._common.wait_queue import come_near
+from .state import Leases
+
+T = TypeVar("T")
+
+#: The most claims in one command, which blocks other commands while it runs.
+_MAX_BATCH: Final = 1000
+_MIN_RELEASE_DEADLINE_S: Final = 1.0
+
+
+@dataclass(frozen=True)
+class Terms:
+    """What is claimed, and how: the arguments of `Leases.claim`."""
+
+    name: str
+    ttl: float
+    room: int = 1
+    together: int = 1
+    value: str = ""
+    #: The deadline that `Shared.within` gives.
+    limit: Timeout = DEFAULT
+    #: Whether a holder that claims the name again shares its first claim.
+    is_reentrant: bool = False
+
+
+class Claimed:
+    """One claim of this client."""
+
+    __slots__ = ("depth", "had_it", "owner", "renewal", "terms", "token", "was_overdue", "whose")
+
+    def __init__(self, terms: Terms, whose: object, renew: Callable[[float], object]) -> None:
+        self.terms = terms
+        #: The task or the thread that has the claim.
+        self.whose = whose
+        self.owner = secrets.token_hex(12)
+        self.renewal = Renewal(terms.ttl, partial(renew, terms.ttl))
+        #: The index of the entry that granted it, or 0 while it waits.
+        self.token = 0
+        #: The number of nested blocks that share the claim. 0 once it is released.
+        self.depth = 1
+        #: Whether it was overdue when its last block ended, and whether the release found it. None: no answer.
+        self.was_overdue = False
+        self.had_it: bool | None = None
+
+    @property
+    def lost(self) -> bool:
+        if self.depth:
+            return self.renewal.lost
+        return self.renewal.was_lost or (self.was_overdue if self.had_it is None else not self.had_it)
+
+    def error(self) -> LeaseLost:
+        name, ttl, why = self.terms.name, self.terms.ttl, self.renewal.stall_hint()
+        if self.had_it is False or self.renewal.has_lapsed:
+            return LeaseLost(f"{name} was lost, because it was not renewed for {ttl:g} s{why}", lease=name)
+        return LeaseLost(
+            f"{name} may be lost: the cluster has confirmed no renewal for {ttl:g} s, so somebody else may have it{why}",
+            lease=name,
+        )
+
+
+class Keeper:
+    """Makes, renews and releases claims. It is used on one event loop."""
+
+    def __init__(self, leases: Place, releases: Releases) -> None:
+        self.leases = leases
+        self.releases = releases
+        #: The claims that the cluster has confirmed, by the magnitude of their TTL and by owner.
+        self._kept: dict[int, dict[str, Claimed]] = {}
+        #: The granted claims, by name and holder.
+        self._held: dict[tuple[str, object], Claimed] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+        #: The claims that ended in this turn of the event loop, each with a future for its release.
+        self._ended: list[tuple[Claimed, asyncio.Future[None]]] = []
+
+    def in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    # ---- acquiring ---------------------------------------------------------------------------------------------------------------------
+
+    async def claim(
+        self, terms: Terms, timeout: float | None = None, whose: object = None, *, is_patient: bool = False
+    ) -> Claimed:
+        """Returns the claim once it is granted.
+
+        After `timeout` seconds it raises `NotAcquired`, or `NoLeader` if the cluster does not answer. With 0 it does
+        not wait for other holders. If the first call fails, so does the claim, unless the caller is patient.
+        """
+        whose = whose or asyncio.current_task()
+        if (held := self._held.get((terms.name, whose))) is not None:
+            if terms.is_reentrant and held.terms.is_reentrant:
+                held.depth += 1  # a second claim could queue behind a writer that waits for the first
+                return held
+            if timeout is None and 1 in (terms.room, held.terms.room):
+                raise InvalidArgument(f"{terms.name} is held by whoever asks for it, who would wait for themselves")
+        waits, scope, timer = timeout != 0, CancelScope(), None
+        if terms.limit is not DEFAULT and not is_patient:
+            timeout, is_patient = timeout or terms.limit, True
+        if timeout:
+            timer = asyncio.get_running_loop().call_later(timeout, scope.cancel, "timeout")
+        claimed, retries = Claimed(terms, whose, self._renew_due), is_patient
+        is_answered, late = False, 0
+        try:
+            while True:
+                token: int | None = await _call(partial(self._ask, claimed, waits), retries)
+                if token == 0 and not waits:
+                    raise NotAcquired(f"{terms.name} is not free", retryable=True)
+                is_answered, retries = True, retries or waits
+                self._keep(claimed)
+                token = token or await self._wait_for_token(claimed)
+                while token:
+                    # A barrier is passed and not held, so it needs no time left.
+                    if claimed.renewal.is_usable(late) or terms.together > 1:
+                        claimed.token = token
+                        self._held[terms.name, whose] = claimed
+                        return claimed
+                    if claimed.renewal.has_lapsed:
+                        break
+                    if (late := late + 1) > MAX_LATE_GRANTS and not is_patient:
+                        raise _too_slow(terms)
+                    await _call(partial(self._renew, [claimed], DEFAULT), retries)
+                # The claim has expired, because this client was paused or cut off.
+                self.forget(claimed)
+                claimed = Claimed(terms, whose, self._renew_due)
+        except (asyncio.CancelledError, Exception) as error:
+            timed_out = scope.ends(type(error))
+            if not is_answered and getattr(error, "committed", None) is False:
+                raise
+            released = self._end(claimed)
+            if not timed_out:
+                raise
+        finally:
+            if timer is not None:
+                timer.cancel()
+        assert timeout is not None
+        if is_answered:
+            await released  # it shows whether the cluster still answers
+        if claimed.had_it is None:
+            raise unavailable(terms.name, timeout)
+        outcome = "did not open" if terms.together > 1 else "was not free"
+        raise NotAcquired(f"{terms.name} {outcome} within {timeout:g} s", retryable=True)
+
+    async def _ask(self, claimed: Claimed, waits: bool) -> int:
+        terms, sent = claimed.terms, clock()
+        arguments = terms.name, claimed.owner, terms.ttl, terms.room, terms.together, terms.value, waits
+        token = await self.leases.call(Leases.claim, *arguments)
+        claimed.renewal.confirm(sent)
+        return token
+
+    async def _wait_for_token(self, claimed: Claimed) -> int | None:
+        """Returns the token once the claim has one, or None if the claim has expired."""
+        turn = asyncio.ensure_future(patiently(partial(self._turn, claimed.terms.name, claimed.owner)))
+        # A waiter far back in the queue does not watch its own claim, so only a renewal notices the expiry.
+        claimed.renewal.on_lapsed = turn.cancel
+        return turn.result() if await finishes(turn) else None
+
+    async def _turn(self, name: str, owner: str) -> int | None:
+        turn = await self.leases.call(Leases.turn, owner)
+        if turn is None or turn.token:
+            return None if turn is None else turn.token
+        await come_near(turn.place, turn.head, lambda level: self.leases.watch(Leases.head, name, level))
+        tokens = self.leases.watch(Leases.token, owner)
+        while (token := await anext(tokens)) == 0:
+            pass
+        return token
+
+    # ---- releasing ---------------------------------------------------------------------------------------------------------------------
+
+    async def release(self, claimed: Claimed) -> None:
+        """Ends the claim. If the cluster takes longer than a second, the release continues in the background."""
+        if claimed.depth > 1:
+            claimed.depth -= 1
+        else:
+            await self._end(claimed)
+
+    def _end(self, claimed: Claimed) -> asyncio.Future[None]:
+        """Releases the claim, in one call with others that end in this turn of the event loop. The future is done
+        after that, or after a second."""
+        self.forget(claimed)
+        claimed.was_overdue, claimed.depth = claimed.renewal.left <= 0, 0
+        if not self._ended:
+            self.releases.begin(self._release())
+        told: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._ended.append((claimed, told))
+        return told
+
+    async def _release(self) -> None:
+        ended, self._ended = self._ended, []
+
+        def tell() -> None:
+            for _, told in ended:
+                if not told.done():
+                    told.set_result(None)
+
+        timer = asyncio.get_running_loop().call_later(SOON, tell)
+        try:
+            for start in range(0, len(ended), _MAX_BATCH):
+                await self._release_some([claimed for claimed, _ in ended[start : start + _MAX_BATCH]])
+        finally:
+            timer.cancel()
+            tell()
+
+    async def _release_some(self, claims: list[Claimed]) -> None:
+        limit = max(_MIN_RELEASE_DEADLINE_S, *(one.terms.ttl for one in claims))
+        try:
+            lapsed = await self.leases.within(limit).call(Leases.release, [one.owner for one in claims])
+        except RaftError as error:
+            log_failure(error)  # the claims expire
+        else:
+            for one in claims:
+                one.had_it = one.owner not in lapsed
+
+    # ---- renewing ----------------------------------------------------------------------------------------------------------------------
+
+    def _keep(self, claimed: Claimed) -> None:
+        self._kept.setdefault(_magnitude(claimed.terms.ttl), {})[claimed.owner] = claimed
+        claimed.renewal.start()
+
+    def forget(self, claimed: Claimed) -> None:
+        """Stops renewing the claim."""
+        claimed.renewal.stop()
+        self._kept.get(_magnitude(claimed.terms.ttl), {}).pop(claimed.owner, None)
+        key = claimed.terms.name, claimed.whose
+        if self._held.get(key) is claimed:
+            del self._held[key]
+
+    def _renew_due(self, ttl: float) -> None:
+        """Renews the claims with a similar TTL that are due or nearly due."""
+        now = clock()
+        due = [one for one in self._kept[_magnitude(ttl)].values() if one.renewal.is_nearly_due(now)]
+        for one in due:
+            one.renewal.attempted = now
+        for start in range(0, len(due), _MAX_BATCH):
+            self.in_background(self._renew_in_background(due[start : start + _MAX_BATCH]))
+
+    async def _renew_in_background(self, claims: list[Claimed]) -> None:
+        try:
+            await self._renew(claims, max(one.terms.ttl for one in claims) * CALL_DEADLINE)
+        except RaftError as error:
+            log_failure(error)
+            if not isinstance(error, TRANSIENT):
+                for one in claims:
+                    one.renewal.give_up()
+
+    async def _renew(self, claims: list[Claimed], limit: Timeout) -> None:
+        sent, place = clock(), bounded(self.leases, limit)
+        lapsed = set(await place.call(Leases.renew, [one.owner for one in claims]))
+        for one in claims:
+            if one.owner in lapsed:
+                one.renewal.lapse()
+            else:
+                one.renewal.confirm(sent)
+
+
+def _magnitude(ttl: float) -> int:
+    """Returns a number that is the same only for TTLs within a factor of two."""
+    return math.frexp(ttl)[1]
+
+
+def _call(call: Callable[[], Awaitable[T]], is_patient: bool) -> Awaitable[T]:
+    return patiently(call) if is_patient else call()
+
+
+def _too_slow(terms: Terms) -> LeaseLost:
+    return LeaseLost(
+        f"{terms.name} was granted too late: calls take longer than its ttl, {terms.ttl:g} s; use a longer ttl"
+    )

@@ -1,0 +1,98 @@
+"""Items that programs divide among themselves, for async code."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import replace
+from hashlib import blake2b
+from typing import Any, Final
+
+from ..._errors import InvalidArgument
+from .._common.errors import LeaseLost
+from .._common.values import result_of, text_of
+from .handles import Group, Lease
+from .keeper import Keeper, Terms
+from .state import ANY
+
+#: Does the work for an item, given that and its token.
+Work = Callable[[str, int], Awaitable[object]]
+
+_SHOWN: Final = 100
+
+
+class Partition:
+    """Items that are divided among the programs that are here, such as shards or customers."""
+
+    def __init__(self, keeper: Keeper, terms: Terms, items: Iterable[str]) -> None:
+        name = terms.name.partition("/")[2]
+        if "/" in name:
+            raise InvalidArgument(f"partition({name[:_SHOWN]!r}): its name has no /, which stands before an item")
+        if isinstance(items, str):
+            raise InvalidArgument(f"partition({name!r}, {items[:_SHOWN]!r}): give a list of items")
+        self._keeper = keeper
+        self._terms = terms
+        self._items = sorted({text_of(f"partition({name!r})", item) for item in items})
+
+    async def run(self, work: Work) -> None:
+        """Calls `await work(item, token)` for each item that falls to this program, again and again until this
+        call is cancelled. Raises what `work` raises.
+
+        When programs come or go, the items are divided anew, and `work` is cancelled for those that pass on.
+        Each item has a lock, so the next program begins when this one has ended.
+        """
+        me = f"{self._terms.value} {secrets.token_hex(12)}"
+        group = Group(self._keeper, replace(self._terms, room=ANY, value=me))
+        mine: dict[str, asyncio.Task[None]] = {}
+        #: All running tasks in the order of their start, including those for items that have moved on.
+        tasks: dict[asyncio.Task[Any], None] = {}
+        async with group:
+            members = group.watch()
+            change = asyncio.ensure_future(anext(members))
+            try:
+                while True:
+                    done, _ = await asyncio.wait({change, *tasks}, return_when=asyncio.FIRST_COMPLETED)
+                    for task in done & tasks.keys():
+                        del tasks[task]
+                        if not task.cancelled():
+                            task.result()  # raises: it ends in no other way
+                    if change not in done:
+                        continue
+                    now = {item for item, member in divided(self._items, change.result()).items() if member == me}
+                    for item in sorted(mine.keys() - now):
+                        mine.pop(item).cancel()
+                    for item in sorted(now - mine.keys()):
+                        mine[item] = asyncio.create_task(self._care(item, work))
+                        tasks[mine[item]] = None
+                    change = asyncio.ensure_future(anext(members))
+            finally:
+                with self._keeper.releases.coming():
+                    for task in (change, *tasks):
+                        task.cancel()
+                    await asyncio.gather(change, *tasks, return_exceptions=True)
+
+    async def _care(self, item: str, work: Work) -> None:
+        terms = replace(self._terms, name=f"{self._terms.name}/{item}")
+        while True:
+            try:
+                async with Lease(self._keeper, terms, None, is_patient=True) as token:
+                    await result_of(work(item, token))
+            except LeaseLost as error:
+                if error.lease != terms.name:
+                    raise  # `work` has lost something of its own
+
+
+def divided(items: Collection[str], members: Collection[str]) -> dict[str, str]:
+    """Returns the member that has each item. All have the same number of items, or one more. Most items stay where
+    they are when a member comes or goes."""
+    found: dict[str, str] = {}
+    load = dict.fromkeys(members, 0)
+    if not load:
+        return found
+    least = len(items) // len(load)
+    for item in items:
+        free = [one for one in load if load[one] < least] or [one for one in load if load[one] == least]
+        found[item] = max(free, key=lambda one: blake2b(f"{one} {item}".encode()).digest())
+        load[found[item]] += 1
+    return found

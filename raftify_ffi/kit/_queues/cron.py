@@ -1,0 +1,90 @@
+"""The text of a cron timer, `30 3 * * mon`, as the numbers that the log has."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ..._errors import InvalidArgument
+from .schedule import Times, next_time
+
+
+class _Field(NamedTuple):
+    name: str
+    first: int
+    last: int
+    #: The names of numbers, from `first` on.
+    names: tuple[str, ...] = ()
+
+
+_MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_WEEKDAYS: Final = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
+_FIELDS: Final = (
+    _Field("minute", 0, 59),
+    _Field("hour", 0, 23),
+    _Field("day of the month", 1, 31),
+    _Field("month", 1, 12, _MONTHS),
+    _Field("day of the week", 0, 7, _WEEKDAYS),
+)
+_SHORT: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+
+
+def times_of(text: str) -> Times:
+    """Reads the text of a cron timer. Raises `InvalidArgument` if it is none, or never comes."""
+    if not isinstance(text, str):
+        raise InvalidArgument(f"cron {text!r}: it is text, for instance '30 3 * * *' for each day at 3:30 UTC")
+    words = _SHORT.get(text.strip().lower(), text).split()
+    if len(words) != len(_FIELDS):
+        raise InvalidArgument(
+            f"cron {text!r}: it has five fields, {', '.join(field.name for field in _FIELDS)}: '30 3 * * *' is each day at 3:30 UTC"
+        )
+    try:
+        minutes, hours, days, months, weekdays = (_numbers(field, word) for field, word in zip(_FIELDS, words))
+    except ValueError as error:
+        raise InvalidArgument(f"cron {text!r}: {error}") from None
+    # As cron has it: `0 0 13 * fri` is each 13th and each Friday, and a `*` restricts nothing.
+    either = not words[2].startswith("*") and not words[4].startswith("*")
+    times = Times(minutes, hours, days, months, tuple(sorted({day % 7 for day in weekdays})), either)
+    if next_time(times, 0.0) is None:
+        raise InvalidArgument(f"cron {text!r}: there is no such day")
+    return times
+
+
+def _numbers(field: _Field, word: str) -> tuple[int, ...]:
+    found: set[int] = set()
+    for part in word.split(","):
+        span, slash, step = part.partition("/")
+        if slash and not (_is_number(step) and int(step)):
+            raise ValueError(f"{part!r}: behind the / stands a number from 1 on")
+        first, dash, last = span.partition("-")
+        if span == "*":
+            begin, end = field.first, field.last
+        else:
+            begin = _number(field, first)
+            end = _number(field, last) if dash else field.last if slash else begin
+            if end == 0 and field is _FIELDS[-1] and begin:
+                end = 7  # `fri-sun`
+        if end < begin:
+            raise ValueError(f"{part!r}: {last} comes before {first}")
+        found.update(range(begin, end + 1, int(step) if slash else 1))
+    return tuple(sorted(found))
+
+
+def _is_number(word: str) -> bool:
+    return word.isascii() and word.isdigit() and len(word) < 5
+
+
+def _number(field: _Field, word: str) -> int:
+    if (name := word.lower()) in field.names:
+        return field.first + field.names.index(name)
+    if _is_number(word) and field.first <= int(word) <= field.last:
+        return int(word)
+    names = f", or {field.names[0]} to {field.names[-1]}" if field.names else ""
+    raise ValueError(f"the {field.name} is {field.first} to {field.last}{names}, and not {word!r}")

@@ -1,0 +1,230 @@
+"""Queues of jobs, for async code."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import traceback
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Protocol
+
+from ..._errors import InvalidArgument
+from ..._ffi.logs import raft_log
+from ..._ffi.timeouts import DEFAULT, Timeout, seconds
+from ..._util.cancel_scope import CancelScope, finishes
+from .._common.errors import LeaseLost, QueueEmpty, unavailable
+from .._common.part import bounded
+from .._common.releases import SOON
+from .._common.renewal import MAX_LATE_GRANTS, clock
+from .._common.retry import MAX_BACKOFF_S, patiently
+from .._common.values import Span, result_of, text_of, time_of, value_of, written
+from .._common.wait_queue import come_near
+from .calls import WAIT_S, QueueCalls
+from .jobs import Job, is_cancellation, lease_of, printable
+from .state import Counts, New, Queues, Taker
+
+#: The directory of this package.
+_PACKAGE: Final = str(Path(__file__).parents[2])
+#: The seconds for which a worker has a job if it does not renew its lease.
+LEASE: Final = 30.0
+#: The place that log lines of clients name.
+_NOWHERE: Final = {"node_id": None, "term": None}
+#: How often a waiting worker checks its `until` event.
+_POLL_INTERVAL_S: Final = 0.1
+
+
+class Event(Protocol):
+    """An event of asyncio or of threads."""
+
+    def is_set(self) -> bool: ...
+
+
+class Letter(NamedTuple):
+    """A dead letter: a job that no worker takes any more."""
+
+    number: int
+    value: Any
+    #: How often it was taken, and why the last worker has not finished it.
+    attempts: int
+    reason: str
+
+
+class Queue:
+    """A queue of jobs. Each is done at least once, and by one worker at a time."""
+
+    def __init__(self, calls: QueueCalls, name: str, limit: Timeout) -> None:
+        self._calls = calls
+        self._limit = limit
+        self._place = bounded(calls.place, limit)
+        self.name = text_of("queue()", name)
+
+    async def put(self, value: Any, *, priority: int = 0, delay: Span = 0.0, attempts: int = 5) -> int:
+        """Puts a job into the queue, and returns its number. The value is what JSON can say, or bytes.
+
+        Jobs of a higher priority come first. With a `delay` no worker gets the job earlier. After so many
+        `attempts` that failed it becomes a dead letter.
+        """
+        data = written("put()", value)
+        job = New(data, priority, time_of("delay", delay, may_be_0=True), attempts)
+        return await self._calls.put(self.name, job, self._limit)
+
+    async def take(self, *, lease: Span = LEASE, timeout: float | None = None) -> Job:
+        """Waits for a job and takes it. Workers are served in the order in which they came.
+
+        The job is leased for `lease` seconds, and `async with job:` renews the lease. After `timeout` seconds
+        without a job it raises `QueueEmpty`, or `NoLeader` if the cluster does not answer. With 0 it does not wait.
+        """
+        worker, length, limit = secrets.token_hex(12), lease_of(lease), seconds(timeout, None)
+        waits, scope = limit != 0, CancelScope()
+        limit = limit or seconds(self._limit, None)
+        timer = asyncio.get_running_loop().call_later(limit, scope.cancel, "timeout") if limit else None
+
+        async def ask() -> Job | None:
+            sent = clock()
+            taken = await self._calls.take(self.name, Taker(worker, length, WAIT_S if waits else 0.0))
+            return None if taken is None else Job(self._calls, self._place, self.name, worker, taken, length, sent)
+
+        is_answered, late = False, 0
+        try:
+            job = await (ask() if self._limit is DEFAULT else patiently(ask))
+            while job is not None or waits:
+                is_answered = True
+                if job is None:
+                    called = asyncio.ensure_future(patiently(partial(self._called, worker)))
+                    if await finishes(called, WAIT_S / 2):
+                        called.result()
+                elif job._renewal.is_usable(late):
+                    return job
+                elif (late := late + 1) > MAX_LATE_GRANTS:
+                    raise LeaseLost(
+                        f"{job} arrived after its lease of {length:g} s had expired, because calls take longer than that; "
+                        "use a longer lease"
+                    )
+                job = await (patiently(ask) if waits else ask())  # asking again restarts the lease of the same job
+            raise QueueEmpty(f"there is no job in the queue {self.name}", retryable=True)
+        except (asyncio.CancelledError, Exception) as error:
+            timed_out = scope.ends(type(error))
+            if not is_answered and getattr(error, "committed", None) is False:
+                raise
+            left = self._calls.leave(self.name, worker, length)
+            if not timed_out:
+                raise
+        finally:
+            if timer is not None:
+                timer.cancel()
+        assert limit is not None
+        if is_answered:
+            await asyncio.wait([left], timeout=SOON)  # it shows whether the cluster still answers
+        if not (left.done() and left.result()):
+            raise unavailable(f"queue {self.name}", limit)
+        raise QueueEmpty(f"no job came in the queue {self.name} within {limit:g} s", retryable=True)
+
+    async def _called(self, worker: str) -> None:
+        """Returns when there is a job for the worker, or its time in the line has ended."""
+        turn = await self._place.call(Queues.turn, self.name, worker)
+        if turn is None:
+            return
+        await come_near(*turn, lambda level: self._place.watch(Queues.head, self.name, level))
+        watch = self._place.watch(Queues.is_called, self.name, worker)
+        while not await anext(watch):
+            pass
+
+    async def _next(self, lease: Span, until: Event | None = None) -> Job | None:
+        """Waits for a job and takes it, through outages of any length. Returns None once `until` is set."""
+        queue = Queue(self._calls, self.name, DEFAULT)
+        scope = CancelScope()
+        end = None if until is None else asyncio.ensure_future(_end_of(until))
+        if end is not None:
+            end.add_done_callback(lambda task: None if task.cancelled() else scope.cancel("the worker ends"))
+        try:
+            while True:
+                try:
+                    job = await patiently(partial(queue.take, lease=lease))
+                except LeaseLost as error:
+                    raft_log.warning("%s", error, extra=_NOWHERE)
+                    await asyncio.sleep(MAX_BACKOFF_S)
+                else:
+                    scope.ends(None)
+                    return job
+        except BaseException as error:
+            if not scope.ends(type(error)):
+                raise
+            return None
+        finally:
+            if end is not None:
+                end.cancel()
+
+    async def work(
+        self, do: Callable[[Any], Awaitable[object]], *, lease: Span = LEASE, until: Event | None = None
+    ) -> None:
+        """Does one job after the other with `await do(value)`, until this call is cancelled. Once `until` is set,
+        it ends the job that it does, and returns.
+
+        Each lease is renewed meanwhile. A job for which `do` raises is tried again later, as `Job.fail`
+        says. If a lease is lost, `do` is cancelled. Run this several times at once to do several jobs at
+        once.
+        """
+        while not has_ended(until) and (job := await self._next(lease, until)) is not None:
+            try:
+                async with job:
+                    await result_of(do(job.value))
+            except (asyncio.CancelledError, Exception) as error:
+                if is_cancellation(error):
+                    raise
+                warn(job, error)
+
+    async def counts(self) -> Counts:
+        """Returns how many jobs are `waiting`, `delayed`, `taken` and `dead`, and how many `workers` there
+        are. Raises `Refused` for a queue that was never used."""
+        return await self._place.call(Queues.counts, self.name)
+
+    async def dead_letters(self) -> list[Letter]:
+        """Returns the jobs that no worker takes any more, the first 1,000 of them."""
+        found = await self._place.call(Queues.dead_letters, self.name)
+        return [Letter(one.number, value_of(one.data), one.taken, one.reason) for one in found]
+
+    async def revive(self, number: int) -> bool:
+        """Lets workers take a dead letter again, as if it were new. Returns False if there is none with this
+        number."""
+        return await self._place.call(Queues.revive, self.name, number)
+
+    async def remove(self, number: int) -> bool:
+        """Deletes a job, also if a worker has it. Returns False if there is none with this number."""
+        return await self._place.call(Queues.remove, self.name, number)
+
+    async def delete(self) -> None:
+        """Deletes the queue with all its jobs."""
+        while await self._place.call(Queues.delete, self.name):
+            pass
+
+
+def has_ended(until: Event | None) -> bool:
+    """Returns whether a worker is to take no more jobs."""
+    if until is not None and not hasattr(until, "is_set"):
+        raise InvalidArgument(f"work(): until={until!r}: give an event, asyncio.Event() or threading.Event()")
+    return until is not None and until.is_set()
+
+
+async def _end_of(until: Event) -> None:
+    while not has_ended(until):  # noqa: ASYNC110 (it may be an event of threads)
+        await asyncio.sleep(_POLL_INTERVAL_S)
+
+
+def warn(job: Job, error: BaseException) -> None:
+    """Logs why a job was not done, with the traceback if that leads into the user's code."""
+    files = (frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__))
+    shown = error if any(not file.startswith(_PACKAGE) for file in files) and _can_be_written(error) else None
+    text = "%s has failed at attempt %d: %s: %s"
+    reason = printable(str(error))
+    raft_log.warning(text, job, job.attempt, type(error).__name__, reason, exc_info=shown, extra=_NOWHERE)
+
+
+def _can_be_written(error: BaseException) -> bool:
+    """Returns whether a log file takes the traceback. One with half a character would cost the whole line."""
+    try:
+        "".join(traceback.format_exception(error)).encode()
+    except UnicodeEncodeError:
+        return False
+    return True

@@ -1,0 +1,207 @@
+"""A job that a worker has taken from a queue, for async code."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import Any, Final
+
+from ..._errors import RaftError
+from ..._util.cancel_scope import CancelScope
+from .._common.errors import LeaseLost
+from .._common.part import Place, bounded
+from .._common.releases import SOON
+from .._common.renewal import CALL_DEADLINE, MIN_TTL_S, Renewal, clock
+from .._common.retry import TRANSIENT, log_failure
+from .._common.values import Span, text_of, time_of, value_of
+from .calls import QueueCalls
+from .state import Held, Queues, Taken
+
+#: The range of the deadline for reporting the outcome of a job.
+_MIN_REPORT_DEADLINE_S: Final = 5.0
+_MAX_REPORT_DEADLINE_S: Final = 60.0
+#: The longest delay before a failed job is retried.
+_MAX_BACKOFF_S: Final = 600
+_MAX_REASON_CHARS: Final = 1000
+
+
+class Job:
+    """A job that this worker has taken. No other worker gets it until its lease expires."""
+
+    def __init__(
+        self, calls: QueueCalls, place: Place, queue: str, worker: str, taken: Taken, lease: float, sent: float
+    ) -> None:
+        self._calls = calls
+        self._place = place
+        self._queue = queue
+        self._worker = worker
+        self._renewal = Renewal(lease, self._renew_soon)
+        self._renewal.confirm(sent)
+        self._renewing: set[asyncio.Task[None]] = set()
+        #: Whether `done`, `fail` or `release` found the lease still held. None before any of them.
+        self._settled: bool | None = None
+        self._scope: CancelScope | None = None
+        #: The number of the job in its queue.
+        self.number = taken.number
+        self.value: Any = value_of(taken.data)
+        #: The fencing token: a worker that takes the job later gets a higher one.
+        self.token = taken.token
+        #: How often the job was taken, including this time.
+        self.attempt = taken.taken
+
+    @property
+    def lost(self) -> bool:
+        """Whether another worker may have the job by now."""
+        return self._settled is not None or self._renewal.lost
+
+    async def done(self) -> bool:
+        """Deletes the finished job. Returns False if its lease had expired, so another worker may do it too."""
+        return await self._settle(self._calls.done(self._queue, Held(self.number, self.token), self._report_deadline()))
+
+    async def fail(self, reason: str = "", *, retry_in: Span | None = None) -> bool:
+        """Records a failed attempt. Returns False if the lease had expired.
+
+        The job is retried after `retry_in` seconds, or by default with exponential backoff from 2 seconds up to 10
+        minutes. After its last attempt it becomes a dead letter with this reason.
+        """
+        backoff = float(min(2 ** min(self.attempt, _MAX_BACKOFF_S), _MAX_BACKOFF_S))
+        delay = backoff if retry_in is None else time_of("retry_in", retry_in, may_be_0=True)
+        text, place = printable(text_of("fail()", reason)), bounded(self._calls.place, self._report_deadline())
+        return await self._settle(place.call(Queues.fail, self._queue, self.number, self.token, text, delay))
+
+    async def renew(self, lease: Span | None = None) -> bool:
+        """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
+        if lease is not None and (length := lease_of(lease)) != self._renewal.ttl:
+            self._renewal.change_ttl(length)
+            # A renewal with the old length must not be applied after the new one.
+            if outdated := [task for task in self._renewing if task.cancel()]:
+                await asyncio.wait(outdated)
+        if is_held := await self._renew(self._place):
+            self._renewal.regain()
+        return is_held
+
+    async def release(self) -> None:
+        """Returns the job to the queue without counting the attempt. If the cluster takes longer than a second, the
+        release continues in the background."""
+        self._renewal.stop()
+        self._settled = self._settled is not False
+        await asyncio.wait([self._calls.leave(self._queue, self._worker, self._renewal.ttl)], timeout=SOON)
+
+    async def _settle(self, report: Awaitable[bool]) -> bool:
+        # A renewal that follows the report finds no lease, which must not count as a loss.
+        was_renewing = self._renewal.stop()
+        try:
+            was_held = await report
+        except BaseException:
+            if was_renewing:
+                self._renewal.start()
+            raise
+        self._settled = self._settled or was_held
+        return was_held
+
+    def _report_deadline(self) -> float:
+        """Returns a deadline that outlasts a leader election as long as the lease does."""
+        return min(max(self._renewal.left, _MIN_REPORT_DEADLINE_S), _MAX_REPORT_DEADLINE_S)
+
+    async def _renew(self, place: Place) -> bool:
+        sent, ttl = clock(), self._renewal.ttl
+        is_held = await place.call(Queues.renew, self._queue, self.number, self.token, ttl)
+        if not is_held:
+            self._renewal.lapse()
+        elif ttl == self._renewal.ttl:
+            self._renewal.confirm(sent)
+        return is_held
+
+    def _renew_soon(self) -> None:
+        task = asyncio.ensure_future(self._renew_in_background())
+        self._renewing.add(task)
+        task.add_done_callback(self._renewing.discard)
+
+    async def _renew_in_background(self) -> None:
+        try:
+            await self._renew(bounded(self._calls.place, self._renewal.ttl * CALL_DEADLINE))
+        except RaftError as error:
+            log_failure(error)
+            if not isinstance(error, TRANSIENT):
+                self._renewal.give_up()
+
+    # ---- `async with job:` -------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> Job:
+        self._scope = CancelScope()
+        self._begin(partial(self._scope.cancel, f"{self} was lost"))
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self._scope is not None and self._scope.ends(kind):
+            error = None
+        await self._end(error, is_shutdown=is_cancellation(error) or is_interruption(error))
+
+    def _begin(self, on_lost: Callable[[], object] | None = None) -> None:
+        """Renews the lease until `_end`."""
+        if self._settled is None:
+            self._renewal.on_lost = {} if on_lost is None else {self: on_lost}
+            self._renewal.start()
+
+    async def _end(self, error: BaseException | None, *, is_shutdown: bool) -> None:
+        """Reports the outcome of the block. Raises `LeaseLost` if the block succeeded but the job was lost."""
+        self._renewal.stop()
+        try:
+            await self._report(error, is_shutdown)
+        except asyncio.CancelledError:
+            # The report may not have arrived, and it is idempotent.
+            self._calls.releases.begin(self._report_quietly(error, is_shutdown))
+            raise
+
+    async def _report_quietly(self, error: BaseException | None, is_shutdown: bool) -> None:
+        with suppress(RaftError):
+            await self._report(error, is_shutdown)
+
+    async def _report(self, error: BaseException | None, is_shutdown: bool) -> None:
+        if error is None:
+            hint = self._renewal.stall_hint()
+            if self._settled is None and not self._renewal.lost:
+                await self.done()
+            if not self._settled:
+                raise LeaseLost(f"{self} was lost before it was done, so another worker may do it, too{hint}")
+        elif self._settled is None:
+            with self._calls.releases.coming():
+                try:
+                    await (self.release() if is_shutdown else self.fail(f"{type(error).__name__}: {error}"))
+                except RaftError as problem:
+                    log_failure(problem)  # the lease expires
+
+    def __repr__(self) -> str:
+        return f"job {self.number} of the queue {self._queue}"
+
+
+def lease_of(lease: Span) -> float:
+    """Returns the seconds of a job's lease. Raises `InvalidArgument` if it is out of range."""
+    return max(time_of("lease", lease), MIN_TTL_S)
+
+
+def is_cancellation(error: BaseException | None) -> bool:
+    """Returns whether the current task is being cancelled, as opposed to having awaited another task that was.
+    Python 3.10 cannot tell the two apart."""
+    if not isinstance(error, asyncio.CancelledError):
+        return False
+    if sys.version_info >= (3, 11):
+        task = asyncio.current_task()
+        return task is None or task.cancelling() > 0
+    return True
+
+
+def is_interruption(error: BaseException | None) -> bool:
+    """Returns whether the exception stops the worker from outside. `SystemExit` does not: a job can raise it."""
+    return isinstance(error, (KeyboardInterrupt, GeneratorExit))
+
+
+def printable(reason: str) -> str:
+    """Returns a reason that is short and can be encoded as UTF-8."""
+    return reason[:_MAX_REASON_CHARS].encode(errors="backslashreplace").decode()

@@ -1,0 +1,65 @@
+"""`Times`: the moments at which a timer fires, as cron has them. `next_time` finds the next one.
+
+The text of a cron timer is read by the program that sets it (`cron.py`). The log has the numbers of each
+field, so that the text may get new forms while old logs come to the same. What stands here is part of the
+state machine, and must come to the same in every release. All times are in UTC: time zones change with the
+database of each computer.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta, timezone
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta
+
+#: How many days `next_time` searches. 29 February on a given weekday can be 40 years away.
+_SEARCH_DAYS: Final = 15_000
+#: The same in library format 1, which misses such dates.
+_SEARCH_DAYS_FORMAT_1: Final = 3000
+
+Minute = Annotated[int, Meta(ge=0, le=59)]
+Hour = Annotated[int, Meta(ge=0, le=23)]
+Day = Annotated[int, Meta(ge=1, le=31)]
+Month = Annotated[int, Meta(ge=1, le=12)]
+#: From 0, which is a Sunday, to 6.
+Weekday = Annotated[int, Meta(ge=0, le=6)]
+
+
+class Times(NamedTuple):
+    """Each minute whose numbers are all among these."""
+
+    minutes: tuple[Minute, ...]
+    hours: tuple[Hour, ...]
+    days: tuple[Day, ...]
+    months: tuple[Month, ...]
+    weekdays: tuple[Weekday, ...]
+    #: Whether the day of the month or that of the week is enough.
+    either: bool
+
+
+def in_order(times: Times) -> Times:
+    """Returns the same times with each number once and in order, as `next_time` needs them."""
+    minutes, hours, days, months, weekdays = (tuple(sorted(set(numbers))) for numbers in times[:5])
+    return Times(minutes, hours, days, months, weekdays, times.either)
+
+
+def next_time(times: Times, after: float, format: int = 2) -> float | None:
+    """Returns the first moment after that one, in seconds since 1970. None if there is none. A command must pass
+    its library format."""
+    start = datetime.fromtimestamp((int(after) // 60 + 1) * 60, timezone.utc)
+    for more in range(_SEARCH_DAYS if format >= 2 else _SEARCH_DAYS_FORMAT_1):
+        day = start.date() + timedelta(days=more)
+        if day.month not in times.months or not _has_day(times, day.day, day.isoweekday() % 7):
+            continue
+        for hour in times.hours:
+            for minute in times.minutes:
+                found = datetime(day.year, day.month, day.day, hour, minute, tzinfo=timezone.utc)
+                if found >= start:
+                    return found.timestamp()
+    return None
+
+
+def _has_day(times: Times, day: int, weekday: int) -> bool:
+    has = day in times.days, weekday in times.weekdays
+    return any(has) if times.either else all(has)

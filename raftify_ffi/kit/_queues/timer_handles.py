@@ -1,0 +1,82 @@
+"""Timers, for async code."""
+
+from __future__ import annotations
+
+import time
+from datetime import datetime, timedelta
+from typing import Any
+
+from ..._errors import InvalidArgument
+from ..._ffi.logs import raft_log
+from .._common.part import Place
+from .._common.values import Span, text_of, time_of, written
+from .cron import times_of
+from .state import Queues
+from .timers import DAY_S, MIN_INTERVAL_S, Timer
+
+
+class Timers:
+    """What is due by the clock. Each timer puts a job into a queue whenever it fires.
+
+    The value of the job is the name of the timer, unless another one is given. Setting a timer in the same
+    way again changes nothing, so every program may do that when it starts. The calls return whether they
+    have changed something. `priority` and `attempts` are those of `Queue.put`.
+    """
+
+    def __init__(self, place: Place) -> None:
+        self._place = place
+
+    async def every(
+        self, name: str, span: Span, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
+    ) -> bool:
+        """Fires periodically, first after one `span`: at least 0.01 seconds, or text such as `"1h"`."""
+        interval = time_of("every(): span", span)
+        if interval < MIN_INTERVAL_S:
+            raise InvalidArgument(f"every({name!r}, {span!r}): the interval must be at least {MIN_INTERVAL_S} seconds")
+        return await self._place.call(Queues.every, name, interval, queue, _data(name, value), priority, attempts)
+
+    async def at(
+        self, name: str, date: datetime, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
+    ) -> bool | None:
+        """Fires once at this date, or immediately if the date has passed.
+
+        Returns True if the timer was set, and False if it was already set. Returns None and logs a warning if the
+        date is more than a day ago: the timer is not set then, because it may have fired before.
+        """
+        if not isinstance(date, datetime) or date.tzinfo is None:
+            raise InvalidArgument(
+                f"at({name!r}, {date!r}): give a datetime with a time zone: datetime(…, tzinfo=timezone.utc)"
+            )
+        if await self._place.call(Queues.at, name, date.timestamp(), queue, _data(name, value), priority, attempts):
+            return True
+        if date.timestamp() >= time.time() - DAY_S:
+            return False
+        text = "timer %r was not set, because its date %s is more than a day ago; use a later date or remove the call"
+        raft_log.warning(text, name, date.isoformat(), extra={"node_id": None, "term": None})
+        return None
+
+    async def cron(
+        self, name: str, text: str, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
+    ) -> bool:
+        """Fires at the times of cron, in UTC: `"30 3 * * mon"` is each Monday at 3:30."""
+        return await self._place.call(Queues.cron, name, times_of(text), queue, _data(name, value), priority, attempts)
+
+    async def cancel(self, name: str) -> bool:
+        """Deletes a timer. Returns whether there was one."""
+        return await self._place.call(Queues.cancel_timer, name)
+
+    async def all(self) -> dict[str, str]:
+        """Returns the timers that will fire, by name, each with a text that says when and where."""
+        timers = await self._place.call(Queues.all_timers)
+        return {name: _shown(timer) for name, timer in timers.items() if timer.seconds or timer.times or not timer.job}
+
+
+def _data(name: object, value: Any) -> bytes:
+    return written("value", text_of("a timer", name) if value is None else value)
+
+
+def _shown(timer: Timer) -> str:
+    if timer.seconds:
+        return f"every {timedelta(seconds=timer.seconds)}, into {timer.queue}"
+    date = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(timer.next))
+    return f"{'next ' if timer.times else ''}at {date} UTC, into {timer.queue}"

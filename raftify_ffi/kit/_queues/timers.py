@@ -1,0 +1,174 @@
+"""`Timers`: what is due by the clock. Each firing puts a job into a queue (`state.py`).
+
+Timers with a fixed rhythm count elapsed time, so no clock that is set wrong moves them. Those with dates go
+by the log's clock. Of firings that were missed, one is made up for.
+"""
+
+from __future__ import annotations
+
+from heapq import heapify, heappop, heappush
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta
+
+from ... import Refused, Timed, command, query
+from .._leases.state import Seconds
+from .schedule import Times, in_order, next_time
+
+#: The alarm for the next date. At the latest after so many seconds the dates are looked at again, because
+#: clocks are set.
+_DATES: Final = "dates"
+_LOOK: Final = 60.0
+#: The alarms of timers with a rhythm begin with this, and their names follow.
+_EVERY: Final = "every "
+#: The seconds for which a timer is remembered that has fired at its date, and will never again.
+DAY_S: Final = 86400.0
+#: The shortest interval of a timer. The leader checks alarms no more often than that.
+MIN_INTERVAL_S: Final = 0.01
+
+#: Seconds since 1970, up to the year 9999.
+Date = Annotated[float, Meta(ge=0, le=253402300799)]
+Attempts = Annotated[int, Meta(ge=1, le=1_000_000)]
+
+
+class Timer(NamedTuple):
+    """A timer. It has a rhythm, a date, or the times of cron."""
+
+    queue: str
+    #: The value of its jobs, and the arguments that `Queues.put` has for them.
+    data: bytes
+    priority: int
+    attempts: int
+    seconds: float
+    date: float
+    times: Times | None
+    #: When it fires next: by the log's clock, or for one with a rhythm by the clock of the alarms. 0 for
+    #: a rhythm that has not begun.
+    next: float
+    #: The last job that it has put into its queue, or 0.
+    job: int
+
+
+class Timers(Timed):
+    """Timers by their names. A class that derives from this one has the queues."""
+
+    timers: dict[str, Timer]
+    #: The next date of each timer that has one, in the order of a heap. It may have some that do not count
+    #: any more.
+    dates: list[tuple[float, str]]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.timers, self.dates = {}, []
+
+    @command
+    def every(
+        self, name: str, seconds: Seconds, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5
+    ) -> bool:
+        """Sets a timer with a rhythm. Returns False if it was set in the same way already; then it goes on
+        as it was."""
+        return self._set(name, Timer(queue, data, priority, attempts, seconds, 0.0, None, 0.0, 0))
+
+    @command
+    def at(self, name: str, date: Date, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
+        """Sets a timer that fires once. One whose date is over fires at once, but not a day later: then it
+        may have fired before, and be forgotten."""
+        if date < self.raft.now - DAY_S:
+            return False
+        return self._set(name, Timer(queue, data, priority, attempts, 0.0, date, None, date, 0))
+
+    @command
+    def cron(self, name: str, times: Times, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
+        """Sets a timer with the times of cron."""
+        times = in_order(times)
+        date = next_time(times, self.raft.now, self.raft._format)
+        if date is None:
+            raise Refused(f"the timer {name!r} would never fire: there is no such day", code="never")
+        return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
+
+    @command
+    def cancel_timer(self, name: str) -> bool:
+        """Deletes a timer. Returns whether there was one."""
+        self.alarms.cancel(_EVERY + name)
+        was_set = self.timers.pop(name, None) is not None
+        if self.raft._format >= 2:
+            self._drop_stale_dates()
+        return was_set
+
+    def _drop_stale_dates(self) -> None:
+        """Removes leading dates of cancelled timers, which would keep an idle cluster checking the clock."""
+        while self.dates and self._timer_due_at(*self.dates[0]) is None:
+            heappop(self.dates)
+        if not self.dates:
+            self.alarms.cancel(_DATES)
+
+    def _timer_due_at(self, date: float, name: str) -> Timer | None:
+        timer = self.timers.get(name)
+        return None if timer is None or timer.seconds or timer.next != date else timer
+
+    def _set(self, name: str, timer: Timer) -> bool:
+        old = self.timers.get(name)
+        if old is not None and old[:7] == timer[:7]:
+            return False
+        self.cancel_timer(name)
+        self.timers[name] = timer
+        if timer.seconds:
+            self.alarms.set(_EVERY + name, timer.seconds)
+        else:
+            self._wait_for(name, timer.next)
+        return True
+
+    def _wait_for(self, name: str, date: float) -> None:
+        heappush(self.dates, (date, name))
+        if len(self.dates) > 2 * len(self.timers) + 100:
+            self.dates = [(timer.next, name) for name, timer in self.timers.items() if not timer.seconds]
+            heapify(self.dates)
+        self._look_again()
+
+    def _look_again(self) -> None:
+        """Sets the alarm for the next date."""
+        if self.dates:
+            self.alarms.set_early(_DATES, min(_LOOK, self.dates[0][0] - self.raft.now))
+
+    def on_alarm(self, name: str) -> None:
+        if name == _DATES:
+            # One timer fires for each alarm, which rings at once again if more are due.
+            if self.dates and self.dates[0][0] <= self.raft.now:
+                self._fire_at(*heappop(self.dates))
+            self._look_again()
+        else:
+            self._fire_again(name.removeprefix(_EVERY))
+
+    def _fire_at(self, date: float, name: str) -> None:
+        """Lets a timer with a date fire, if the date still counts."""
+        timer = self._timer_due_at(date, name)
+        if timer is None:
+            return
+        if timer.times is None and timer.job:
+            del self.timers[name]  # it has fired a day ago
+            return
+        now = self.raft.now
+        after = now + DAY_S if timer.times is None else next_time(timer.times, now, self.raft._format)
+        job = self.on_timer(timer)
+        if after is None:
+            del self.timers[name]
+            return
+        self.timers[name] = timer._replace(next=after, job=job)
+        self._wait_for(name, after)
+
+    def _fire_again(self, name: str) -> None:
+        """Lets a timer with a rhythm fire, and begins its next time where the last one has ended."""
+        timer, passed = self.timers[name], self.alarms.passed
+        interval = max(timer.seconds, MIN_INTERVAL_S) if self.raft._format >= 2 else timer.seconds
+        late = max(0.0, passed - timer.next) % interval if timer.next else 0.0
+        after = passed - late + interval
+        self.timers[name] = timer._replace(next=after, job=self.on_timer(timer))
+        self.alarms.set_early(_EVERY + name, after - passed)
+
+    def on_timer(self, timer: Timer) -> int:
+        """Puts a job for the timer into its queue, and returns the number of the job."""
+        raise NotImplementedError
+
+    @query
+    def all_timers(self) -> dict[str, Timer]:
+        return dict(sorted(self.timers.items()))

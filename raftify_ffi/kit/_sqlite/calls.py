@@ -1,0 +1,122 @@
+"""The commands that the tasks of one program send. Those that are sent at the same time go as one
+(`kit/_common/batcher.py`), because most of what a small command costs is the way there.
+
+Each comes to what it would alone:
+- A command is done as a whole, or not at all. So if one of them fails, nothing is done, and each goes by
+  itself.
+- Those that return rows, or ask what the connection did before, go by themselves.
+- `SHARED`, the first statement, fails if the tables would let one command notice another.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Coroutine, Sequence
+from functools import lru_cache
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from ..._client.abandoned_batches import AbandonedBatches
+from ..._client.client import RaftServiceClient
+from ..._errors import Refused
+from ..._ffi.timeouts import Timeout, milliseconds, seconds
+from .._common.batcher import ByName
+from .format import Rows, joined, read_answers
+
+if TYPE_CHECKING:
+    from ..._node.raft import Raft
+
+    Cluster = Raft[Any] | RaftServiceClient
+
+_CHANGES: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
+#: Text with which a statement may return rows, or ask for the last row id or the number of changes. A comment
+#: could hide that.
+_NOTICES: Final = re.compile(r"\bRETURNING\b|(?:last_insert_rowid|changes)[^\w(]*\(\W*\)|--|/\*", re.IGNORECASE)
+
+#: The least and the most commands that go by themselves after some that went together have failed.
+_FEW: Final = 64
+_MANY: Final = 8192
+
+
+class _Sent(msgspec.Struct):
+    """A command of one caller."""
+
+    cluster: Any
+    data: bytes
+    #: The number of its statements.
+    count: int
+    #: The time that is left for it.
+    timeout: Any
+
+
+class SqlCalls:
+    """Sends the commands of one program to one cluster."""
+
+    def __init__(self, abandoned: AbandonedBatches) -> None:
+        #: By the deadline in milliseconds, because a call has one for all.
+        self._shared: ByName[int, _Sent, Sequence[Rows]] = ByName(self._send, abandoned)
+        #: The number of commands that go by themselves before some go together again, and that number after the
+        #: next failure. Where many fail, it would be wasted work to send them together first.
+        self._apart = 0
+        self._after_failure = _FEW
+
+    def run(
+        self, cluster: Cluster, texts: Sequence[str], command: bytes, timeout: Timeout
+    ) -> Coroutine[Any, Any, Sequence[Rows]]:
+        """Runs a command whose statements have these texts. Returns what each of them has returned."""
+        if self._apart or not texts or not all(map(_may_share, texts)):
+            self._apart = max(0, self._apart - 1)
+            return _run_alone(cluster, command, timeout)
+        together = self._shared.of(milliseconds(timeout))
+        return together.ask(_Sent(cluster, command, len(texts), timeout), len(command))
+
+    async def _send(self, _: int, commands: list[_Sent]) -> Sequence[Sequence[Rows]]:
+        cluster, timeout = commands[0].cluster, commands[0].timeout
+        if len(commands) == 1:
+            return [await _run_alone(cluster, commands[0].data, timeout)]
+        begun = time.monotonic()
+        try:
+            answer = await cluster._propose_once(joined([(one.data, one.count) for one in commands]), timeout)
+        except Refused:
+            self._apart = self._after_failure
+            self._after_failure = min(2 * self._after_failure, _MANY)
+            limit = seconds(timeout, default_timeout(cluster))
+            if limit is not None:
+                for one in commands:
+                    one.timeout = max(0.0, begun + limit - time.monotonic())
+            raise
+        self._after_failure = max(self._after_failure // 2, _FEW)
+        rows = read_answers(answer)[1:]
+        if len(rows) == len(commands):
+            return list(zip(rows))
+        left = iter(rows)
+        return [list(islice(left, one.count)) for one in commands]
+
+
+async def _run_alone(cluster: Cluster, command: bytes, timeout: Timeout) -> list[Rows]:
+    return read_answers(await cluster._propose_once(command, timeout))
+
+
+#: The calls of each cluster, by the node or client through which they go. They hold neither.
+_CALLS: Final[WeakKeyDictionary[Any, SqlCalls]] = WeakKeyDictionary()
+
+
+def calls_of(cluster: Cluster) -> SqlCalls:
+    """Returns what all `Database` objects of a node or a client share."""
+    found = _CALLS.get(cluster)
+    return _CALLS.setdefault(cluster, SqlCalls(cluster._abandoned)) if found is None else found
+
+
+def default_timeout(cluster: Cluster) -> float:
+    """Returns the seconds that a call may take if it does not say so."""
+    return 5.0 if isinstance(cluster, RaftServiceClient) else cluster.config.request_timeout
+
+
+@lru_cache(maxsize=1024)
+def _may_share(sql: str) -> bool:
+    """Returns whether a statement does the same whatever other callers' statements stand before it."""
+    return _CHANGES.match(sql) is not None and _NOTICES.search(sql) is None

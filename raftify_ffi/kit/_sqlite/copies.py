@@ -1,0 +1,151 @@
+"""Snapshots of the database.
+
+A snapshot is a copy of the file, made by SQLite's backup interface on a thread, while commands go on. It is
+read in a transaction that was begun when nothing was applied, so it is the state of exactly its index. It is
+checked before the log may be cut.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
+from typing import IO, Final
+
+from ..._util.threads import in_thread
+from .file import DatabaseFile, connect, remove
+from .rules import PLACE
+from .syncs import OpenFile, synced_meanwhile
+
+#: The number of pages that are copied at a time, 16 MB, and the size of a piece of the copy.
+_PAGES: Final = 4096
+_PIECE: Final = 4 << 20
+
+
+def _place_for(path: Path, what: str) -> Path:
+    """Returns the name of a file beside the database."""
+    return path.with_name(f"{path.name}-{what}")
+
+
+def remove_copies(path: Path) -> None:
+    """Removes what a killed program has left."""
+    for what in ("snapshot", "restore"):
+        remove(_place_for(path, what))
+
+
+class GivenUp(Exception):
+    """The snapshot is not wanted any more."""
+
+
+class Copy(AsyncIterator[bytes]):
+    """The pieces of a snapshot. The state is that of the moment at which this object was made."""
+
+    def __init__(self, path: Path) -> None:
+        self._copy = _place_for(path, "snapshot")
+        self._file: IO[bytes] | None = None
+        #: Held while a thread works on the copy.
+        self._in_use = threading.Lock()
+        self._given_up = False
+        self._source = connect(path)
+        try:
+            self._source.execute("BEGIN")
+            # From its first read on it sees this moment, whatever is written meanwhile.
+            self._source.execute(f"SELECT * FROM {PLACE}").fetchall()
+        except BaseException:
+            self._source.close()
+            raise
+
+    def __aiter__(self) -> Copy:
+        return self
+
+    async def __anext__(self) -> bytes:
+        piece = await in_thread(self._next)
+        if not piece:
+            raise StopAsyncIteration
+        return piece
+
+    def _next(self) -> bytes:
+        with self._in_use:
+            if self._given_up:
+                raise GivenUp
+            if self._file is None:
+                self._make()
+                self._file = open(self._copy, "rb")  # noqa: SIM115  (aclose() closes it)
+            return self._file.read(_PIECE)
+
+    def _make(self) -> None:
+        remove(self._copy)
+        with open(self._copy, "wb") as written, contextlib.closing(connect(self._copy)) as copy:
+            copy.execute("PRAGMA synchronous = OFF")
+            copy.execute("PRAGMA journal_mode = OFF")
+            begun = time.monotonic()
+
+            def progress(*_: int) -> None:
+                nonlocal begun
+                if self._given_up:
+                    raise GivenUp
+                # The disk gets the pages bit by bit, and has time for the log in between. Otherwise the
+                # log's next write would wait until all of them are written.
+                os.fsync(written.fileno())
+                time.sleep(min(time.monotonic() - begun, 0.2))
+                begun = time.monotonic()
+
+            try:
+                self._source.backup(copy, pages=_PAGES, progress=progress)
+            finally:
+                self._source.close()
+            check_whole(copy)
+
+    async def aclose(self) -> None:
+        self._given_up = True
+        await in_thread(self._close)
+
+    def _close(self) -> None:
+        with self._in_use:
+            if self._file is not None:
+                self._file.close()
+            self._source.close()
+            remove(self._copy)
+
+
+def check_whole(db: sqlite3.Connection) -> None:
+    """Raises if a copy is damaged. A damaged snapshot would take the place of the log's commands."""
+    # Constraints may have used the functions of commands.
+    db.execute("PRAGMA ignore_check_constraints = ON")
+    found = [text for (text,) in db.execute("PRAGMA quick_check(1)") if "inverted index" not in text]
+    if found not in ([], ["ok"]):
+        raise sqlite3.DatabaseError(f"database disk image is malformed: {found[0]}")
+
+
+def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
+    """Replaces the content of the file with that of a snapshot, in one transaction: other programs may have
+    the file open. Blocks on the disk."""
+    copy = _place_for(file.path, "restore")
+    remove(copy)
+    try:
+        with open(copy, "wb") as received, synced_meanwhile(copy):
+            for piece in pieces:
+                received.write(piece)
+        database, log = OpenFile(file.path), OpenFile(file.path.with_name(f"{file.path.name}-wal"))
+
+        def progress(*_: int) -> None:
+            database.sync()
+            log.sync()
+
+        with contextlib.closing(connect(copy)) as source, file.released():
+            if not file.applied:
+                # The disk gets each page once, and not also for the write-ahead log. SQLite locks the file for so
+                # long, which nobody minds while it is empty. It refuses if another program has begun to read.
+                with contextlib.suppress(sqlite3.OperationalError):
+                    file.db.execute("PRAGMA journal_mode = DELETE").fetchone()
+            source.backup(file.db, pages=_PAGES, progress=progress)
+            file.db.execute("PRAGMA journal_mode = WAL").fetchone()
+            with synced_meanwhile(file.path):
+                file.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+        file.read_place()
+    finally:
+        remove(copy)

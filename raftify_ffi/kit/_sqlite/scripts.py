@@ -1,0 +1,56 @@
+"""SQL scripts, such as the file of a schema."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from typing import Final
+
+from ..._errors import InvalidArgument
+
+#: Strings, quoted names and comments, which may contain semicolons, and then words and other characters. As in SQLite,
+#: one that is not closed extends to the end of the script, so no text is scanned twice.
+_TOKENS: Final = re.compile(
+    r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|--[^\n]*|/\*.*?(?:\*/|\Z)|\ufeff|[^\s;'"`[/-]+|\S""", re.DOTALL
+)
+#: The start of tokens that count as whitespace: comments and the byte order mark.
+_BLANK: Final = ("--", "/*", "\ufeff")
+#: Characters that `sqlite3` cannot pass to SQLite. Surrogates stand for bytes that could not be decoded.
+_INVALID: Final = re.compile(r"[\0\ud800-\udfff]")
+
+
+def statements_of(script: str) -> list[str]:
+    """Returns the statements of a script, without the comments between them."""
+    if not isinstance(script, str):
+        raise InvalidArgument(f"a script is text, and not {script!r}")
+    statements: list[str] = []
+    begin: int | None = None
+    in_trigger = False
+    last_two = "", ""
+    for token in _TOKENS.finditer(script):
+        if token[0].startswith(_BLANK):
+            continue
+        if token[0] != ";":
+            begin = token.start() if begin is None else begin
+        elif begin is not None and (not in_trigger or last_two == (";", "END")):
+            statement = _checked(script, begin, token.end())
+            # Only the body of a trigger contains semicolons, and it ends with `; END;`.
+            in_trigger = not in_trigger and not sqlite3.complete_statement(statement)
+            if not in_trigger:
+                statements.append(statement)
+                begin = None
+        last_two = last_two[1], token[0].upper()
+    if begin is not None:
+        statements.append(_checked(script, begin, len(script)).rstrip())
+    return statements
+
+
+def _checked(script: str, begin: int, end: int) -> str:
+    """Returns a part of the script. Raises `InvalidArgument` if SQLite cannot read it."""
+    if found := _INVALID.search(script, begin, end):
+        line = script.count("\n", 0, found.start()) + 1
+        problem = "contains a NUL character" if found[0] == "\0" else "is not valid UTF-8"
+        raise InvalidArgument(
+            f"line {line} of the SQL script {problem}; save the script as UTF-8, and write binary data as x'…'"
+        )
+    return script[begin:end]
