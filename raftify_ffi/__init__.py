@@ -86,6 +86,7 @@ from ._legacy.messages import (
     Snapshot,
     SnapshotMetadata,
 )
+from ._legacy.old_modules import register as _register_old_modules
 from ._model.config import Config
 from ._model.events import (
     DiskHung,
@@ -121,6 +122,8 @@ from .cli import cli_main
 from .compat import AbstractLogEntry, AbstractStateMachine
 
 __version__ = _version()
+
+_register_old_modules()
 
 if not TYPE_CHECKING:
 

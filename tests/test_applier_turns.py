@@ -9,7 +9,7 @@ import struct
 import pytest
 
 from raftify_ffi._apply import applier as _applier
-from raftify_ffi._apply import scheduler as _turns
+from raftify_ffi._apply import scheduler
 from raftify_ffi._apply.applier import Applier
 from raftify_ffi._bridge.completions import Waiters
 from raftify_ffi._model.store import inspect_store
@@ -85,7 +85,7 @@ async def test_the_loop_gets_its_turns(
     most_seconds: float,
 ) -> None:
     clock = Clock()
-    for module in (_applier, _turns):
+    for module in (_applier, scheduler):
         monkeypatch.setattr(module, "time", clock)
     store = kind(clock)
     applier = Applier(Node(), 1, inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]

@@ -47,7 +47,7 @@ from raftify_ffi import (
 )
 from raftify_ffi._client.blocking import BlockingAt, BlockingClient, BlockingMembers, BlockingWithin
 from raftify_ffi._model.members import MemberChanges
-from raftify_ffi._replicated.part_calls import ClientAt, ClientWithin
+from raftify_ffi._replicated.calls import ClientAt, ClientWithin
 from raftify_ffi.testing import RaftClusters
 
 PATIENCE = 60.0

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftify_ffi._build_ffi import HEADER, HeaderError, declarations
-from raftify_ffi._ffi import library as _library
+from raftify_ffi._ffi import library
 from raftify_ffi._ffi.library import check_library, ffi, lib
 
 SAMPLE = """
@@ -64,7 +64,7 @@ def test_a_header_that_is_not_understood_is_refused(header: str) -> None:
 @pytest.mark.skipif(not HEADER.exists(), reason="installed, without the source tree")
 def test_our_own_header_has_every_function_the_package_calls() -> None:
     text = declarations(HEADER.read_text())
-    package = Path(_library.__file__).parent
+    package = Path(library.__file__).parent
     called = {name for file in package.glob("*.py") for name in re.findall(r"\blib\.(raftify_\w+)", file.read_text())}
     assert len(called) > 20
     assert {name for name in called if name not in text} == set()
@@ -78,4 +78,4 @@ def test_a_library_of_another_version_is_refused() -> None:
             return getattr(lib, name)
 
     with pytest.raises(ImportError, match="ABI version 99"):
-        check_library(ffi, Other(), _library.library_path())
+        check_library(ffi, Other(), library.library_path())

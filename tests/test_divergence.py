@@ -13,7 +13,7 @@ from cluster import leader_of, nodes_in_one_loop, quick_config
 from stores import KeyValue, Rows
 
 from raftify_ffi import Applied, ApplyError, NodeDiverged, Raft, RaftError, StateDiverged
-from raftify_ffi._bridge import open_node as _opening
+from raftify_ffi._bridge import open_node
 from raftify_ffi.cli._status import View
 from raftify_ffi.testing import RaftClusters
 
@@ -72,10 +72,10 @@ async def test_a_member_with_another_python_is_named_before_and_after_it_diverge
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = await raft_cluster(Drifting)
-    wrong, leader, here = cluster.followers[0], cluster.leader.raft, _opening.language()
+    wrong, leader, here = cluster.followers[0], cluster.leader.raft, open_node.language()
     assert leader.status.languages is None and "languages" not in leader.status.to_dict()
     with monkeypatch.context() as patched:
-        patched.setattr(_opening, "language", lambda: "Python 3.99")
+        patched.setattr(open_node, "language", lambda: "Python 3.99")
         await wrong.restart()
     while not (languages := leader.status.languages):
         await asyncio.sleep(0.02)

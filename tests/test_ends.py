@@ -33,11 +33,11 @@ from raftify_ffi import (
     Status,
 )
 from raftify_ffi._bridge import bridge as _bridge
-from raftify_ffi._bridge import registry as _bridges
+from raftify_ffi._bridge import registry
 from raftify_ffi._ffi.library import lib
 from raftify_ffi._ffi.pointer import Pointer
 from raftify_ffi._model.events import EventStream
-from raftify_ffi._node import lifecycle as _running
+from raftify_ffi._node import lifecycle
 
 #: A time longer than anything here takes.
 SOON = 20.0
@@ -242,20 +242,20 @@ async def test_a_node_may_start_while_the_last_one_of_the_loop_ends(
     await starts[0]
     await coming.wait_for(leader=True)
     await coming.close()
-    assert not _bridges._bridges
+    assert not registry._bridges
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_nothing_is_freed_before_a_start_call_is_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     inside, go = threading.Event(), threading.Event()
-    opening = _running.Opening._open
+    opening = lifecycle.Opening._open
 
     def slow(self: Any) -> Any:
         inside.set()
         assert go.wait(SOON)
         return opening(self)
 
-    monkeypatch.setattr(_running.Opening, "_open", slow)
+    monkeypatch.setattr(lifecycle.Opening, "_open", slow)
     free, freed = lib.raftify_runtime_free, threading.Event()
 
     class Library:

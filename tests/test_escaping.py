@@ -12,7 +12,7 @@ import pytest
 from rich.text import Text
 
 from raftify_ffi import kit
-from raftify_ffi._ffi import logs as _log
+from raftify_ffi._ffi import logs
 from raftify_ffi.cli import _render
 from raftify_ffi.cli._app import execute
 from raftify_ffi.testing import RaftClusters
@@ -94,6 +94,6 @@ def test_a_logger_of_the_application_escapes_only_the_records_of_the_node(caplog
     plain, own = Plain(), logging.getLogger("test_escaping")
     with caplog.at_level(logging.INFO):
         for logger in (None, own, plain):
-            _log.hand_over(record, _log.loggers_of(logger))
+            logs.hand_over(record, logs.loggers_of(logger))
         own.info("two\nlines")
     assert [*plain, *caplog.messages] == [ESCAPED, ESCAPED, ESCAPED, "two\nlines"]

@@ -16,9 +16,9 @@ from processes import Process
 
 from raftify_ffi import kit
 from raftify_ffi.kit import Shared, SharedState
-from raftify_ffi.kit._common import releases as _releases
-from raftify_ffi.kit._leases import keeper as _keeper
-from raftify_ffi.kit._queues import handles as _queue_handles
+from raftify_ffi.kit._common import releases
+from raftify_ffi.kit._leases import keeper
+from raftify_ffi.kit._queues import handles
 from raftify_ffi.testing import Cluster, RaftClusters
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
@@ -28,9 +28,9 @@ PATIENCE = 60.0
 PROGRAM = """
 import contextlib, signal, sys, threading
 from raftify_ffi import kit
-from raftify_ffi.kit import _keeper, _releases
+from raftify_ffi.kit import keeper, releases
 
-_releases._LAST, _keeper.SOON = 60.0, 0.0
+releases._LAST, keeper.SOON = 60.0, 0.0
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 shared = kit.connect_blocking(*sys.argv[2:])
 with contextlib.ExitStack() as stack:
@@ -69,7 +69,7 @@ async def nothing_is_held(cluster: Cluster[Any]) -> bool:
 async def test_a_program_that_ends_keeps_nothing(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch, what: str, leader: str
 ) -> None:
-    monkeypatch.setattr(_releases, "_LAST", PATIENCE)
+    monkeypatch.setattr(releases, "_LAST", PATIENCE)
     cluster = await raft_cluster(SharedState, nodes=3)
     begun = asyncio.Event()
 
@@ -82,8 +82,8 @@ async def test_a_program_that_ends_keeps_nothing(
         holder = asyncio.create_task(HELD[what](shared, body))
         await begun.wait()
         if leader == "is lost":
-            monkeypatch.setattr(_keeper, "SOON", 0.0)
-            monkeypatch.setattr(_queue_handles, "SOON", 0.0)
+            monkeypatch.setattr(keeper, "SOON", 0.0)
+            monkeypatch.setattr(handles, "SOON", 0.0)
             await cluster.leader.kill()
         holder.cancel()
         await asyncio.sleep(0)  # as after Ctrl-C: the holder has begun to end, and the program goes on
@@ -93,7 +93,7 @@ async def test_a_program_that_ends_keeps_nothing(
 async def test_a_job_is_done_also_if_its_worker_is_cancelled_while_it_says_so(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_releases, "_LAST", PATIENCE)
+    monkeypatch.setattr(releases, "_LAST", PATIENCE)
     cluster = await raft_cluster(SharedState, nodes=3)
     begun, ends, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
     async with kit.connect(*cluster.addrs.values()) as shared:
@@ -137,9 +137,9 @@ async def test_a_program_with_threads_that_is_interrupted_when_the_leader_is_los
 WAITING = """
 import sys, threading
 from raftify_ffi import kit
-from raftify_ffi.kit import _releases
+from raftify_ffi.kit import releases
 
-_releases._LAST = 60.0
+releases._LAST = 60.0
 
 
 def wait(shared, daemon):
@@ -180,7 +180,7 @@ async def test_the_end_does_not_wait_for_what_goes_on(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The body of a lock may last longer than the connection, and nobody knows for how long."""
-    monkeypatch.setattr(_releases, "_LAST", 3600.0)
+    monkeypatch.setattr(releases, "_LAST", 3600.0)
     cluster = await raft_cluster(SharedState, nodes=1)
     async with AsyncExitStack() as stack:
         shared = kit.on(cluster[1].raft)

@@ -8,8 +8,8 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 from raftify_ffi import InvalidArgument, NoLeader, RaftServiceClient, RaftTimeout, Refused, Timed, kit
+from raftify_ffi._replicated.calls import Path, beginning_of
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.part_calls import Path, beginning_of
 from raftify_ffi._replicated.replicated import signature_of
 from raftify_ffi.kit import Queues, SharedState
 

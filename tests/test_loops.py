@@ -21,7 +21,7 @@ from stores import KeyValue
 import raftify_ffi
 from raftify_ffi import Raft, Role
 from raftify_ffi._bridge import bridge as _bridge
-from raftify_ffi._bridge import registry as _bridges
+from raftify_ffi._bridge import registry
 from raftify_ffi._util import threads as _threads
 
 TESTS = Path(__file__).resolve().parent
@@ -76,14 +76,14 @@ def test_nothing_is_left_after_the_last_close(tmp_path: Path) -> None:
     done = run_program(
         tmp_path,
         """
-from raftify_ffi import _bridges
+from raftify_ffi import registry
 
 async def main():
     async with build() as raft:
         await raft.propose(b"a=1")
 
 def left():
-    assert not _bridges._bridges
+    assert not registry._bridges
     links = Path("/proc/self/fd")
     while True:
         open_files = [os.readlink(link) for link in links.iterdir() if link.exists()] if links.exists() else []
@@ -117,7 +117,7 @@ def test_a_loop_that_ends_under_its_node_closes_it(tmp_path: Path) -> None:
     with pytest.warns(ResourceWarning, match="loop ended"):
         asyncio.run(body())
     assert rafts[0].is_finished()
-    assert not _bridges._bridges
+    assert not registry._bridges
 
     async def again() -> None:
         async with one_node(tmp_path, KeyValue()) as raft:
@@ -163,7 +163,7 @@ def test_a_loop_that_ends_while_the_last_thing_is_freed_leaves_nobody_waiting(
     closing = loop.create_task(raft.close())
 
     async def taken_down() -> None:
-        while _bridges._bridges:
+        while registry._bridges:
             await asyncio.sleep(0.01)
 
     loop.run_until_complete(taken_down())

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import PresentState, Role
-from raftify_ffi._bridge import completions as _waiters
+from raftify_ffi._bridge import completions
 from raftify_ffi._bridge.completions import TOKENS, Batch, Waiters
 from raftify_ffi._model import events as _events
 from raftify_ffi._model.events import EventHub, EventStream, LeaderChanged
@@ -24,7 +24,7 @@ from raftify_ffi._util import latch as _latch
 from raftify_ffi._util.latch import Latch
 
 #: The modules that have the locks.
-FILES = {module.__file__ for module in (_events, _latch, _waiters)}
+FILES = {module.__file__ for module in (_events, _latch, completions)}
 ENOUGH = 20.0
 
 

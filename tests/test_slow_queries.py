@@ -15,7 +15,7 @@ import pytest
 from cluster import leader_of, nodes_in_one_loop, one_node
 
 from raftify_ffi import Raft, RaftServiceClient, RaftTimeout, Refused, Replicated, command, connect_blocking, query
-from raftify_ffi._apply import query_threads as _query_threads
+from raftify_ffi._apply import query_threads
 from raftify_ffi._apply.query_threads import ADVICE
 
 PATIENCE = 60.0
@@ -146,7 +146,7 @@ async def test_a_query_holds_up_the_event_loop_no_more_than_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, seconds in (("_QUICK", PATIENCE), ("_SOON", PATIENCE), ("_HELD", 0.0)):
-        monkeypatch.setattr(_query_threads, name, seconds)
+        monkeypatch.setattr(query_threads, name, seconds)
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
         for caller in (raft, client):
             places = [await caller.call(Purse.thread) for _ in range(5)]
@@ -229,6 +229,6 @@ async def test_queries_are_answered_where_the_system_starts_no_more_threads(
 
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
         await client.status()
-        monkeypatch.setattr(_query_threads, "start_daemon", none_left)
+        monkeypatch.setattr(query_threads, "start_daemon", none_left)
         for caller in (raft, client):
             assert await asyncio.gather(*(caller.call(Purse.plus, number) for number in range(9))) == list(range(9))

@@ -19,10 +19,8 @@ from sqlite_store import TIME, Alone, applied, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
 from raftify_ffi._apply.faults import is_of_this_node
-from raftify_ffi.kit._sqlite import Rows, SqliteStore
-from raftify_ffi.kit._sqlite import commands as _commands
+from raftify_ffi.kit._sqlite import Rows, SqliteStore, commands, queries
 from raftify_ffi.kit._sqlite import copies as _copies
-from raftify_ffi.kit._sqlite import queries as _queries
 from raftify_ffi.kit._sqlite.format import read_command, read_rows, write_command, write_query
 from raftify_ffi.kit._sqlite.scripts import statements_of
 from raftify_ffi.kit._sqlite.statements import Statements
@@ -100,8 +98,8 @@ async def test_a_command_comes_to_the_same_in_a_batch_alone_after_a_restart_and_
             restarted += texts(await db.run(one))
             rows = db.rows()
     assert (restarted, rows) == together
-    monkeypatch.setattr(_commands, "_LOOK", 1)
-    monkeypatch.setattr(_commands, "_LONG", -1.0)
+    monkeypatch.setattr(commands, "_LOOK", 1)
+    monkeypatch.setattr(commands, "_LONG", -1.0)
     async with opened(tmp_path / "thread.db") as db:
         assert (texts(await db.run(*STORY)), db.rows()) == together
 
@@ -366,13 +364,13 @@ async def test_a_query_that_has_held_the_event_loop_runs_on_threads_until_it_was
         assert read_rows(await answer if on_thread else answer) == [("a",)]
         return on_thread
 
-    monkeypatch.setattr(_queries, "_QUICK", 1000.0)
+    monkeypatch.setattr(queries, "_QUICK", 1000.0)
     assert not await ran_on_a_thread()
-    monkeypatch.setattr(_queries, "_QUICK", -1.0)
-    monkeypatch.setattr(_queries, "_AWAY", float("inf"))
+    monkeypatch.setattr(queries, "_QUICK", -1.0)
+    monkeypatch.setattr(queries, "_AWAY", float("inf"))
     # An answer that is there already is given, however late it is.
     assert not await ran_on_a_thread()
-    monkeypatch.setattr(_queries, "_QUICK", 1000.0)
+    monkeypatch.setattr(queries, "_QUICK", 1000.0)
     assert await ran_on_a_thread() and await ran_on_a_thread(), "it may be as long again with these parameters"
     for sql in db.store._opened.queries._long:
         db.store._opened.queries._long[sql] = 0.0
@@ -417,8 +415,8 @@ async def test_queries_read_virtual_tables_and_say_which_statements_would_change
 
 
 async def test_a_command_that_never_ends_is_refused(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_commands, "MOST_STEPS", 3)
-    monkeypatch.setattr(_commands, "_STEPS", 50_000)
+    monkeypatch.setattr(commands, "MOST_STEPS", 3)
+    monkeypatch.setattr(commands, "_STEPS", 50_000)
     await db.run("CREATE TABLE t (v)")
     never = "INSERT INTO t WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT x FROM n"
     outcomes = await db.run("INSERT INTO t VALUES (1)", never, "INSERT INTO t VALUES (2)", "SELECT v FROM t")
@@ -645,7 +643,7 @@ async def test_other_bytes_are_refused_commands(db: Alone, command: bytes) -> No
 
 
 async def test_a_long_command_leaves_the_event_loop_free(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_commands, "_LONG", 0.001)
+    monkeypatch.setattr(commands, "_LONG", 0.001)
     loops = 0
 
     async def count() -> None:
@@ -663,17 +661,17 @@ async def test_a_long_command_leaves_the_event_loop_free(db: Alone, monkeypatch:
 
 async def test_what_frees_many_pages_at_once_runs_on_a_thread(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
     on_thread: list[Any] = []
-    run_long = _commands.Commands._run_long
+    run_long = commands.Commands._run_long
 
     def noted(self: Any, command: Any, outcomes: Any) -> None:
         on_thread.extend(text for text, *_ in read_command(command[0]))
         run_long(self, command, outcomes)
 
-    monkeypatch.setattr(_commands.Commands, "_run_long", noted)
+    monkeypatch.setattr(commands.Commands, "_run_long", noted)
     small = ["CREATE TABLE t (v)", "INSERT INTO t VALUES (1), (2)", "DELETE FROM t", "DROP TABLE t"]
     assert await db.run(*small) == [[]] * 4
     assert not on_thread
-    monkeypatch.setattr(_commands, "_PAGES", 0)
+    monkeypatch.setattr(commands, "_PAGES", 0)
     few = "DELETE FROM t WHERE v = 1"
     assert await db.run(*small[:2], few, "DELETE FROM t", "SELECT count(*) FROM t", "DROP TABLE t") == [
         *[[]] * 4,
@@ -733,8 +731,8 @@ async def test_many_rows_come_to_what_they_would_one_by_one(
             monkeypatch.setattr(Statements, "apart", property(lambda _: True, lambda *_: None), raising=False)
         elif mode == "thread":
             monkeypatch.undo()
-            monkeypatch.setattr(_commands, "_LOOK", 1)
-            monkeypatch.setattr(_commands, "_LONG", -1.0)
+            monkeypatch.setattr(commands, "_LOOK", 1)
+            monkeypatch.setattr(commands, "_LONG", -1.0)
         async with opened(tmp_path / f"{mode}.db") as db:
             await db.run(*tables)
             batch = []

@@ -29,7 +29,7 @@ from raftify_ffi import (
     connect_blocking,
 )
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import commands as _commands
+from raftify_ffi.kit._sqlite import commands
 from raftify_ffi.testing import RaftClusters
 
 # It is reached only if something is wrong: a busy machine takes a minute to start a program.
@@ -174,19 +174,19 @@ async def test_stale_queries_are_answered_while_a_command_takes_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, may_end = asyncio.Event(), threading.Event()
-    loop, run_long = asyncio.get_running_loop(), _commands.Commands._run_long
+    loop, run_long = asyncio.get_running_loop(), commands.Commands._run_long
 
     def slowly(self: Any, *arguments: Any) -> None:
         loop.call_soon_threadsafe(begun.set)
         may_end.wait(PATIENCE)
         run_long(self, *arguments)
 
-    monkeypatch.setattr(_commands.Commands, "_run_long", slowly)
+    monkeypatch.setattr(commands.Commands, "_run_long", slowly)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         db = SqliteStore.on(raft)
         await db.execute("CREATE TABLE t (v)")
-        monkeypatch.setattr(_commands, "_LONG", -1.0)
-        monkeypatch.setattr(_commands, "_LOOK", 1)
+        monkeypatch.setattr(commands, "_LONG", -1.0)
+        monkeypatch.setattr(commands, "_LOOK", 1)
         raft.store._opened.commands._db.set_progress_handler(raft.store._opened.commands._look_at_clock, 1)
         inserting = asyncio.create_task(db.execute("INSERT INTO t VALUES (1)"))
         await begun.wait()

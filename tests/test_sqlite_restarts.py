@@ -19,7 +19,7 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite import commands as _commands
-from raftify_ffi.kit._sqlite import rules as _rules
+from raftify_ffi.kit._sqlite import rules
 from raftify_ffi.kit._sqlite.format import joined, write_command, write_statement
 from raftify_ffi.testing import RaftClusters
 
@@ -239,7 +239,7 @@ async def test_shared_writes_of_older_clients_replay_as_they_were_acknowledged(t
 async def test_the_last_row_id_is_rejected_however_long_a_statement_has_been_prepared(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_rules, "_KEPT", 4)
+    monkeypatch.setattr(rules, "_KEPT", 4)
     move = "UPDATE t SET id = ? WHERE id = ?"
     async with opened(tmp_path / "data.db") as db:
         await db.run("CREATE TABLE t (id INTEGER PRIMARY KEY)")

@@ -15,7 +15,7 @@ from cluster import free_addrs, one_node, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Closed, Raft, RaftError, RaftServiceClient, RaftTimeout
-from raftify_ffi._bridge import registry as _bridges
+from raftify_ffi._bridge import registry
 
 Calls = dict[str, Callable[[Raft[Any]], Coroutine[Any, Any, Any]]]
 
@@ -140,7 +140,7 @@ async def test_a_client_keeps_its_deadlines_where_its_own_loop_does_not_run(tmp_
             made.run_until_complete(client.status())
             asyncio.run(elsewhere(client))
             made.run_until_complete(client.close())
-            assert made not in _bridges._bridges
+            assert made not in registry._bridges
             made.close()
 
         await asyncio.to_thread(both)
@@ -160,7 +160,7 @@ def test_a_node_is_closed_and_its_directory_free_also_where_its_loop_does_not_ru
 
     asyncio.run(elsewhere())
     loop.run_until_complete(raft.close())
-    assert loop not in _bridges._bridges
+    assert loop not in registry._bridges
 
 
 @pytest.mark.hangs_after(30)

@@ -13,7 +13,7 @@ from .._errors import RaftError
 from .._ffi.pointer import Pointer
 from .._model.store import StoreMethods
 from .._model.store_requests import RestoreRequest, SnapshotRequest
-from . import snapshot_io as _snapshots
+from . import snapshot_io
 from .replies import Answers, text_of
 from .scheduler import Turns
 
@@ -40,7 +40,7 @@ class Snapshotter:
         try:
             if self._methods.reached is not None:
                 self._methods.reached(request.at)
-            chunks = _snapshots.captured(await self._turns.call(self._methods.snapshot))
+            chunks = snapshot_io.captured(await self._turns.call(self._methods.snapshot))
         except BaseException as error:
             self._done(request, error)
             if isinstance(error, Exception) or _is_of_the_store(error):
@@ -50,13 +50,13 @@ class Snapshotter:
         self._writing.add(writing)
         writing.add_done_callback(self._writing.discard)
 
-    async def _write(self, request: SnapshotRequest, chunks: _snapshots.Chunks) -> None:
+    async def _write(self, request: SnapshotRequest, chunks: snapshot_io.Chunks) -> None:
         error: BaseException | None = None
         try:
             try:
-                await _snapshots.write(self._node, request.request, chunks)
+                await snapshot_io.write(self._node, request.request, chunks)
             finally:
-                await _snapshots.close(chunks)
+                await snapshot_io.close(chunks)
         except BaseException as raised:
             error = raised
         try:
@@ -82,9 +82,9 @@ class Snapshotter:
         """Replaces the state of the store. Raises what the store does."""
         methods, call = self._methods, self._turns.call
         if methods.restore_chunks is not None:
-            await call(methods.restore_chunks, _snapshots.Reader(self._node, request.request))
+            await call(methods.restore_chunks, snapshot_io.Reader(self._node, request.request))
         else:
-            await call(methods.restore, await _snapshots.read_all(self._node, request.request))
+            await call(methods.restore, await snapshot_io.read_all(self._node, request.request))
         if methods.reached is not None:
             methods.reached(request.at)
 

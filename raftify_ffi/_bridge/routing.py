@@ -12,7 +12,7 @@ import itertools
 from typing import Final, Protocol
 
 from .._errors import RaftError, error_from_json
-from .._ffi import logs as _log
+from .._ffi import logs
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
 
@@ -57,7 +57,7 @@ class Sources:
             elif self._starting:
                 self._unclaimed.setdefault(source, []).append(record)
             elif kind == _LOG:
-                _log.hand_over(record[3])
+                logs.hand_over(record[3])
         except Exception as error:
             # A record that cannot be handled must not hold up the others.
             self._loop.call_exception_handler({"message": "raftify: a record could not be handled", "exception": error})

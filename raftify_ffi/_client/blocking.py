@@ -26,8 +26,8 @@ from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
 from .._model.watch import Watch
+from .._replicated.calls import Path
 from .._replicated.methods import Method, P, Query, R, R_co, S
-from .._replicated.part_calls import Path
 from .._replicated.query_calls import question_of
 from .client import RaftServiceClient
 from .loop_thread import LoopThread, closed

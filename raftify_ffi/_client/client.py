@@ -36,8 +36,8 @@ from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig, checked_tls
 from .._model.watch import Question, Watch, answer_to
+from .._replicated.calls import ClientAt, ClientWithin, Path
 from .._replicated.methods import Method, P, Query, R, S
-from .._replicated.part_calls import ClientAt, ClientWithin, Path
 from .._replicated.part_paths import Recent
 from .._replicated.query_calls import late_query, question_of
 from .._telemetry.tracing import trace_proposals

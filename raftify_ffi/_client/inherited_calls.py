@@ -14,11 +14,11 @@ from msgspec import msgpack
 
 from .._errors import RaftError, Refused
 from .._model.watch import Plain, answer_to
-from .._node.call import call_client
+from .._replicated.calls import Path
 from .._replicated.description import Description, describe_method
 from .._replicated.methods import Command, Method
-from .._replicated.part_calls import Path, call_client_at
 from .._replicated.replicated import LIBRARY, signature_of
+from .call import call_client, call_client_at
 
 if TYPE_CHECKING:
     from .client import RaftServiceClient

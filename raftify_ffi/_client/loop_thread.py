@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from .._bridge import registry as _bridges  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
+from .._bridge import registry  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
 from .._errors import Closed
 from .._util.latch import Latch
 from .._util.threads import EXIT_TIMEOUT, start_daemon, tell

@@ -6,13 +6,10 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from .._errors import InvalidArgument, InvalidConfig
-from .._util import introspect as _introspect
-
-if TYPE_CHECKING:
-    from .._replicated.watch_index import Watched
+from .._util import introspect
 
 Buffer = bytes | bytearray | memoryview
 #: The values that `apply` may return.
@@ -134,6 +131,14 @@ class StateMachine(Protocol):
         """Replaces the state with that of a snapshot."""
 
 
+class WatchIndex(Protocol):
+    """Tracks which watched queries a batch of commands may have changed."""
+
+    def add(self, token: int, data: bytes) -> None: ...
+
+    def changed_by(self, commands: int) -> bytes | None: ...
+
+
 class StoreMethods(NamedTuple):
     """The methods of a store, looked up once."""
 
@@ -157,7 +162,7 @@ class StoreMethods(NamedTuple):
     #: it calls once it needs the state no more.
     query_on_thread: bool = False
     #: The queries that callers watch. None if the store cannot say which of their answers a command changes.
-    watched: Watched | None = None
+    watched: WatchIndex | None = None
     #: The newest library format that the store supports. It must support all older ones too.
     format: int = 1
     #: Whether the node may raise the format of an existing cluster from the start. If not, the store
@@ -212,7 +217,7 @@ def _query_of(store: object) -> Callable[..., Any] | None:
     if not callable(method):
         return None
     try:
-        signature = _introspect.signature(method)
+        signature = introspect.signature(method)
         signature.bind(b"")
     except TypeError:
         return None
@@ -243,7 +248,7 @@ def takes_applied(apply: Callable[..., Any]) -> bool:
     """Returns whether `apply` has a second positional parameter. `*args` does not count: a wrapper
     with `*args` would be given an argument that the wrapped function does not expect."""
     try:
-        parameters = _introspect.signature(apply).parameters.values()
+        parameters = introspect.signature(apply).parameters.values()
     except (TypeError, ValueError):
         return False
     positional = [p for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
@@ -257,7 +262,7 @@ def _check_call(store: object, name: str, method: Callable[..., Any] | None, arg
     if method is None:
         return
     try:
-        signature = _introspect.signature(method)
+        signature = introspect.signature(method)
     except (TypeError, ValueError):
         return  # a function written in C may have no signature to check
     try:

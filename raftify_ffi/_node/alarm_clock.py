@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 from .._errors import ApplyError, Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
 from .._ffi.logs import raft_log
 from .._ffi.timeouts import DEFAULT
+from .._replicated.calls import Path, beginning_of
 from .._replicated.formats import prefix_for
 from .._replicated.machine import Machine
-from .._replicated.part_calls import Path, beginning_of
 from .._replicated.replicated import signature_of
 from .._replicated.timed import Timed, alarms_at
 from .._util.cancel_scope import within_seconds

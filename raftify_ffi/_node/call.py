@@ -1,60 +1,25 @@
-"""`call`: a command or a query of a `Replicated` class, from a member or from a client."""
+"""Runs a command or a query of a `Replicated` class on a member."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from .._apply.query_threads import ADVICE, Work
 from .._errors import InvalidArgument, RaftTimeout, Refused
 from .._ffi.timeouts import Timeout, seconds
+from .._replicated.calls import Path, check_method, with_active_version
 from .._replicated.machine import Machine
-from .._replicated.methods import Command, Method, P, Query, R
-from .._replicated.part_calls import Path
+from .._replicated.methods import Command, Method, Query
 from .._replicated.part_paths import PartMethod
-from .._replicated.replicated import Interface, Replicated, interface_of, signature_of, versions_of
+from .._replicated.replicated import signature_of
 from .._replicated.signature import Signature
 from .._replicated.versions import refused
 
 if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
     from .raft import Raft
-
-S = TypeVar("S")
-
-#: The seconds between two tries of a client while the cluster is being founded.
-_AGAIN: Final = 0.05
-
-
-class Within(Generic[S]):
-    """Calls with a deadline: `raft.within(2.0).call(…)`."""
-
-    __slots__ = ("_call",)
-
-    def __init__(
-        self, call: Callable[[Method[Any, Any, Any], tuple[Any, ...], dict[str, Any]], Awaitable[Any]]
-    ) -> None:
-        self._call = call
-
-    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return await self._call(method, args, kwargs)  # type: ignore[no-any-return]
-
-
-def _check_method(method: object, of: str) -> None:
-    if not isinstance(method, Method):
-        name = method if isinstance(method, str) else getattr(method, "__name__", "")
-        full = getattr(method, "__qualname__", "")
-        one = full if full.count(".") == 1 else f"{of}{name or '…'}"
-        raise InvalidArgument(
-            f"call({method!r}): give it a method of the class, {one}, that is marked with @command or @query"
-        )
-
-
-def machine_of(store: object) -> Machine | None:
-    return Machine(store) if isinstance(store, Replicated) else None
 
 
 def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature, bytes | None]:
@@ -62,7 +27,7 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
     (None for a query). Callers may name the method of any version that this program knows."""
     interface = machine.interface
     kinds = {one.cls for one in machine.interfaces.values()}
-    _check_method(method, f"{interface.cls.__name__}.")
+    check_method(method, f"{interface.cls.__name__}.")
     if method.owner is None or not any(issubclass(kind, method.owner) for kind in kinds):
         places = [part for part in interface.parts.values() if method.owner and issubclass(part.cls, method.owner)]
         hint = f"; {places[0].where} is {places[0].text}: raft.at({places[0].attribute!r}, …).call(…)" if places else ""
@@ -85,16 +50,6 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
         ).of_the_library()
     machine.called[method] = signature, beginning
     return signature, beginning
-
-
-def _in_force(error: InvalidArgument, interface: Interface, newest: int) -> InvalidArgument:
-    """Returns the error for wrong arguments. It names the version in force if the program has a newer one,
-    which may take them."""
-    if interface.version == newest:
-        return error
-    return InvalidArgument(
-        f"{error}; this is version {interface.version} of {interface.name}, which is in force, and not version {newest}"
-    )
 
 
 async def call_member(
@@ -129,7 +84,7 @@ async def call_member(
         try:
             data = signature.write(arguments, named)
         except InvalidArgument as error:
-            raise _in_force(error, interface, max(machine.interfaces)) from None
+            raise with_active_version(error, interface, max(machine.interfaces)) from None
         if beginning is None:
             ask = partial(machine.ask, interface, signature, data)
             answer = await _ask(raft, ask, (signature.where, data), timeout)
@@ -174,53 +129,3 @@ async def _ask(raft: Raft[Any], ask: Work, key: tuple[str, bytes], timeout: Time
         return await answer  # type: ignore[no-any-return]
     finally:
         timer.cancel()
-
-
-async def call_client(
-    client: RaftServiceClient,
-    method: Method[Any, Any, Any],
-    arguments: tuple[Any, ...],
-    named: dict[str, Any],
-    limit: float | None,
-) -> Any:
-    """Calls a command from a client. It is sent again while the cluster has no first state, and in
-    another version if the cluster refuses this one: in both cases it was certainly not done."""
-    _check_method(method, "Accounts.")
-    if not isinstance(method, Command):
-        raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
-    signature_of(method)  # raises for a method outside of a class
-    assert method.owner is not None
-    interfaces, newest = versions_of(method.owner), interface_of(method.owner)
-    interface = interfaces.get(client._versions.get(newest.name, newest.version), newest)
-    begun = time.monotonic()
-    #: Whether the cluster has said during this call which version is in force.
-    told = False
-    while True:
-        # The cluster may have gone on since it was heard of. So a call that the older version does
-        # not take is sent in the newest one, and the cluster says which version is in force.
-        if method.name not in interface.commands:
-            interface = newest
-        signature = interface.commands[method.name]
-        try:
-            written = signature.write(arguments, named)
-        except InvalidArgument as error:
-            if interface is newest or told:
-                raise _in_force(error, interface, newest.version) from None
-            interface = newest
-            continue
-        data = interface.beginning(method.name) + written
-        left = None if limit is None else max(0.0, begun + limit - time.monotonic())
-        try:
-            return signature.result(await client._propose_once(data, left))
-        except Refused as error:
-            if error.code == "raftify.version" and isinstance(error.data, dict):
-                in_force = error.data.get("version")
-                other = interfaces.get(in_force) if isinstance(in_force, int) else None
-                if other is None or other is interface or method.name not in other.commands:
-                    raise
-                client._versions[newest.name] = other.version
-                interface, told = other, True
-                continue
-            if not error.retryable or (left is not None and left <= _AGAIN):
-                raise
-        await asyncio.sleep(_AGAIN)

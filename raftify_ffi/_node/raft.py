@@ -38,13 +38,14 @@ from .._model.store import Buffer, command_bytes, inspect_store
 from .._model.ticket import ClusterJoinTicket, checked_tickets
 from .._model.tls import TlsConfig
 from .._model.watch import Question, Watch
+from .._replicated.calls import NodeAt, Path, Within
+from .._replicated.machine import machine_of
 from .._replicated.methods import Method, P, Query, R
-from .._replicated.part_calls import NodeAt, Path
 from .._replicated.query_calls import question_of
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import within_seconds
-from .call import Within, call_member, machine_of
+from .call import call_member
 from .initial_state import first_state
 from .leadership import Leadership
 from .lifecycle import RunningNode

@@ -12,7 +12,7 @@
 - `snapshot.py`: the state as bytes. `snapshot_chunks.py`: its rows. `snapshot_loader.py`: the fields while rows are read.
 - `timed.py`: alarms. `_node/alarm_clock.py`: the time that the leader tells them.
 - `_node/initial_state.py`: the first state. `_node/rollout.py`: the first state and the snapshot that a node sees to itself.
-- `_node/call.py`: the calls of members and clients. `part_calls.py`: those of parts.
+- `_node/call.py`: the calls of members and clients. `calls.py`: those of parts.
 - `_client/inherited_calls.py`: a client's calls through a base class.
 """
 

@@ -489,3 +489,7 @@ def _is_call(entry: bytes) -> bool:
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return False
     return True
+
+
+def machine_of(store: object) -> Machine | None:
+    return Machine(store) if isinstance(store, Replicated) else None

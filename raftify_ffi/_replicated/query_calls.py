@@ -11,8 +11,8 @@ from .._apply.query_threads import ADVICE
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
 from .._model.store import command_bytes
 from .._model.watch import Plain, Question
+from .calls import Path, beginning_of
 from .methods import Command, Query
-from .part_calls import Path, beginning_of
 from .replicated import interface_of, signature_of, versions_of
 from .signature import Signature
 

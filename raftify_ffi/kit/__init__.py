@@ -11,21 +11,20 @@ from __future__ import annotations
 from ._blocking_shared import BlockingShared, connect_blocking
 from ._common.errors import LeaseLost, NotAcquired, QueueEmpty
 from ._connect import Shared, connect
-from ._counters import Counters
+from ._counters import Counter, Counters
 from ._dicts.handles import BeginAgain, Dict, Transaction
 from ._dicts.state import Dicts
 from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
 from ._leases.partition import Partition
 from ._leases.state import Leases
-from ._limiters import Limits
+from ._limiters import Limiter, Limits
 from ._on import on
 from ._queues.handles import Queue
 from ._queues.jobs import Job
 from ._queues.state import Queues
 from ._queues.timer_handles import Timers
-from ._sets import Sets
+from ._sets import Set, Sets
 from ._shared import SharedState
-from ._small_handles import Counter, Limiter, Set
 from ._sqlite import BlockingDatabase, Database, Rows, SqliteStore
 
 __all__ = [

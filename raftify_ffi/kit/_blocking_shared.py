@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from copy import copy
+from functools import partial
 from types import TracebackType
 
 from .._client.blocking import BlockingClient
@@ -10,8 +11,9 @@ from .._client.blocking import connect_blocking as connect_client
 from .._model.tls import TlsConfig
 from ._common.runner import Runner
 from ._common.values import Span
-from ._connect import Paths
-from ._dicts.blocking import BlockingCounter, BlockingDict, BlockingLimiter, BlockingSet
+from ._connect import Paths, Shared
+from ._counters import BlockingCounter
+from ._dicts.blocking import BlockingDict
 from ._leases.blocking import (
     BlockingBarrier,
     BlockingElection,
@@ -21,7 +23,9 @@ from ._leases.blocking import (
 )
 from ._leases.handles import TTL, Lease
 from ._leases.state import Claimant
+from ._limiters import BlockingLimiter
 from ._queues.blocking import BlockingQueue, BlockingTimers
+from ._sets import BlockingSet
 
 
 class BlockingShared:
@@ -34,7 +38,7 @@ class BlockingShared:
 
     def __init__(self, client: BlockingClient, parts: Paths) -> None:
         self._client = client
-        self._runner = Runner(client, parts)
+        self._runner = Runner(client, partial(Shared, parts=parts))
 
     def within(self, timeout: float | None) -> BlockingShared:
         """Returns the same with a deadline for each call, as `Shared.within` does:

@@ -16,17 +16,19 @@ from .._replicated.replicated import layout_of
 from ._common.part import Place, bounded
 from ._common.releases import Releases
 from ._common.values import Span, text_of
+from ._counters import Counter
 from ._dicts.calls import DictCalls
 from ._dicts.handles import Dict
 from ._leases.handles import TTL, Barrier, Election, Group, Lease, ReadWriteLock, claimants, count, terms
 from ._leases.keeper import Keeper
 from ._leases.partition import Partition
 from ._leases.state import ANY, Claimant
+from ._limiters import Limiter
 from ._queues.calls import QueueCalls
 from ._queues.handles import Queue
 from ._queues.timer_handles import Timers
+from ._sets import Set
 from ._shared import SharedState
-from ._small_handles import Counter, Limiter, Set
 
 S = TypeVar("S", bound="Shared")
 

@@ -6,11 +6,19 @@ is far ahead, the limit lets one burst pass too early, and half the rate until t
 
 from __future__ import annotations
 
+import asyncio
+import time
 from typing import Annotated, ClassVar, Final
 
 from msgspec import Meta
 
 from .. import Refused, Replicated, command
+from .._errors import InvalidArgument
+from .._ffi.timeouts import Timeout, seconds
+from ._common.errors import NotAcquired
+from ._common.part import Place
+from ._common.runner import BlockingHandle
+from ._common.values import text_of
 
 #: The range of a rate, per second.
 MIN_RATE: Final = 1e-12
@@ -55,3 +63,49 @@ class Limits(Replicated):
             self.free = {name: free for name, free in self.free.items() if free > now}
             self.most = 2 * len(self.free) + _FEW
         return 0.0
+
+
+class Limiter:
+    """A limit on how often something may be done by all programs together: `rate` in a second, and up to
+    `burst` at once."""
+
+    def __init__(self, place: Place, name: str, rate: float, burst: int, limit: Timeout) -> None:
+        self._place = place
+        self.name = text_of("limiter()", name)
+        if isinstance(rate, (int, float)) and not MIN_RATE <= rate <= MAX_RATE:
+            raise InvalidArgument(
+                f"limiter({name!r}): the rate must be between {MIN_RATE:g} and {MAX_RATE:,} per second"
+            )
+        self._rate = rate
+        self._burst = burst
+        self._limit = seconds(limit, None)
+
+    async def allows(self, count: int = 1) -> bool:
+        """Returns whether it may be done now. If so, it counts as done."""
+        return await self._take(count) == 0.0
+
+    async def wait(self, count: int = 1) -> None:
+        """Returns when it may be done, which then counts as done."""
+        begun = time.monotonic()
+        while left := await self._take(count):  # nobody tells when there is room
+            if self._limit is not None and time.monotonic() + left > begun + self._limit:
+                raise NotAcquired(
+                    f"the limit {self.name} lets it pass in {left:g} s, and not within {self._limit:g} s",
+                    retryable=True,
+                )
+            await asyncio.sleep(left)
+
+    async def _take(self, count: int) -> float:
+        return await self._place.call(Limits.take, self.name, self._rate, self._burst, count)
+
+
+class BlockingLimiter(BlockingHandle[Limiter]):
+    """A limit on how often something may be done by all programs together."""
+
+    def allows(self, count: int = 1) -> bool:
+        """Returns whether it may be done now. If so, it counts as done."""
+        return self._run("allows()", lambda limiter: limiter.allows(count))
+
+    def wait(self, count: int = 1) -> None:
+        """Returns when it may be done, which then counts as done."""
+        self._run("wait()", lambda limiter: limiter.wait(count))

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from collections.abc import Iterator
+from typing import Any, ClassVar
 
 from .. import Replicated, command, query
+from .._errors import InvalidArgument
+from ._common.part import Place, Values, watch
 from ._common.rows import Rows
+from ._common.runner import BlockingHandle, BlockingValues
+from ._common.values import text_of, value_of, written
 
 
 class Members(Rows[str, bytes, None]):
@@ -57,3 +62,75 @@ class Sets(Replicated):
     def contents(self, name: str) -> list[bytes]:
         """Returns the members, those first that were added first."""
         return list(self.members.keys(name))
+
+
+#: What a member of a set may be. Others would be equal in Python, and not in the state: 1 and 1.0.
+Member = str | int | bytes
+
+
+class Set:
+    """A set whose members are text, whole numbers or bytes."""
+
+    def __init__(self, place: Place, name: str) -> None:
+        self._place = place
+        self.name = text_of("set()", name)
+
+    async def add(self, *members: Member) -> int:
+        """Adds members, and returns how many of them are new."""
+        return await self._place.call(Sets.add, self.name, [*map(_member, members)])
+
+    async def discard(self, *members: Member) -> int:
+        """Takes members out, and returns how many of them were there."""
+        return await self._place.call(Sets.discard, self.name, [*map(_member, members)])
+
+    async def has(self, member: Member) -> bool:
+        return await self._place.call(Sets.has, self.name, _member(member))
+
+    async def size(self) -> int:
+        """Returns the number of members."""
+        return await self._place.call(Sets.size, self.name)
+
+    async def contents(self) -> set[Any]:
+        """Returns all members."""
+        return _members(await self._place.call(Sets.contents, self.name))
+
+    def watch(self) -> Values[set[Any]]:
+        """Returns an async iterator over all members: the present ones, and then each change."""
+        return Values(watch(self._place, Sets.contents, self.name), _members)
+
+
+def _members(found: list[bytes]) -> set[Any]:
+    return {value_of(data) for data in found}
+
+
+def _member(member: object) -> bytes:
+    if type(member) not in (str, int, bytes):
+        raise InvalidArgument(f"{member!r}: a member of a set is text, a whole number or bytes")
+    return written("a member", member)
+
+
+class BlockingSet(BlockingHandle[Set]):
+    """A set whose members are text, whole numbers or bytes."""
+
+    def add(self, *members: Member) -> int:
+        """Adds members, and returns how many of them are new."""
+        return self._run("add()", lambda one: one.add(*members))
+
+    def discard(self, *members: Member) -> int:
+        """Takes members out, and returns how many of them were there."""
+        return self._run("discard()", lambda one: one.discard(*members))
+
+    def has(self, member: Member) -> bool:
+        return self._run("has()", lambda one: one.has(member))
+
+    def size(self) -> int:
+        """Returns the number of members."""
+        return self._run("size()", lambda one: one.size())
+
+    def contents(self) -> set[Any]:
+        """Returns all members."""
+        return self._run("contents()", lambda one: one.contents())
+
+    def watch(self) -> Iterator[set[Any]]:
+        """Returns an iterator over all members: the present ones, and then each change."""
+        return BlockingValues(self, lambda one: one.watch())

@@ -12,7 +12,7 @@ from msgspec import msgpack
 from .._apply.replies import text_of
 from .._errors import InvalidArgument
 from .._model.store import Applied, inspect_store, placed
-from .._node.call import machine_of
+from .._replicated.machine import machine_of
 from .._replicated.part_paths import Place
 from .._replicated.replicated import signature_of
 from ._states import State, snapshot_of, state_of_object

@@ -24,11 +24,10 @@ from .._legacy.messages import Message, MessageType
 from .._model.config import Config
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
-from .._node.call import Within
 from .._node.raft import Raft
 from .._replicated import Query
+from .._replicated.calls import At, Within
 from .._replicated.methods import Method, P, R
-from .._replicated.part_calls import At
 from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links

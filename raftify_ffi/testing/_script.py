@@ -10,9 +10,9 @@ import msgspec
 from .._errors import InvalidArgument
 from .._model.store import contiguous_bytes
 from .._replicated import Query, Replicated
+from .._replicated.calls import Path, beginning_of
 from .._replicated.formats import NEWEST_FORMAT, prefix_for
 from .._replicated.methods import Command, Method, P, R, S
-from .._replicated.part_calls import Path, beginning_of
 from .._replicated.replicated import Interface, interface_of, signature_of
 
 

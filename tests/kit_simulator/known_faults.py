@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from raftify_ffi import kit
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
-from raftify_ffi._util import cancel_scope as _scope
+from raftify_ffi._util import cancel_scope
 from raftify_ffi.kit._common.renewal import Renewal
-from raftify_ffi.kit._leases import keeper as _keeper
+from raftify_ffi.kit._leases import keeper
 
 from .dicts import Dicts
 from .locks import Barriers, Locks
@@ -35,7 +35,9 @@ class KnownFault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "timekeeper_swallows_cancellation": KnownFault(Queues, "not within", [(_scope.finishes, "finally:", _SWALLOW)]),
+    "timekeeper_swallows_cancellation": KnownFault(
+        Queues, "not within", [(cancel_scope.finishes, "finally:", _SWALLOW)]
+    ),
     "cancelled_write_overtakes": KnownFault(
         Dicts, "applied after a later write", [(AbandonedBatches.add, "not batch.done()", "False")]
     ),
@@ -54,19 +56,19 @@ KNOWN_FAULTS = {
         Queues, "being worked on|two workers", [(Renewal.confirm, "self.ttl * _TRUSTED", "self.ttl + 0.069")]
     ),
     "waiter_reuses_lapsed_claim": KnownFault(
-        Locks, "lost as soon as|needlessly", [(_keeper.Keeper.claim, _NEW_CLAIM, _SAME_CLAIM)]
+        Locks, "lost as soon as|needlessly", [(keeper.Keeper.claim, _NEW_CLAIM, _SAME_CLAIM)]
     ),
     "renewals_share_shortest_deadline": KnownFault(
         Locks,
         "needlessly",
         [
-            (_keeper._magnitude, "math.frexp(ttl)[1]", "0"),
-            (_keeper.Keeper._renew_in_background, "max(", "min("),
-            (_keeper.Keeper._renew_in_background, "* CALL_DEADLINE", "/ 4"),
+            (keeper._magnitude, "math.frexp(ttl)[1]", "0"),
+            (keeper.Keeper._renew_in_background, "max(", "min("),
+            (keeper.Keeper._renew_in_background, "* CALL_DEADLINE", "/ 4"),
         ],
     ),
     "far_waiter_misses_its_expiry": KnownFault(
-        Barriers, "stays closed", [(_keeper.Keeper._wait_for_token, "turn.cancel", "None")]
+        Barriers, "stays closed", [(keeper.Keeper._wait_for_token, "turn.cancel", "None")]
     ),
 }
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Generic, TypeVar
 
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Watch
+from ..._replicated.calls import ClientAt, NodeAt
 from ..._replicated.methods import P, Query, R
-from ..._replicated.part_calls import ClientAt, NodeAt
+
+T = TypeVar("T")
 
 #: A part of the state, with `call`, `within` and `watch`.
 Place = NodeAt | ClientAt
@@ -30,3 +33,14 @@ def bounded(place: Place, limit: Timeout) -> Place:
 def watch(place: Place, query: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
     """Watches a query of the part. It waits through outages, including one that is under way when it starts."""
     return place.watch(query, *args, **kwargs)._patient()
+
+
+class Values(AsyncIterator[T], Generic[T]):
+    """The answers of a `Watch` as the values that users have given. An exception does not end it."""
+
+    def __init__(self, watch: Watch[Any], read: Callable[[Any], T]) -> None:
+        self._watch = watch
+        self._read = read
+
+    async def __anext__(self) -> T:
+        return self._read(await anext(self._watch))

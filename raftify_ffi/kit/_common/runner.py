@@ -12,14 +12,16 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from copy import copy
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from weakref import WeakSet
 
 from ..._client.blocking import BlockingClient
 from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
-from .._connect import Shared
+
+if TYPE_CHECKING:
+    from .._connect import Shared
 
 T = TypeVar("T")
 H = TypeVar("H")
@@ -28,11 +30,11 @@ H = TypeVar("H")
 class Runner:
     """Runs what handles do on the client's event loop."""
 
-    def __init__(self, client: BlockingClient, parts: dict[str, str | tuple[object, ...]]) -> None:
+    def __init__(self, client: BlockingClient, make: Callable[[RaftServiceClient], Shared]) -> None:
         self._client = client
-        self._parts = parts
+        self._make = make
         #: One that is never connected. It checks arguments.
-        self.checker = Shared(client._new(), parts)
+        self.checker = make(client._new())
         #: By the process, because a forked child has a client of its own.
         self._shared: dict[int, Shared] = {}
         #: The deadline that `within` has given.
@@ -45,7 +47,7 @@ class Runner:
         def there(client: RaftServiceClient) -> Awaitable[T]:
             shared = self._shared.get(os.getpid())
             if shared is None:
-                shared = self._shared[os.getpid()] = Shared(client, self._parts)
+                shared = self._shared[os.getpid()] = self._make(client)
             return work(shared if self._limit is DEFAULT else shared.within(self._limit))
 
         return self._client._run(what, there)

@@ -8,20 +8,22 @@ import math
 from collections.abc import Awaitable
 from datetime import date, time, timedelta
 from decimal import Decimal
-from typing import Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 from uuid import UUID
 
 import msgspec
-from msgspec import msgpack
+from msgspec import Meta, msgpack
 
 from ..._errors import InvalidArgument
 from ..._replicated.codec.validation import contents
-from .._leases.state import LONGEST
 
 T = TypeVar("T")
 
 #: A time as users may give it.
 Span = float | str | timedelta
+#: The longest TTL, lease or delay.
+MAX_DURATION_S: Final = 1e9
+Seconds = Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
 
 _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder().decode
@@ -89,9 +91,9 @@ async def result_of(value: Awaitable[T]) -> T:
 def time_of(where: str, span: object, *, may_be_0: bool = False) -> float:
     """Returns the seconds of a time that the state takes."""
     length = seconds_of(where, span)
-    if not (0 < length <= LONGEST or (may_be_0 and length == 0)):
+    if not (0 < length <= MAX_DURATION_S or (may_be_0 and length == 0)):
         least = "0 seconds or more" if may_be_0 else "more than 0 seconds"
-        raise InvalidArgument(f"{where}={span!r}: give a time of {least}, up to {LONGEST:,.0f}")
+        raise InvalidArgument(f"{where}={span!r}: give a time of {least}, up to {MAX_DURATION_S:,.0f}")
     return length
 
 
@@ -103,7 +105,7 @@ def seconds_of(where: str, span: object) -> float:
         try:
             return float(span)
         except OverflowError:
-            raise InvalidArgument(f"{where}: a time must be between 0 and {LONGEST:,.0f} seconds") from None
+            raise InvalidArgument(f"{where}: a time must be between 0 and {MAX_DURATION_S:,.0f} seconds") from None
     try:
         if not isinstance(span, str) or not span.split():
             raise ValueError

@@ -1,4 +1,4 @@
-"""Dicts, counters, sets and limits, for threads."""
+"""Dicts, for threads."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import Any, TypeVar
 
 from .._common.runner import BlockingHandle, BlockingValues, plain, refuse_async
 from .._common.values import Span
-from .._small_handles import Counter, Limiter, Member, Set
 from .handles import Change, Contents, Dict, Entry, Transaction
 
 T = TypeVar("T")
@@ -92,61 +91,3 @@ class BlockingTransaction:
     def delete(self, key: str) -> None:
         """Deletes a key at the end of the transaction."""
         self._transaction.delete(key)
-
-
-class BlockingCounter(BlockingHandle[Counter]):
-    """A whole number that programs add to."""
-
-    def add(self, number: int = 1) -> int:
-        """Adds to the counter, and returns the sum."""
-        return self._run("add()", lambda counter: counter.add(number))
-
-    def set(self, number: int) -> int:
-        """Gives the counter this number, and returns the one that it had."""
-        return self._run("set()", lambda counter: counter.set(number))
-
-    def value(self) -> int:
-        return self._run("value()", lambda counter: counter.value())
-
-    def watch(self) -> Iterator[int]:
-        """Returns an iterator over the number: the present one, and then each change."""
-        return BlockingValues(self, lambda counter: counter.watch())
-
-
-class BlockingSet(BlockingHandle[Set]):
-    """A set whose members are text, whole numbers or bytes."""
-
-    def add(self, *members: Member) -> int:
-        """Adds members, and returns how many of them are new."""
-        return self._run("add()", lambda one: one.add(*members))
-
-    def discard(self, *members: Member) -> int:
-        """Takes members out, and returns how many of them were there."""
-        return self._run("discard()", lambda one: one.discard(*members))
-
-    def has(self, member: Member) -> bool:
-        return self._run("has()", lambda one: one.has(member))
-
-    def size(self) -> int:
-        """Returns the number of members."""
-        return self._run("size()", lambda one: one.size())
-
-    def contents(self) -> set[Any]:
-        """Returns all members."""
-        return self._run("contents()", lambda one: one.contents())
-
-    def watch(self) -> Iterator[set[Any]]:
-        """Returns an iterator over all members: the present ones, and then each change."""
-        return BlockingValues(self, lambda one: one.watch())
-
-
-class BlockingLimiter(BlockingHandle[Limiter]):
-    """A limit on how often something may be done by all programs together."""
-
-    def allows(self, count: int = 1) -> bool:
-        """Returns whether it may be done now. If so, it counts as done."""
-        return self._run("allows()", lambda limiter: limiter.allows(count))
-
-    def wait(self, count: int = 1) -> None:
-        """Returns when it may be done, which then counts as done."""
-        self._run("wait()", lambda limiter: limiter.wait(count))

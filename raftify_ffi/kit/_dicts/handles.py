@@ -7,12 +7,11 @@ import random
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar, overload
+from typing import Any, Final, NamedTuple, TypeVar, overload
 
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout
-from ..._model.watch import Watch
-from .._common.part import bounded, watch
+from .._common.part import Values, bounded, watch
 from .._common.retry import patiently
 from .._common.values import Span, result_of, text_of, time_of, value_of, written
 from .calls import DictCalls, Write
@@ -217,17 +216,6 @@ class Transaction:
         if failure is not None:
             raise failure
         return True
-
-
-class Values(AsyncIterator[T], Generic[T]):
-    """The answers of a `Watch` as the values that users have given. An exception does not end it."""
-
-    def __init__(self, watch: Watch[Any], read: Callable[[Any], T]) -> None:
-        self._watch = watch
-        self._read = read
-
-    async def __anext__(self) -> T:
-        return self._read(await anext(self._watch))
 
 
 class Changes(AsyncIterator[Change]):

@@ -19,7 +19,7 @@ from msgspec import Meta
 from ... import Refused, Timed, command, query
 from ..._replicated.formats import Added, added_in
 from .._common.rows import Rows, pair, unpair
-from .._leases.state import Seconds
+from .._common.values import Seconds
 
 #: The most changes that are kept, and the most bytes that their keys and values have together.
 _CHANGES: Final = 10_000

@@ -19,9 +19,9 @@ from .._common.errors import LeaseLost
 from .._common.part import Place, bounded, watch
 from .._common.renewal import MIN_TTL_S
 from .._common.retry import log_failure
-from .._common.values import Span, result_of, seconds_of
+from .._common.values import MAX_DURATION_S, Span, result_of, seconds_of
 from .keeper import Claimed, Keeper, Terms
-from .state import ANY, LONGEST, Claimant, Holder, Leases
+from .state import ANY, Claimant, Holder, Leases
 
 T = TypeVar("T")
 
@@ -43,8 +43,10 @@ def terms(
     if not isinstance(name, str):
         raise InvalidArgument(f"{kind}({name!r}): a name is text")
     length = seconds_of(f"{kind}({name!r})", ttl)
-    if not 0 < length <= LONGEST:
-        raise InvalidArgument(f"{kind}({name!r}, ttl={ttl!r}): use a number of seconds above 0, up to {LONGEST:,.0f}")
+    if not 0 < length <= MAX_DURATION_S:
+        raise InvalidArgument(
+            f"{kind}({name!r}, ttl={ttl!r}): use a number of seconds above 0, up to {MAX_DURATION_S:,.0f}"
+        )
     if value is None:
         value = f"{socket.gethostname()}:{os.getpid()}"
     elif not isinstance(value, str):

@@ -19,14 +19,12 @@ from msgspec import Meta
 
 from ... import Refused, Timed, command, query
 from .._common.rows import Rows
+from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
 
 #: The room of a claim that lets any number hold the name beside it.
 ANY: Final = 1 << 62
-#: The most seconds for which somebody has something without a renewal.
-LONGEST: Final = 1e9
 
-Seconds = Annotated[float, Meta(gt=0, le=LONGEST)]
 Count = Annotated[int, Meta(ge=1, le=ANY)]
 
 

@@ -19,8 +19,8 @@ from msgspec import Meta
 
 from ... import Refused, command, query
 from .._common.rows import Rows, pair, unpair
+from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
-from .._leases.state import Seconds
 from .timers import Attempts, Timer, Timers
 
 #: The most jobs that one command deletes. The program stands still meanwhile.

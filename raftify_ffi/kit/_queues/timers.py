@@ -12,7 +12,7 @@ from typing import Annotated, Final, NamedTuple
 from msgspec import Meta
 
 from ... import Refused, Timed, command, query
-from .._leases.state import Seconds
+from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
 
 #: The alarm for the next date. At the latest after so many seconds the dates are looked at again, because

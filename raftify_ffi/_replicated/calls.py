@@ -1,35 +1,29 @@
-"""`at`: calls of the commands and queries of a part, from a member or from a client."""
+"""The objects that `at` and `within` return, and the checks that calls from members and clients share."""
 
 from __future__ import annotations
 
-import asyncio
 import functools
-import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Generic
 
 import msgspec
 from msgspec import msgpack
 
-from .._errors import InvalidArgument, Refused
+from .._errors import InvalidArgument
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .methods import Command, Method, P, Query, R, S
 from .part_paths import PartMethod, Place
-from .replicated import Interface, layout_of, signature_of
+from .replicated import Interface, signature_of
 from .signature import Signature
 from .versions import refused
 
 if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
     from .._model.watch import Watch
-    from .._node.call import Within
     from .machine import Machine
 
 #: Watches a query of a part: the method, and its arguments by place and by name.
 WatchPart = Callable[[Query[Any, Any, Any], tuple[Any, ...], dict[str, Any]], "Watch[Any]"]
 
-#: The seconds between two tries of a client while the cluster is being founded.
-_AGAIN: Final = 0.05
 #: The characters of a path that a message repeats.
 _SHOWN: Final = 200
 
@@ -56,7 +50,7 @@ class Path:
     def look_up(self, interface: Interface, method: Method[Any, Any, Any]) -> tuple[Place, str, Signature | None]:
         """Returns the part, the name that the method has there, and its signature if it is there in that
         version of the whole."""
-        owner = _owner(method)
+        owner = owner_of(method)
         try:
             place = Place(interface, self.data)
         except ValueError as error:
@@ -94,7 +88,7 @@ class Path:
         return machine.of_part(place, signature, None), None
 
 
-def _owner(method: object) -> type[Any]:
+def owner_of(method: object) -> type[Any]:
     if not isinstance(method, Method) or method.owner is None:
         raise InvalidArgument(
             f"call({method!r}): give it a method of the part's class, Lock.…, that is marked with @command or @query"
@@ -106,6 +100,20 @@ def _owner(method: object) -> type[Any]:
 def beginning_of(kind: str, version: int, command: str) -> bytes:
     """Returns the first bytes of a part's call: those of an array of five, up to the arguments."""
     return b"\x95" + b"".join(map(msgpack.encode, (kind, version, command)))
+
+
+class Within(Generic[S]):
+    """Calls with a deadline: `raft.within(2.0).call(…)`."""
+
+    __slots__ = ("_call",)
+
+    def __init__(
+        self, call: Callable[[Method[Any, Any, Any], tuple[Any, ...], dict[str, Any]], Awaitable[Any]]
+    ) -> None:
+        self._call = call
+
+    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return await self._call(method, args, kwargs)  # type: ignore[no-any-return]
 
 
 class At:
@@ -182,28 +190,21 @@ class ClientAt:
         return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))
 
 
-async def call_client_at(
-    client: RaftServiceClient,
-    path: Path,
-    method: Method[Any, Any, Any],
-    arguments: tuple[Any, ...],
-    named: dict[str, Any],
-    limit: float | None,
-) -> Any:
-    """Calls a command of a part from a client. The client knows the class of the part alone. A command of
-    a part keeps its arguments under its name, so the version that brought it says all."""
-    owner = _owner(method)
-    if not isinstance(method, Command):
-        raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
-    signature = signature_of(method)
-    version = layout_of(owner).since.get(method.name, 1)
-    data = beginning_of(owner.__raftify__.name, version, method.name) + signature.write(arguments, named) + path.data
-    begun, left = time.monotonic(), limit
-    while True:
-        try:
-            return signature.result(await client._propose_once(data, left))
-        except Refused as error:
-            if not error.retryable or (left is not None and left <= _AGAIN):
-                raise
-        await asyncio.sleep(_AGAIN)  # the cluster is being founded
-        left = None if limit is None else max(0.0, begun + limit - time.monotonic())
+def check_method(method: object, of: str) -> None:
+    if not isinstance(method, Method):
+        name = method if isinstance(method, str) else getattr(method, "__name__", "")
+        full = getattr(method, "__qualname__", "")
+        one = full if full.count(".") == 1 else f"{of}{name or '…'}"
+        raise InvalidArgument(
+            f"call({method!r}): give it a method of the class, {one}, that is marked with @command or @query"
+        )
+
+
+def with_active_version(error: InvalidArgument, interface: Interface, newest: int) -> InvalidArgument:
+    """Returns the error for wrong arguments. It names the version in force if the program has a newer one,
+    which may take them."""
+    if interface.version == newest:
+        return error
+    return InvalidArgument(
+        f"{error}; this is version {interface.version} of {interface.name}, which is in force, and not version {newest}"
+    )

@@ -1,0 +1,95 @@
+"""Sends a command of a `Replicated` class, or of one of its parts, from a client."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from .._errors import InvalidArgument, Refused
+from .._replicated.calls import Path, beginning_of, check_method, owner_of, with_active_version
+from .._replicated.methods import Command, Method
+from .._replicated.replicated import interface_of, layout_of, signature_of, versions_of
+
+if TYPE_CHECKING:
+    from .client import RaftServiceClient
+
+#: The delay before a retry while the cluster is being bootstrapped.
+_RETRY_DELAY_S: Final = 0.05
+
+
+async def call_client(
+    client: RaftServiceClient,
+    method: Method[Any, Any, Any],
+    arguments: tuple[Any, ...],
+    named: dict[str, Any],
+    limit: float | None,
+) -> Any:
+    """Calls a command from a client. It is sent again while the cluster has no first state, and in
+    another version if the cluster refuses this one: in both cases it was certainly not done."""
+    check_method(method, "Accounts.")
+    if not isinstance(method, Command):
+        raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
+    signature_of(method)  # raises for a method outside of a class
+    assert method.owner is not None
+    interfaces, newest = versions_of(method.owner), interface_of(method.owner)
+    interface = interfaces.get(client._versions.get(newest.name, newest.version), newest)
+    begun = time.monotonic()
+    #: Whether the cluster has said during this call which version is in force.
+    told = False
+    while True:
+        # The cluster may have gone on since it was heard of. So a call that the older version does
+        # not take is sent in the newest one, and the cluster says which version is in force.
+        if method.name not in interface.commands:
+            interface = newest
+        signature = interface.commands[method.name]
+        try:
+            written = signature.write(arguments, named)
+        except InvalidArgument as error:
+            if interface is newest or told:
+                raise with_active_version(error, interface, newest.version) from None
+            interface = newest
+            continue
+        data = interface.beginning(method.name) + written
+        left = None if limit is None else max(0.0, begun + limit - time.monotonic())
+        try:
+            return signature.result(await client._propose_once(data, left))
+        except Refused as error:
+            if error.code == "raftify.version" and isinstance(error.data, dict):
+                in_force = error.data.get("version")
+                other = interfaces.get(in_force) if isinstance(in_force, int) else None
+                if other is None or other is interface or method.name not in other.commands:
+                    raise
+                client._versions[newest.name] = other.version
+                interface, told = other, True
+                continue
+            if not error.retryable or (left is not None and left <= _RETRY_DELAY_S):
+                raise
+        await asyncio.sleep(_RETRY_DELAY_S)
+
+
+async def call_client_at(
+    client: RaftServiceClient,
+    path: Path,
+    method: Method[Any, Any, Any],
+    arguments: tuple[Any, ...],
+    named: dict[str, Any],
+    limit: float | None,
+) -> Any:
+    """Calls a command of a part from a client. The client knows the class of the part alone. A command of
+    a part keeps its arguments under its name, so the version that brought it says all."""
+    owner = owner_of(method)
+    if not isinstance(method, Command):
+        raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
+    signature = signature_of(method)
+    version = layout_of(owner).since.get(method.name, 1)
+    data = beginning_of(owner.__raftify__.name, version, method.name) + signature.write(arguments, named) + path.data
+    begun, left = time.monotonic(), limit
+    while True:
+        try:
+            return signature.result(await client._propose_once(data, left))
+        except Refused as error:
+            if not error.retryable or (left is not None and left <= _RETRY_DELAY_S):
+                raise
+        await asyncio.sleep(_RETRY_DELAY_S)  # the cluster is being founded
+        left = None if limit is None else max(0.0, begun + limit - time.monotonic())

@@ -1,0 +1,62 @@
+"""Each layer of the package imports only from the layers below it."""
+
+import ast
+from importlib.util import resolve_name
+from pathlib import Path
+
+import pytest
+
+import raftify_ffi
+
+PACKAGE = Path(raftify_ffi.__file__).parent
+#: From the bottom up. Names in one row may import each other.
+LAYERS = [
+    ["_util", "_build_ffi", "_native"],
+    ["_errors"],
+    ["_legacy"],
+    ["_ffi"],
+    ["_model"],
+    ["_telemetry"],
+    ["_bridge"],
+    ["_apply"],
+    ["_replicated"],
+    ["_client"],
+    ["_node"],
+    ["__init__"],
+    ["kit"],
+    ["testing"],
+    ["cli", "compat", "demo"],
+]
+HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}
+
+
+def imports_of(file):
+    """Yields the package's modules that a file imports, as lists of names. Type-checking imports count too."""
+    package = ".".join(file.relative_to(PACKAGE.parent).parts[:-1])
+    for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.ImportFrom):
+            module = resolve_name("." * node.level + (node.module or ""), package)
+            targets = [f"{module}.{alias.name}" for alias in node.names]
+        elif isinstance(node, ast.Import):
+            targets = [alias.name for alias in node.names]
+        else:
+            continue
+        yield from (target.split(".")[1:] for target in targets if target.startswith("raftify_ffi."))
+
+
+def test_every_top_level_module_has_a_layer():
+    found = {file.relative_to(PACKAGE).parts[0].removesuffix(".py") for file in PACKAGE.rglob("*.py")}
+    assert found == set(HEIGHT)
+
+
+# The package's `__init__` re-exports raftify-py's names from `cli` and `compat`.
+@pytest.mark.parametrize("layer", sorted(HEIGHT.keys() - {"__init__"}))
+def test_a_layer_imports_only_from_below(layer):
+    files = [*PACKAGE.glob(f"{layer}.py"), *PACKAGE.glob(f"{layer}/**/*.py")]
+    upward = [
+        f"{file.relative_to(PACKAGE)} imports {'.'.join(target)}"
+        for file in files
+        for target in imports_of(file)
+        if HEIGHT.get(target[0], HEIGHT["__init__"]) > HEIGHT[layer]
+    ]
+    assert upward == []
