@@ -104,6 +104,7 @@ class Locks:
         kind, ttl = self.random.choice(self.kinds), self.random.choice(self.ttls)
         options = {"ttl": ttl, "timeout": self.random.choice([None, None, None, 0, 1.5])}
         shared = client.shared.within(2) if self.random.random() < 0.1 else client.shared
+        begun_at = self.world.now
         try:
             if kind == "thread":
                 await self._hold_like_a_thread(client, shared.lock("lock", **options))
@@ -119,7 +120,7 @@ class Locks:
                 async with shared.lock(kind, **options) as token:
                     await self._work(f"lock/{kind}", Holder(client, token))
         except kit.LeaseLost:
-            assert self.world.may_lose_lease(client, ttl), f"{client.name} has lost a lease needlessly"
+            assert self.world.may_lose_lease(client, ttl, begun_at), f"{client.name} has lost a lease needlessly"
         except kit.NotAcquired:
             assert client.link.replied_at > self.world.now - 0.01 or client.resumed_at > 0, "an outage is no refusal"
 

@@ -181,6 +181,7 @@ class Queues:
             await self.world.think(1)
 
     async def _take(self, client: Client, queue: kit.Queue) -> None:
+        begun_at = self.world.now
         job = await queue.take(lease=self.lease, timeout=self.random.choice([None, None, None, 0, 3]))
         assert not job.lost and job.token > self.tokens.get(job.number, 0), f"{job} is stale on arrival"
         self.tokens[job.number] = job.token
@@ -200,7 +201,7 @@ class Queues:
                     await self.world.think(2)
         except kit.LeaseLost:
             assert not was_held, f"{job} was settled, and is reported as lost"
-            assert self.world.may_lose_lease(client, self.lease), f"{client.name} has lost a job needlessly"
+            assert self.world.may_lose_lease(client, self.lease, begun_at), f"{client.name} has lost a job needlessly"
         except JobFailed:
             pass
 

@@ -134,10 +134,10 @@ class World:
     def record_disruption(self, process: Process, seconds: float, *, is_outage: bool) -> None:
         process.disruptions.append((self.now, self.now + seconds, is_outage))
 
-    def may_lose_lease(self, client: Client, ttl: float) -> bool:
-        """Returns whether the documentation allows a lease with this TTL to be lost now."""
+    def may_lose_lease(self, client: Client, ttl: float, since: float) -> bool:
+        """Returns whether the documentation allows the loss of a lease with this TTL, at some time since `since`."""
         round_trip = 2 * self.profile.max_latency
-        recent = [one for one in client.disruptions if one[1] > self.now - 2 * ttl]
+        recent = [one for one in client.disruptions if one[1] > since - 2 * ttl]
         if not recent:
             return round_trip > ttl / 3
         (start, end, is_outage), *others = recent
