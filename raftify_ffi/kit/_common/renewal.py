@@ -96,7 +96,7 @@ class Renewal:
 
     def is_nearly_due(self, now: float) -> bool:
         """Returns whether it is worth adding this lease to a renewal that is sent anyway."""
-        return now >= self.attempted + self._interval / 2
+        return not self._has_lapsed and now >= self.attempted + self._interval / 2
 
     def confirm(self, sent: float) -> None:
         """Records that the cluster has accepted a renewal which was sent at that time."""
