@@ -16,7 +16,7 @@ PAGE = Path(__file__).resolve().parent.parent / "docs" / "guides" / "coming-from
 #: The first column, and the code of the last one.
 ROWS = {
     row.split(" | ")[0].strip("| "): re.findall("`(.+?)`", row.split(" | ")[2])
-    for row in PAGE.read_text().partition("| here |\n")[2].partition("\n\n")[0].splitlines()[1:]
+    for row in PAGE.read_text().partition("| raftify_ffi |\n")[2].partition("\n\n")[0].splitlines()[1:]
 }
 
 
@@ -58,21 +58,21 @@ async def test_each_use_of_another_library_is_one_or_two_lines_here(raft_cluster
         await shared.dict("gates").set("import", "open")
         said = {what: await asyncio.wait_for(twice(shared, lines), 60) for what, lines in ROWS.items()}
         assert await shared.dict("money").contents() == {"ann": 80}
-    assert said["one program leads"] == ["led", "led"]
-    assert set(said["shards, each with one program"]) == {"a", "b", "c"}
-    assert said["whoever comes first does it, once an hour"] == ["written"]
-    assert {member for row in said["who is here"] for member in eval(row)} == {"10.0.0.5:8000"}
-    assert said["jobs"] == ["a letter"] * 2
-    assert sorted(said["count"]) == ["1", "2"]
-    assert said["keep values"] == said["follow a value"] == ["blue"] * 2
-    assert said["follow all values"] == ["{'colour': 'blue'}"] * 2
-    assert all("key='colour'" in change for change in said["hear of each change"])
-    assert said["jobs by the clock"] == []
+    assert said["Leader election"] == ["led", "led"]
+    assert set(said["Shard assignment"]) == {"a", "b", "c"}
+    assert said["Run at most once an hour"] == ["written"]
+    assert {member for row in said["Service discovery"] for member in eval(row)} == {"10.0.0.5:8000"}
+    assert said["Job queue"] == ["a letter"] * 2
+    assert sorted(said["Counter"]) == ["1", "2"]
+    assert said["Key-value store"] == said["Watch a key"] == ["blue"] * 2
+    assert said["Watch all keys"] == ["{'colour': 'blue'}"] * 2
+    assert all("key='colour'" in change for change in said["Change feed"])
+    assert said["Scheduled jobs"] == []
     for what in (
-        "one at a time",
-        "many readers, or one writer",
-        "three at a time",
-        "five a second, for all together",
-        "five a minute for each user",
+        "Distributed lock",
+        "Read-write lock",
+        "Semaphore",
+        "Global rate limit",
+        "Rate limit per user",
     ):
         assert said[what] == ["written"] * 2
