@@ -10,7 +10,7 @@ use crate::clock::Micros;
 use crate::types::cluster::NodeId;
 
 const FIRST: Micros = 250_000;
-const MAX_DURATION_S: Micros = 1_000_000;
+const LONGEST: Micros = 1_000_000;
 
 #[derive(Debug, Default)]
 struct Failures {
@@ -33,7 +33,7 @@ impl SendRetries {
     pub fn failed(&mut self, peer: NodeId, now: Micros) -> bool {
         let failures = self.0.entry(peer).or_default();
         let pause = failures.pause;
-        failures.pause = pause.saturating_mul(2).clamp(FIRST, MAX_DURATION_S);
+        failures.pause = pause.saturating_mul(2).clamp(FIRST, LONGEST);
         failures.until = (pause > 0).then(|| now.saturating_add(pause));
         pause == 0
     }
