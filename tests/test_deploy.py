@@ -55,6 +55,7 @@ def fetch(method: str, url: str) -> object:
         with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=PATIENCE) as reply:
             return [json.load(reply)]
     except urllib.error.HTTPError as error:
+        error.close()
         if error.code != 503:
             raise
     except OSError:

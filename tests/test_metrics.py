@@ -114,6 +114,7 @@ class Prometheus:
             with urllib.request.urlopen(f"{self._url}/api/v1/{path}?{urllib.parse.urlencode(arguments)}") as reply:
                 return json.load(reply)["data"]
         except urllib.error.HTTPError as error:
+            error.close()
             if error.code != 503:
                 raise
         except OSError:
