@@ -128,3 +128,15 @@ async def test_the_alarms_of_a_whole_class_ring_in_the_newest_format(raft_cluste
         pass
     with pytest.raises(Refused, match="pass_time"):
         await cluster.call(Offers.pass_time, 1, 1e9, 0)
+
+
+def test_a_batch_of_writes_has_the_effect_of_the_same_writes_one_by_one():
+    class Overriding(Dicts):
+        pass
+
+    def outcome(dicts):
+        dicts.write("d", {"a": b"1", "b": b"1"}, {}, {})
+        versions = dicts.write_each("d", {"a": None, "absent": None, "b": b"2", "c": b"3"}, [1] * 4, {"c": 5.0})
+        return versions, dicts.write("d", {"e": b"4"}, {}, {}), dicts.contents("d"), dicts.changes, dicts.alarms.fresh
+
+    assert outcome(Dicts()) == outcome(Overriding())

@@ -11,7 +11,8 @@ the others, which lets `if_version` recognise them without storing anything.
 from __future__ import annotations
 
 from bisect import bisect_right
-from itertools import islice
+from collections.abc import Iterable
+from itertools import islice, repeat
 from typing import Annotated, ClassVar, Final, NamedTuple
 
 from msgspec import Meta
@@ -126,8 +127,15 @@ class Dicts(Timed):
             raise Refused(
                 f"the sizes add up to {sum(sizes)}, but there are {len(values)} values", code="raftify.wrong_call"
             )
-        write, left = self.write, iter(values.items())
-        return [write(name, dict(islice(left, size)), {}, ttls) for size in sizes]
+        if set(sizes) != {1} or type(self) is not Dicts:  # a subclass may override `write`
+            write, left = self.write, iter(values.items())
+            return [write(name, dict(islice(left, size)), {}, ttls) for size in sizes]
+        # Writes of one key take consecutive odd versions, so they can be stored in one pass.
+        first = self._next_version(1)
+        versions = range(first, first + 2 * len(sizes), 2)
+        self._last_version = versions[-1]
+        self._store(name, values, ttls, versions, versions)
+        return list(versions)
 
     def _next_version(self, changes: int) -> int:
         """Reserves versions for a write with this many changes, and returns the last one."""
@@ -145,20 +153,30 @@ class Dicts(Timed):
         return 0 < self._first_version <= of_key and of_key - (of_key & -of_key) < version < of_key
 
     def _write(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> int:
-        items, alarms = self.items, self.alarms
-        version = change_version = self.raft.index
-        step = 0
         if self.raft._format >= 2:
-            count = len(values)
             if None in values.values():
-                count = sum(data is not None or items.has(name, key) for key, data in values.items())
-            version = self._next_version(count)
-            change_version, step = version - count, 1
+                values = {key: data for key, data in values.items() if data is not None or self.items.has(name, key)}
+            version = self._next_version(len(values))
+            self._store(name, values, ttls, repeat(version), range(version - len(values) + 1, version + 1))
+        else:
+            version = self.raft.index
+            self._store(name, values, ttls, repeat(version), repeat(version))
+        return version
+
+    def _store(
+        self,
+        name: str,
+        values: dict[str, bytes | None],
+        ttls: dict[str, Seconds],
+        key_versions: Iterable[int],
+        change_versions: Iterable[int],
+    ) -> None:
+        items, alarms = self.items, self.alarms
         changes, oldest, size, versions = self.changes, self.oldest, self.size, self.versions
         may_end = bool(alarms.fresh or alarms.times)
         if (changed := self.raft._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
-        for key, data in values.items():
+        for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
             if data is not None:
                 items.put(name, key, Item(data, version))
             elif items.pop(name, key) is None:
@@ -167,7 +185,6 @@ class Dicts(Timed):
                 alarms.set(pair(name, key), ttls[key])
             elif may_end:
                 alarms.cancel(pair(name, key))
-            change_version += step
             change = Change(name, key, data, change_version)
             versions[name] = versions.get(name, (self.gone, 0))[0], change_version
             changes[oldest + len(changes)] = change
@@ -176,7 +193,6 @@ class Dicts(Timed):
                 size -= self._let_go(changes.pop(oldest))
                 oldest += 1
         self.oldest, self.size = oldest, size
-        return version
 
     def on_alarm(self, name: str) -> None:
         dict_name, key = unpair(name)
