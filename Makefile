@@ -109,15 +109,16 @@ OLDEST_PYTHON := 3.10
 NEWEST_PYTHON := 3.14
 UV ?= $(BIN)/uv
 UPGRADE ?= --upgrade
-RESOLVE = $(UV) pip compile --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock" \
-	--extra example --extra testing --extra tls --extra toml pyproject.toml
+COMPILE = $(UV) pip compile --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
+RESOLVE = $(COMPILE) --extra example --extra testing --extra tls --extra toml pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
-lock: $(TOOLS) ## lock the test dependencies with hashes, in tests/requirements*.txt (UPGRADE= keeps the current versions)
+lock: $(TOOLS) ## lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
 	@command -v $(UV) >/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check uv
 	$(RESOLVE) tests/requirements.in $(UPGRADE) --universal --generate-hashes --output-file tests/requirements.txt
 	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) tests/requirements.in --constraints - \
 		$(UPGRADE) --generate-hashes --output-file tests/requirements-lowest.txt
+	$(COMPILE) packaging/site/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/site/requirements.txt
 
 # $(call install_locked,BIN,FILE). pip is upgraded first: the one bundled with Python 3.10 or 3.11 takes three times as long.
 install_locked = sed -n '/^pip==/,/[^\\]$$/p' $(2) >$(1)/../pip.txt; \
@@ -275,6 +276,20 @@ py-types: $(INSTALLED) ## mypy --strict: the source, the wheel as a user sees it
 	cd $(VENV) && $(BIN)/mypy --strict -p raftify_ffi
 	cd examples/python && $(BIN)/mypy --strict main.py
 	cd examples/programs && $(BIN)/mypy --strict *.py
+
+DOCS_ENV := $(VENV)/docs
+
+$(DOCS_ENV)/.tools: packaging/site/requirements.txt
+	@echo "creating $(@D)"
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(call install_locked,$(@D)/bin,$<)
+	@touch $@
+
+# The CLI reference is generated from the installed package.
+.PHONY: docs
+docs: $(DOCS_ENV)/.tools $(INSTALLED) ## build the searchable documentation site in target/site; a broken link fails the build
+	RAFTIFY_PYTHON=$(BIN)/python NO_MKDOCS_2_WARNING=1 $(DOCS_ENV)/bin/mkdocs build --strict
+	@echo "to read it, run: $(PYTHON) -m http.server --bind 127.0.0.1 --directory target/site"
 
 # The environments of the Python suite, one per turn:
 #   default  .venv

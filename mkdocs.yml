@@ -1,0 +1,117 @@
+# The documentation site. Build it with `make docs`.
+site_name: raftify_ffi
+site_description: An embeddable Raft library for Python's asyncio
+site_dir: target/site
+
+# A page that is not listed here is added to the end of its folder's section.
+nav:
+  - Start:
+      - index.md
+      - tutorial.md
+  - Guides:
+      - guides/objects.md
+      - guides/stores.md
+      - guides/clients.md
+      - guides/sqlite.md
+      - guides/testing-your-store.md
+      - guides/coming-from.md
+      - guides/raftify-py.md
+  - Kit:
+      - kit/kit.md
+      - kit/locks.md
+      - kit/queues.md
+      - kit/dicts.md
+  - Operations:
+      - operations/deploy.md
+      - operations/operating.md
+      - operations/recovery.md
+      - operations/tls.md
+  - Reference:
+      - Python API:
+          - reference/api/node.md
+          - reference/api/state-machines.md
+          - reference/api/clients.md
+          - reference/api/config.md
+          - reference/api/kit.md
+          - reference/api/sqlite.md
+          - reference/api/testing.md
+          - reference/api/raftify-py.md
+      - reference/errors.md
+      - reference/events.md
+      - reference/cli.md
+      - reference/settings.md
+      - reference/guarantees.md
+      - reference/performance.md
+      - reference/glossary.md
+  - Internals:
+      - internals/architecture.md
+      - internals/decisions.md
+      - internals/rules.md
+      - internals/simulator.md
+      - internals/wire-format.md
+      - internals/disk-format.md
+      - internals/objects-format.md
+
+# `mkdocs build --strict` fails on each of these warnings.
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+hooks:
+  - packaging/site/navigation.py
+  - packaging/site/repository_links.py
+  - packaging/site/reference.py
+
+theme:
+  name: material
+  font: false # system fonts, so that the site loads nothing from other hosts
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.sections
+    - navigation.tabs
+    - search.highlight
+    - toc.follow
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+
+extra:
+  generator: false
+
+markdown_extensions:
+  - admonition
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
+      # The same anchors as on a Git host.
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } }
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            allow_inspection: false
+            extensions: [griffe_sphinx]
+            docstring_style: google
+            docstring_section_style: list
+            filters: ["!^_"]
+            line_length: 88
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            show_symbol_type_heading: true
+            signature_crossrefs: true
