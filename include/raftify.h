@@ -2060,7 +2060,7 @@ raftify_status raftify_client_free(struct raftify_client *client);
  * "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
  *
  * "kind" is "command" for the program's own entries, otherwise "founding", "record_directory",
- * "reserve_id", "open_session", "close_session", "roll_call", "membership", "empty" or "unknown".
+ * "reserve_id", "open_session", "close_session", "roll_call", "recovered", "membership", "empty" or "unknown".
  * "time_us" and "proposer" are null where raft itself appended the entry. "session" is null where
  * no client sent the entry in a session.
  *
@@ -2121,8 +2121,10 @@ raftify_status raftify_check(const char *path, size_t len, char **out, size_t *o
  *   of every node stops, again at each start. No state machine may have applied it; INVALID_CONFIG if the
  *   directory says that its own has, or if there is no command.
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free. JSON: {"directories",
- *   "token", "incarnation", "snapshot_index", "last_index", "last_term", "unconfirmed"}. The last one
- *   counts the entries of which the old directory did not know that they were committed.
+ *   "token", "incarnation", "snapshot_index", "last_index", "last_term", "resume_index",
+ *   "clock_behind", "unconfirmed"}. New entries come after "resume_index", which is derived from the system
+ *   clock; "clock_behind" says that the data was ahead of that clock. "unconfirmed" counts the entries of
+ *   which the old directory did not know that they were committed.
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,

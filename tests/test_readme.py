@@ -224,6 +224,8 @@ def test_a_fourth_node_says_which_command_makes_it_a_member(place: Place, three:
         done = run_command(shlex.split(shown), place.directory, place.environment())
         assert done.returncode == 0, done.stderr
         assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
+        alarming = [line for line in node.text().splitlines() if "ERROR" in line or "majority" in line]
+        assert alarming == [] and "remove" not in node.text()
 
 
 def test_the_shell_commands_succeed_while_it_runs(place: Place, three: list[Process]) -> None:

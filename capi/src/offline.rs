@@ -59,8 +59,10 @@ pub unsafe extern "C" fn raftify_check(
 ///   of every node stops, again at each start. No state machine may have applied it; INVALID_CONFIG if the
 ///   directory says that its own has, or if there is no command.
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free. JSON: {"directories",
-///   "token", "incarnation", "snapshot_index", "last_index", "last_term", "unconfirmed"}. The last one
-///   counts the entries of which the old directory did not know that they were committed.
+///   "token", "incarnation", "snapshot_index", "last_index", "last_term", "resume_index",
+///   "clock_behind", "unconfirmed"}. New entries come after "resume_index", which is derived from the system
+///   clock; "clock_behind" says that the data was ahead of that clock. "unconfirmed" counts the entries of
+///   which the old directory did not know that they were committed.
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,

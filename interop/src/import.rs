@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -166,7 +167,7 @@ pub fn import(old: &Path, log_dir: &Path, options: &ImportOptions) -> Result<Imp
     let report = report(&place, &plan, joining.iter().map(|member| member.id).collect());
     let building = log_dir.join(format!("node-{}.importing", options.node_id));
     std::fs::create_dir_all(log_dir).map_err(|e| Error::io(log_dir, "make the directory", &e))?;
-    std::fs::create_dir(&building).map_err(|e| match e.kind() {
+    std::fs::DirBuilder::new().mode(0o700).create(&building).map_err(|e| match e.kind() {
         std::io::ErrorKind::AlreadyExists => Error::storage(
             ErrorCode::DirectoryInUse,
             &building,

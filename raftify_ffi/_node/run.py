@@ -251,7 +251,12 @@ async def _ready(raft: Raft[Any], nodes: Peers) -> None:
                 ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
             if reason == seen and reason != told:
                 told = reason
-                _tell(raft, reason, urgent=True)
+                # The library has warned of a refusal already.
+                status = raft.status
+                logged = status.error is not None and any(
+                    peer.refused == status.error for peer in status.peers.values()
+                )
+                _tell(raft, reason, urgent=not logged)
             seen = reason
     finally:
         ready.cancel()

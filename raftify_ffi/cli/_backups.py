@@ -198,7 +198,8 @@ def _check(directory: str, output: str | None) -> None:
         node = found.get("node_id", "ID")
         raise CliError(
             f"{directory} is damaged: {'; '.join(found['problems'])}. As long as a majority of the cluster runs, remove this node "
-            f"(raftify_cli member remove ADDR {node}), and let it join again from an empty directory",
+            f"(raftify_cli member remove ADDR {node}), and let it join again from an empty directory. Without a majority, "
+            "see: raftify_cli recover --help",
             ExitCode.CORRUPT,
         )
 
@@ -344,7 +345,7 @@ def rebuilt(
     from .._ffi.offline import rebuild
 
     try:
-        return rebuild(source, into, members, node_id=node_id or 0, token=token, skip=skip)
+        report = rebuild(source, into, members, node_id=node_id or 0, token=token, skip=skip)
     except InvalidConfig as error:
         known = look(source).get("members") if error.message.startswith("peers:") else None
         if not known:
@@ -352,6 +353,14 @@ def rebuilt(
         raise CliError(
             f"--{one_line(error)}; the members in {source} are {members_text(known)}", ExitCode.USAGE
         ) from error
+    if report["clock_behind"]:
+        _render.paragraph(
+            "warning: the source was restored or recovered with a clock that was ahead of this machine's. New fencing tokens "
+            "exceed those of the source's cluster, but restoring an older backup later may lower them. If this machine's "
+            f"clock is wrong, delete {into}, set the clock and run the command again.",
+            err=True,
+        )
+    return report
 
 
 def contents(found: Mapping[str, Any]) -> str:

@@ -53,12 +53,13 @@ impl ElectionTimer {
 
 impl Core {
     /// Whether raft's clock runs, and with it the election timeout. It always runs on a leader and
-    /// never on a removed node. Any other node first waits for four things:
+    /// never on a removed node. Any other node first waits for five things:
     /// - a disk that answers (S4, hung disk);
     /// - a majority of fresh founders (S11, who founds);
     /// - its whole log on the disk, because a voter that wins at once must not lead over entries
     ///   that a crash could take;
-    /// - a newer copy of its directory, where there may be one (S21, older copies).
+    /// - a newer copy of its directory, where there may be one (S21, older copies);
+    /// - the index jump of a recovered cluster (S23, rebuilt clusters).
     pub(super) fn may_tick(&self) -> bool {
         if self.is_leader() {
             return true;
@@ -68,6 +69,7 @@ impl Core {
             && !self.writes.hung()
             && log.last_index() == log.persisted
             && self.may_take_part()
+            && self.pending_jump().is_none()
             && self.may_lead_copies((log.last_term(), log.last_index()))
     }
 

@@ -173,6 +173,8 @@ pub struct Core {
     /// What the node tells whoever asks it once it is no member any more.
     removed: Option<String>,
     failed: Option<Error>,
+    /// A storage problem that the driver has found and that does not stop the node.
+    storage_error: Option<String>,
     /// The snapshot that the log names, while files of older ones still have to be deleted. They
     /// are deleted once no restore needs them any more.
     prune: Option<Arc<SnapshotMeta>>,

@@ -284,6 +284,7 @@ impl Core {
             last_leader: (0, 0),
             removed: cluster.is_removed(node_id).then(|| was_removed(node_id)),
             failed: None,
+            storage_error: None,
             prune: None,
             identity: log.identity,
             cluster,

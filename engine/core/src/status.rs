@@ -42,6 +42,11 @@ impl Core {
         }
     }
 
+    /// Sets or clears the storage problem that the status reports.
+    pub fn set_storage_error(&mut self, error: Option<String>) {
+        self.storage_error = error;
+    }
+
     pub(super) fn role(&self) -> Role {
         if self.removed.is_some() {
             return Role::Removed;
@@ -97,6 +102,8 @@ impl Core {
                 .as_ref()
                 .map(ToString::to_string)
                 .or_else(|| self.held_back_because())
+                .or_else(|| self.jump_error())
+                .or_else(|| self.storage_error.clone())
                 .or_else(|| self.rivals())
                 .or_else(|| self.founders_without_version()),
             uptime: Some(self.now as f64 / 1e6),

@@ -14,7 +14,7 @@
 //! is never opened. A directory that holds other files but no `log/` belongs to another program and
 //! is left alone.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -24,6 +24,7 @@ use crate::config::LogEngine;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::log::lock::LOCK_FILE;
 use crate::log::segment::is_segment_log;
+use crate::sys::private;
 
 pub(crate) const LOG_DIR: &str = "log";
 pub(crate) const NEW_LOG_DIR: &str = "log.new";
@@ -35,7 +36,12 @@ const CLEAN_FILE: &str = "clean";
 
 /// The advice that ends every message about damage.
 pub(crate) const REMEDY: &str =
-    "this node must not go on with it: remove it from the cluster, empty its directory and let it join again; an older copy of the directory lacks what the node has promised since, and is refused";
+    "this node must not go on with it: remove it from the cluster, empty its directory and let it join again; an older copy of the directory lacks what the node has promised since, and is refused. If a majority has lost its data, keep the directory and see raftify_cli recover --help";
+
+/// The advice for a log without room. The node has stopped by then, so it cannot take a snapshot.
+pub(crate) const FREE_SPACE: &str =
+    "free space on this disk or enlarge it, then start the node again; do not delete files in the node's directory";
+pub(crate) const RAISE_QUOTA: &str = "raise disk_quota, then start the node again";
 
 pub(crate) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Error {
     Error::storage(ErrorCode::CorruptData, path, format_args!("{what}; {REMEDY}"))
@@ -94,6 +100,12 @@ pub(crate) fn disk_space(path: &Path) -> Option<(u64, u64)> {
     let stat = rustix::fs::statvfs(path).ok().filter(|stat| stat.f_blocks > 0)?;
     let unit = if stat.f_frsize == 0 { stat.f_bsize } else { stat.f_frsize };
     Some((stat.f_bavail.saturating_mul(unit), stat.f_blocks.saturating_mul(unit)))
+}
+
+/// Returns the bytes that a log leaves free on a disk of this size. They are for the snapshot without which
+/// it cannot be compacted.
+pub(crate) fn disk_reserve(size: u64) -> u64 {
+    (size / 8).min(8 << 20)
 }
 
 /// Returns the engine that keeps the log in `log_dir`. The files there decide, never a setting.
@@ -166,7 +178,14 @@ pub(crate) fn classify(directory: &Path) -> Result<Contents> {
 
 /// Makes a directory with its parents. Each new name is durable in its parent when this returns.
 /// The name of a directory that exists already is synced by the code that opens its log.
+///
+/// Only the owner can access the new directory. Parents get the usual permissions, because other
+/// programs may share them.
 pub(crate) fn make_directory(directory: &Path) -> Result<()> {
+    make_directory_with(directory, private::create_dir)
+}
+
+fn make_directory_with(directory: &Path, create: fn(&Path) -> std::io::Result<()>) -> Result<()> {
     if directory.is_dir() {
         return Ok(());
     }
@@ -174,10 +193,10 @@ pub(crate) fn make_directory(directory: &Path) -> Result<()> {
         if parent.is_dir() {
             sync_name(parent)?;
         } else {
-            make_directory(parent)?;
+            make_directory_with(parent, |path| std::fs::create_dir(path))?;
         }
     }
-    match std::fs::create_dir(directory) {
+    match create(directory) {
         Ok(()) => sync_parent(directory),
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
         Err(e) => Err(Error::io(directory, "make the directory", &e)),
@@ -235,7 +254,7 @@ pub(crate) fn prepare_lmdb_lock(log_dir: &Path) -> Result<()> {
     const SIZE: usize = 8192;
     let path = log_dir.join(LMDB_LOCK_FILE);
     let write = || -> std::io::Result<()> {
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+        let file = private::file().write(true).create(true).truncate(false).open(&path)?;
         // No other process has this file open, because the directory lock is held. LMDB builds the
         // content anew as its only user.
         file.write_all_at(&[0; SIZE], 0)?;
@@ -277,7 +296,7 @@ impl NumberFile {
     }
 
     pub(crate) fn open(path: PathBuf) -> Result<Self> {
-        match OpenOptions::new().write(true).create(true).truncate(false).open(&path) {
+        match private::file().write(true).create(true).truncate(false).open(&path) {
             Ok(file) => Ok(NumberFile { file, path }),
             Err(e) => Err(Error::io(&path, "open the file", &e)),
         }

@@ -89,7 +89,7 @@ pub(crate) fn translate(path: &Path, attempted: &str, error: heed::Error) -> Err
         }
         heed::Error::Mdb(MdbError::MapFull) => storage(
             ErrorCode::DiskFull,
-            &"the log has reached the size of its map; take a snapshot so that it can be compacted",
+            &"the log has reached the size of its map; set disk_quota above the log's size, which enlarges the map, and start the node again",
         ),
         heed::Error::Mdb(MdbError::VersionMismatch) => too_new(path, 2),
         heed::Error::Mdb(

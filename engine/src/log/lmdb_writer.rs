@@ -11,7 +11,7 @@ use std::sync::Arc;
 use heed::{PutFlags, RwTxn};
 
 use super::fail_stop::{Failure, Store};
-use super::files::{self, disk_space, NumberFile};
+use super::files::{self, disk_space, NumberFile, FREE_SPACE, RAISE_QUOTA};
 use super::lmdb_env::write_error;
 use super::lmdb_proof::Prover;
 use super::lmdb_shared::LmdbShared;
@@ -200,9 +200,7 @@ impl LmdbWriter {
             return Ok(Some(Error::storage(
                 ErrorCode::DiskFull,
                 path,
-                format_args!(
-                    "the log takes {used} of {quota} bytes allowed and {data} more do not fit; take a snapshot so that it is compacted, or raise disk_quota"
-                ),
+                format_args!("the log takes {used} of {quota} bytes allowed and {data} more do not fit; {RAISE_QUOTA}"),
             )));
         }
         // LMDB first reuses free pages inside the file. Only half of them are counted, because a
@@ -215,7 +213,7 @@ impl LmdbWriter {
             return Ok(Some(Error::storage(
                 ErrorCode::DiskFull,
                 path,
-                format_args!("{free} bytes are free on this disk and {data} more of log do not fit; free space, or take a snapshot so that the log is compacted"),
+                format_args!("{free} bytes are free on this disk and {data} more of log do not fit; {FREE_SPACE}"),
             )));
         }
         self.room = (allowed.min(spare) / 4).min(UNLOOKED);

@@ -8,7 +8,7 @@
 //! open the file `lock`. The program around it may do so (a backup of its `log_dir`), so the lock
 //! is taken again before each write and with each tick ([`DirectoryLock::keep`]).
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -18,6 +18,7 @@ use rustix::process::{fcntl_getlk, Flock, FlockType};
 use super::locked_directories::{turn, DirectoryKey};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::descriptors::Inherited;
+use crate::sys::private;
 
 /// Name of the lock file in a node's directory.
 pub(crate) const LOCK_FILE: &str = "lock";
@@ -43,7 +44,7 @@ impl DirectoryLock {
         if turn.holds(key) {
             return Err(in_use(directory, "by another node of this process"));
         }
-        let file = OpenOptions::new()
+        let file = private::file()
             .read(true)
             .write(true)
             .create(true)

@@ -7,7 +7,6 @@
 //! log/outcomes  outcomes of the last commands, for a state machine that keeps its own state; unsynced
 //! ```
 
-use std::fs::OpenOptions;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -15,6 +14,7 @@ use std::path::{Path, PathBuf};
 use super::files::{sync_directory, sync_parent, NumberFile};
 use crate::checksum;
 use crate::error::{Error, Result};
+use crate::sys::private;
 
 const DIVERGED_FILE: &str = "diverged";
 const SUSPECT_FILE: &str = "suspect";
@@ -108,7 +108,7 @@ impl Page {
         bytes.append(&mut body);
         bytes.resize(Self::SIZE, 0);
         let write = || -> std::io::Result<()> {
-            let file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.path)?;
+            let file = private::file().write(true).create(true).truncate(false).open(&self.path)?;
             file.write_all_at(&bytes, 0)?;
             if durable {
                 file.sync_all()?;

@@ -6,6 +6,7 @@ mod memory;
 mod outages;
 mod peers;
 mod program;
+mod storage;
 mod telling;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ use crate::transport::{AnswerSlot, Incoming, Lane, MembersWire, Transport, Trans
 use crate::wire::{Hello, Welcome};
 use outages::Outages;
 use program::Program;
+use storage::StorageWatch;
 
 /// The most inputs taken in one turn. The rest wait for the next turn, so that ticks and messages
 /// are not held up.
@@ -102,6 +104,7 @@ struct Driver {
     commit_timer: CommitTimer,
     program: Program,
     outages: Outages,
+    storage: StorageWatch,
     /// Set while a closing node still hands over its leadership: the deadline for that, and how
     /// long the disk is waited for afterwards.
     retiring: Option<(Instant, Duration)>,
@@ -244,6 +247,7 @@ impl Driver {
             commit_timer: CommitTimer::default(),
             program: Program::default(),
             outages: Outages::default(),
+            storage: StorageWatch::default(),
             retiring: None,
             stop: None,
         };
@@ -425,6 +429,7 @@ impl Driver {
         }
         self.watch_program();
         self.watch_members();
+        self.watch_storage(now);
         let waiters = &self.waiters;
         self.core.refuse_calls_without_leader(|token| waiters.contains_key(&token));
         self.core.expire();
@@ -572,6 +577,10 @@ impl Driver {
                 status.role = Role::Stopped;
             }
             status.leader_id = None;
+            status.uptime = None;
+            for peer in status.peers.values_mut() {
+                (peer.connected, peer.match_index, peer.lag) = (false, None, None);
+            }
             status.error = why.as_ref().err().map(ToString::to_string);
         }
         sink.closed(why);

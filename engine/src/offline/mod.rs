@@ -7,6 +7,7 @@
 //! - New directories are there whole, or not at all.
 
 mod check;
+mod numbering;
 mod rebuild;
 mod source;
 mod token;

@@ -15,7 +15,7 @@ use raft::eraftpb::HardState;
 use serde_json::{json, Value as Json};
 
 use super::source::Source;
-use super::token::token;
+use super::token::Token;
 use crate::address;
 use crate::cluster::{too_high, ClusterState, NodeId, Uid};
 use crate::core::{founding_digest, FOUNDING_INDEX, FOUNDING_TERM};
@@ -47,7 +47,8 @@ pub struct RebuildOptions {
 /// Makes `into/node-<id>` for the members of a new cluster, from the backup or the node's directory
 /// `from`. That is only read, and its node must not be running. Blocks for reading, writing and checking.
 ///
-/// Returns `directories`, `token`, `incarnation`, `snapshot_index`, `last_index`, `last_term` and
+/// Returns `directories`, `token`, `incarnation`, `snapshot_index`, `last_index`, `last_term`,
+/// `resume_index` (new entries come after it), `clock_behind` (see `numbering`) and
 /// `unconfirmed`: the entries of which the old log did not know that they were committed. They are now.
 ///
 /// Errors: `InvalidConfig`, `WrongDirectory` (`from` is something else, or `into` is taken),
@@ -55,9 +56,9 @@ pub struct RebuildOptions {
 /// error nothing is left of the new directories.
 pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Json> {
     check_members(options)?;
-    let token = token(&options.token)?;
+    let Token { text: token, created_us } = Token::new(&options.token)?;
     refuse_taken(into)?;
-    let mut source = Source::open(from)?;
+    let mut source = Source::open(from, created_us)?;
     options.skip.map_or(Ok(()), |index| source.leave_out(index))?;
     if let Some(id) = options.members.keys().find(|id| source.known.is_removed(**id)) {
         let why =
@@ -66,6 +67,7 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
     }
     let number = number(&token, &source, &options.members);
     let mut cluster = source.snapshot.cluster.rebuilt(&source.known, &options.members, number);
+    cluster.resume_index = source.start.index;
     if let Some(lost) = source.lost {
         cluster.note_lost_cluster(lost);
     }
@@ -92,6 +94,8 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
         "snapshot_index": source.snapshot.index,
         "last_index": source.last,
         "last_term": source.last_term,
+        "resume_index": source.start.index,
+        "clock_behind": source.start.clock_behind,
         "unconfirmed": source.last.saturating_sub(source.commit),
     }))
 }
@@ -235,7 +239,7 @@ fn build(
         Some((_, meta)) => meta,
         None => copy_state(&snapshots, source, cluster)?,
     };
-    let hard_state = |commit| Some(HardState { term: source.term, vote: 0, commit });
+    let hard_state = |commit| Some(HardState { term: source.start.term, vote: 0, commit });
     let named = meta.has_file || meta.index != FOUNDING_INDEX;
     // S6 (snapshot before log): the snapshot is durable, and now the log may name it.
     writer.write(&[LogWrite {
@@ -252,7 +256,7 @@ fn build(
         number = number.saturating_add(1);
         writer.write(&[LogWrite {
             number,
-            hard_state: Some(HardState { term: source.term, vote: 0, commit: last }),
+            hard_state: Some(HardState { term: source.start.term, vote: 0, commit: last }),
             entries: Some(Arc::new(entries)),
             ..LogWrite::default()
         }])?;
@@ -261,9 +265,9 @@ fn build(
     drop((writer, reader));
     let checked = log::check(directory)?;
     snapshots.verify(&meta)?;
-    if (checked.last_index, checked.hard_state.commit) != (source.last, source.last) {
-        let what =
-            format_args!("the new log ends at {}, not at {}; please report this", checked.last_index, source.last);
+    let last = source.new_last();
+    if (checked.last_index, checked.hard_state.commit) != (last, last) {
+        let what = format_args!("the new log ends at {}, not at {last}; please report this", checked.last_index);
         return Err(Error::storage(ErrorCode::Internal, directory, what));
     }
     Ok((snapshots, meta))

@@ -4,20 +4,14 @@
 use std::path::Path;
 
 use super::check::{damage, last_term, must_be_backup, spare};
+use super::numbering::Numbering;
 use crate::cluster::{ClusterState, Uid};
-use crate::core::{is_too_new, noted_applied, Context, EntryKind};
+use crate::core::{is_too_new, noted_applied, Context, EntryKind, Origin};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::without_remedy;
 use crate::log::{find, open_view, outcome_files, DirectoryLock, SnapshotMeta, View};
 use crate::snapshots::{open_backup, SnapshotDir, SnapshotReader};
-
-/// What a new log's indexes and terms are above those of a backup. The cluster went on after the backup,
-/// and none of its later indexes and terms may come a second time: a term is a fencing token, and a state
-/// machine that keeps its own state goes by the index. So such a state counts as older than the backup,
-/// and is replaced by it.
-const INDEXES: u64 = 1_000_000_000_000;
-const TERMS: u64 = 1_000_000;
 
 /// Number of entries read as one part.
 const PART: u64 = 64;
@@ -40,33 +34,32 @@ pub(super) struct Source {
     applied: u64,
     /// The command that the new log does not have.
     pub left_out: Option<u64>,
-    /// The term with which the new log begins. It is above all that the old cluster had.
-    pub term: u64,
+    /// The index and term at which the new cluster starts.
+    pub start: Numbering,
     log: Option<Box<dyn View>>,
     /// Keeps the node from being started meanwhile.
     _lock: Option<DirectoryLock>,
 }
 
 impl Source {
-    pub fn open(path: &Path) -> Result<Self> {
+    /// Opens the source of a cluster that is created at the time `now_us`.
+    pub fn open(path: &Path, now_us: u64) -> Result<Self> {
         let about = std::fs::metadata(path).map_err(|e| Error::io(path, "look at it", &e))?;
         match about.is_dir() {
-            true => Self::directory(path).map_err(without_remedy),
-            false => Self::backup(path),
+            true => Self::directory(path, now_us).map_err(without_remedy),
+            false => Self::backup(path, now_us),
         }
     }
 
-    fn backup(path: &Path) -> Result<Self> {
+    fn backup(path: &Path, now_us: u64) -> Result<Self> {
         must_be_backup(path)?;
         let (meta, state) = open_backup(path)?;
-        let (index, term) = (meta.index.saturating_add(INDEXES), meta.term.saturating_add(TERMS));
-        if meta.cluster.members().is_empty() || index >= u64::MAX / 2 || term >= u64::MAX / 2 {
-            return Err(Error::storage(
-                ErrorCode::CorruptData,
-                path,
-                "the backup names no members, or impossible indexes",
-            ));
+        if meta.cluster.members().is_empty() {
+            return Err(Error::storage(ErrorCode::CorruptData, path, "the backup names no members"));
         }
+        // A durable state machine is behind this index, so it is replaced by the backup.
+        let start = Numbering::new(now_us, meta.index, meta.term)?;
+        let Numbering { index, term, .. } = start;
         Ok(Source {
             known: meta.cluster.clone(),
             cluster_id: meta.cluster.cluster_id.clone(),
@@ -76,7 +69,7 @@ impl Source {
             commit: index,
             applied: index,
             left_out: None,
-            term,
+            start,
             snapshot: SnapshotMeta { index, term, ..meta },
             state: Some(state),
             log: None,
@@ -84,7 +77,7 @@ impl Source {
         })
     }
 
-    fn directory(path: &Path) -> Result<Self> {
+    fn directory(path: &Path, now_us: u64) -> Result<Self> {
         let log_dir = find(path)?;
         let node = log_dir.parent().unwrap_or(path);
         let lock = DirectoryLock::acquire(node)?;
@@ -112,6 +105,7 @@ impl Source {
         }
         let noted = noted_applied(&outcome_files::Page::outcomes(&log_dir).read());
         let applied = named.index.max(noted);
+        let start = Numbering::new(now_us, small.last.max(known.resume_index), small.hard_state.term)?;
         let state = if snapshot.has_file { Some(SnapshotDir::beside(node).open_reader(&snapshot)?) } else { None };
         Ok(Source {
             last_term: last_term(&mut *log, &small)?,
@@ -122,7 +116,7 @@ impl Source {
             commit: small.hard_state.commit,
             applied,
             left_out: None,
-            term: small.hard_state.term.saturating_add(TERMS),
+            start,
             snapshot,
             state,
             log: Some(log),
@@ -150,9 +144,20 @@ impl Source {
         Ok(())
     }
 
-    /// Returns the entries from this index on, or a part of them. None are left at the end.
+    /// The index of the new log's last entry. A recovered log gets one more entry, which marks its end.
+    pub fn new_last(&self) -> u64 {
+        self.last.saturating_add(u64::from(self.log.is_some()))
+    }
+
+    /// Returns the new log's entries from this index on, or a part of them. None are left at the end.
     pub fn entries(&mut self, from: u64) -> Result<Vec<Entry>> {
-        let Some(log) = self.log.as_mut().filter(|_| from <= self.last) else { return Ok(Vec::new()) };
+        let new_last = self.new_last();
+        let Some(log) = self.log.as_mut().filter(|_| from <= new_last) else { return Ok(Vec::new()) };
+        if from == new_last {
+            let origin = Origin { node: 0, start: 0, sequence: 0 };
+            let context = Context { kind: EntryKind::Recovered, time_us: 0, origin }.encode();
+            return Ok(vec![Entry { index: from, term: self.start.term, context, ..Entry::default() }]);
+        }
         let entries = log.entries(from, self.last.saturating_add(1).min(from.saturating_add(PART)))?;
         if entries.first().is_none_or(|entry| entry.index != from) {
             let what = format!("entry {from} of the old log cannot be read; recover from another directory");

@@ -2,40 +2,47 @@
 //!
 //! The number of the cluster follows from the token, the data and the members. So directories that were
 //! made from different files, or for different members, are of different clusters, and refuse each
-//! other.
+//! other. The token also carries the time from which the cluster's first index and term are derived.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::{Error, ErrorCode, Result};
 
-/// The seconds for which a token can be used. A cluster made with it may run by then, and its nodes must
-/// not be taken for those of another one.
-const GOOD_FOR: u64 = 24 * 3600;
+/// How long a token can be used. A cluster made with it may run by then, and its nodes must not be taken
+/// for those of another one.
+const VALID_FOR_US: u64 = 24 * 3600 * 1_000_000;
 
-/// Returns the given token, or a new one if it is empty.
-pub(super) fn token(given: &str) -> Result<String> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    if given.is_empty() {
-        let random = getrandom::u64()
-            .map_err(|e| Error::not_done(ErrorCode::Internal, format!("the system gives no random numbers: {e}")))?;
-        return Ok(format!("{now:x}-{random:016x}"));
-    }
-    checked(given, now).map(|()| given.to_owned())
+pub(super) struct Token {
+    pub text: String,
+    /// When the token was created, in microseconds since 1970.
+    pub created_us: u64,
 }
 
-fn checked(given: &str, now: u64) -> Result<()> {
-    let random = |text: &str| text.len() == 16 && u64::from_str_radix(text, 16).is_ok();
-    let made =
-        given.split_once('-').filter(|(_, rest)| random(rest)).and_then(|(at, _)| u64::from_str_radix(at, 16).ok());
-    match made {
-        None => {
-            Err(Error::config("token", format!("{given:?} is none; use the one that the first command has printed")))
+impl Token {
+    /// Returns the given token, or a new one if it is empty.
+    pub fn new(given: &str) -> Result<Self> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now_us = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
+        if !given.is_empty() {
+            return Self::parse(given, now_us);
         }
-        Some(made) if made.saturating_add(GOOD_FOR) < now => Err(Error::config(
-            "token",
-            "it is older than a day, and a cluster may run with it by now; leave it out, and make all directories anew",
-        )),
-        Some(_) => Ok(()),
+        let random = getrandom::u64()
+            .map_err(|e| Error::not_done(ErrorCode::Internal, format!("the system gives no random numbers: {e}")))?;
+        Ok(Token { text: format!("{now_us:x}-{random:016x}"), created_us: now_us })
+    }
+
+    fn parse(given: &str, now_us: u64) -> Result<Self> {
+        let random = |text: &str| text.len() == 16 && u64::from_str_radix(text, 16).is_ok();
+        let parts = given.split_once('-').filter(|(_, rest)| random(rest));
+        match parts.and_then(|(at, _)| u64::from_str_radix(at, 16).ok()) {
+            None => Err(Error::config("token", format!("{given:?} is not valid; use the one that the first command printed"))),
+            Some(created_us) if created_us.abs_diff(now_us) > VALID_FOR_US => Err(Error::config(
+                "token",
+                "it is older than a day, or comes from an earlier release or a machine with a wrong clock; leave it out, and create all \
+                 directories again",
+            )),
+            Some(created_us) => Ok(Token { text: given.to_owned(), created_us }),
+        }
     }
 }
 
@@ -45,14 +52,16 @@ mod tests {
 
     #[test]
     fn a_token_is_good_for_a_day() {
-        let new = token("").unwrap();
-        assert_eq!(token(&new).unwrap(), new);
-        assert_ne!(token("").unwrap(), new);
-        let made = 0x6a00_0000;
-        let text = "6a000000-0123456789abcdef";
-        assert!(checked(text, made + GOOD_FOR).is_ok() && checked(text, made + GOOD_FOR + 1).is_err());
+        let new = Token::new("").unwrap();
+        let again = Token::new(&new.text).unwrap();
+        assert_eq!((&again.text, again.created_us), (&new.text, new.created_us));
+        assert_ne!(Token::new("").unwrap().text, new.text);
+        let made = 0x6_5000_0000_0000;
+        let text = "6500000000000-0123456789abcdef";
+        assert!(Token::parse(text, made + VALID_FOR_US).is_ok());
+        assert!(Token::parse(text, made + VALID_FOR_US + 1).is_err() && Token::parse(text, 0).is_err());
         for none in ["monday", "6a000000", "6a000000-1", "-0123456789abcdef", "x-0123456789abcdef"] {
-            assert!(checked(none, made).is_err(), "{none}");
+            assert!(Token::parse(none, made).is_err(), "{none}");
         }
     }
 }

@@ -4,9 +4,9 @@
 //! Invariant: a file under the name of a backup is whole, checked and synced. Until then it has
 //! another name.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{flock, FlockOperation};
@@ -20,6 +20,7 @@ use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{disk_space, sync_parent, without_remedy};
 use crate::log::SnapshotMeta;
+use crate::sys::private;
 
 /// The end of a backup's name while it is being written.
 const UNFINISHED: &str = ".part";
@@ -59,6 +60,8 @@ impl BackupFile {
         unfinished.push(UNFINISHED);
         let unfinished = PathBuf::from(unfinished);
         let file = take(&unfinished)?;
+        // The file may be left from an earlier release. Some file systems have no permissions to set.
+        let _ = file.set_permissions(std::fs::Permissions::from_mode(0o600));
         let begun = file.set_len(0).and_then(|()| Appender::new(file, &unfinished, 0));
         let out = begun.map_err(|e| unwritten(&unfinished, &e))?;
         Ok(BackupFile { path: path.to_path_buf(), unfinished, out, crc: 0, finished: false })
@@ -112,7 +115,7 @@ fn refuse_taken(path: &Path) -> Result<()> {
 /// have left the file, and has left no lock.
 fn take(path: &Path) -> Result<File> {
     loop {
-        let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
+        let opened = private::file().read(true).write(true).create(true).truncate(false).open(path);
         let file = opened.map_err(|e| unwritten(path, &e))?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK) {
             let what = "another backup is being written there; wait for its end, or name another file";

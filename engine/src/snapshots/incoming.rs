@@ -1,7 +1,7 @@
 //! A snapshot that is being received from a peer. The received bytes survive a broken stream and a
 //! restart.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::disk_space;
 use crate::log::SnapshotMeta;
 use crate::sys::locks::lock;
+use crate::sys::private;
 use crate::wire::SnapshotHeader;
 
 /// Takes the bytes of a peer's snapshot in order. If it is dropped before [`finish`](Self::finish),
@@ -193,7 +194,7 @@ impl Drop for IncomingSnapshot {
 fn open_part(path: &Path, meta: &SnapshotMeta) -> Result<ChunkWriter> {
     let body = HeaderBody { index: meta.index, term: meta.term, cluster: Some(meta.cluster.clone()) };
     let failed = |e: &std::io::Error| Error::io(path, "receive the snapshot", e);
-    if let Ok(file) = OpenOptions::new().read(true).write(true).open(path) {
+    if let Ok(file) = private::file().read(true).write(true).open(path) {
         if let Some((size, crc, header_len)) = arrived(&file, path, &body, meta.size) {
             let end = chunk_offset(header_len, size / CHUNK as u64).unwrap_or(header_len);
             file.set_len(end).map_err(|e| failed(&e))?;
@@ -201,7 +202,7 @@ fn open_part(path: &Path, meta: &SnapshotMeta) -> Result<ChunkWriter> {
         }
     }
     remove(path)?;
-    let file = OpenOptions::new().read(true).write(true).create_new(true).open(path).map_err(|e| failed(&e))?;
+    let file = private::file().read(true).write(true).create_new(true).open(path).map_err(|e| failed(&e))?;
     ChunkWriter::begin(file, path.to_path_buf(), &body)
 }
 

@@ -1,6 +1,5 @@
 //! Writes a snapshot of this node's own state machine.
 
-use std::fs::OpenOptions;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,6 +8,7 @@ use super::{remove, SnapshotDir, UNFINISHED};
 use crate::cluster::ClusterState;
 use crate::error::{Error, Result};
 use crate::log::SnapshotMeta;
+use crate::sys::private;
 
 /// Numbers the temporary files of this process, so that no two have the same name.
 static NUMBER: AtomicU64 = AtomicU64::new(0);
@@ -29,7 +29,7 @@ impl SnapshotWriter {
         let body = HeaderBody { index, term, cluster: Some(cluster.clone()) };
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = dir.path.join(format!("{index:020}-{term}-{number}.{UNFINISHED}"));
-        let file = OpenOptions::new()
+        let file = private::file()
             .write(true)
             .create_new(true)
             .open(&path)

@@ -7,6 +7,7 @@ pub(crate) mod faults;
 pub(crate) mod handoff;
 pub(crate) mod locks;
 pub(crate) mod log_syncs;
+pub(crate) mod private;
 pub(crate) mod removal;
 pub mod runtime;
 pub(crate) mod threads;

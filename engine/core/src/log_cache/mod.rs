@@ -80,6 +80,8 @@ pub struct LogCache {
     /// Sizes of the log, as (index, bytes of all entries up to it), one for every `SIZE_STEP`
     /// bytes. They serve to bound the trailing log by bytes.
     sizes: VecDeque<(u64, u64)>,
+    /// The size that goes with the start of the log.
+    compacted_bytes: u64,
     total_bytes: u64,
 }
 
@@ -103,6 +105,11 @@ fn data_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64
 }
 
+/// Returns roughly how many bytes the entry takes in the log.
+pub(crate) fn log_bytes(entry: &Entry) -> u64 {
+    data_bytes(entry).saturating_add(ENTRY_BYTES)
+}
+
 impl LogCache {
     /// Creates the cache of a log that was opened. `entries` are all entries above the index of the
     /// stored configuration.
@@ -123,6 +130,7 @@ impl LogCache {
             fetched: RefCell::default(),
             wanted_snapshot: Cell::new(None),
             sizes: VecDeque::new(),
+            compacted_bytes: 0,
             total_bytes: 0,
         };
         let held = entries.iter().map(data_bytes).fold(0, u64::saturating_add);
@@ -174,7 +182,7 @@ impl LogCache {
         let mut bytes = 0u64;
         for entry in entries.iter() {
             bytes = bytes.saturating_add(data_bytes(entry));
-            self.total_bytes = self.total_bytes.saturating_add(data_bytes(entry)).saturating_add(ENTRY_BYTES);
+            self.total_bytes = self.total_bytes.saturating_add(log_bytes(entry));
             if self.sizes.back().is_none_or(|(_, sum)| self.total_bytes.saturating_sub(*sum) >= SIZE_STEP) {
                 self.sizes.push_back((entry.index, self.total_bytes));
             }
@@ -233,6 +241,7 @@ impl LogCache {
         }
         self.bytes = 0;
         self.sizes.clear();
+        self.compacted_bytes = self.total_bytes;
         self.fetched.borrow_mut().clear();
         self.terms.clear();
         self.first_index = meta.index.saturating_add(1);
@@ -255,6 +264,7 @@ impl LogCache {
         }
         let keep = self.terms.partition_point(|(start, _)| *start <= self.first_index).saturating_sub(1);
         self.terms.drain(..keep.min(self.terms.len()));
+        self.compacted_bytes = self.bytes_through(index);
         while self.sizes.front().is_some_and(|(i, _)| *i <= index) {
             self.sizes.pop_front();
         }
@@ -289,6 +299,16 @@ impl LogCache {
         let floor = self.total_bytes.saturating_sub(limit);
         let at = self.sizes.partition_point(|(_, sum)| *sum <= floor);
         at.checked_sub(1).and_then(|i| self.sizes.get(i)).map_or(0, |(index, _)| *index)
+    }
+
+    fn bytes_through(&self, index: u64) -> u64 {
+        let at = self.sizes.partition_point(|(i, _)| *i <= index);
+        at.checked_sub(1).and_then(|i| self.sizes.get(i)).map_or(self.compacted_bytes, |(_, sum)| *sum)
+    }
+
+    /// Returns the bytes of log after this index. The sizes are coarse, so the result may be a little high.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.total_bytes.saturating_sub(self.bytes_through(index))
     }
 
     /// The term at an index from `first_index - 1` on; `None` outside the log.

@@ -213,7 +213,8 @@ impl Plan<'_> {
 /// The advice for a node whose directory is not the one that it is recorded with.
 pub(crate) const WIPED: &str =
     "its data was wiped or moved; name the log_dir that it was moved to, or let it join anew, either with a ticket that was asked for \
-     without an address (it takes the member's place), or once you have removed the member";
+     without an address (it takes the member's place), or once you have removed the member. Both need a leader: if a majority has lost \
+     its data, see raftify_cli recover --help";
 
 #[cfg(test)]
 mod tests {

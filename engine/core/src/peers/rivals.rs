@@ -200,14 +200,13 @@ impl Core {
             let (peer, Rival { addr, hearsay, .. }) = rivals().find(|(_, r)| !r.hearsay).or(rivals().next())?;
             return Some(if *hearsay {
                 format!(
-                    "there is a cluster already, which node {peer} at {addr} has found where its peers are. Node {id} founds no other beside it, and \
-                     waits to be joined; how, says raftify_cli status {addr}"
+                    "there is a cluster already, which node {peer} at {addr} has found where its peers are. Node {id} waits to be added \
+                     to it; raftify_cli status {addr} shows the command"
                 )
             } else {
                 format!(
-                    "there is a cluster already, to which node {peer} at {addr} belongs. Node {id} founds no other beside it, and waits to be joined: \
-                     raftify_cli member add {addr} {id} {own_addr}. If that cluster is not wanted, stop node {peer}, remove its directory, and start \
-                     it again"
+                    "there is a cluster already, to which node {peer} at {addr} belongs. Node {id} waits to be added to it: \
+                     raftify_cli member add {addr} {id} {own_addr}"
                 )
             });
         }
@@ -220,13 +219,13 @@ impl Core {
         match elder {
             Some(Elder::Theirs) => return Some(format!(
                 "there are two clusters: node {id} was started without the data that it had, and with others like it has founded cluster {ours}; node \
-                 {peer} at {addr} still has that of cluster {cluster}. {back}. If these are lost for good, save what node {peer} has (stale_read \
-                 there), and start it from an empty log_dir: it joins the new cluster"
+                 {peer} at {addr} still has that of cluster {cluster}. {back}. If these are lost for good, stop all nodes and run \
+                 raftify_cli recover on the directory of node {peer}"
             )),
             Some(Elder::Ours) => return Some(format!(
                 "there are two clusters: node {peer} at {addr} was started without the data that it had, and belongs to the new cluster {cluster}; node \
-                 {id} still has that of cluster {ours}. {back}. If these are lost for good, so is the majority of this cluster: save what node {id} \
-                 has (stale_read), and start it from an empty log_dir: it joins the new cluster"
+                 {id} still has that of cluster {ours}. {back}. If these are lost for good, so is the majority of this cluster: stop all nodes \
+                 and run raftify_cli recover on the directory of node {id}"
             )),
             None => {}
         }

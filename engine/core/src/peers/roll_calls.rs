@@ -30,7 +30,8 @@ use crate::Core;
 /// The advice for the owner of a directory that is an older copy.
 const REJOIN: &str =
     "empty the directory and let it join again, either with a ticket that was asked for without an address (it takes the member's \
-     place), or once you have removed the member";
+     place), or once you have removed the member. Both need a leader: if a majority has lost its data, keep the directory and see \
+     raftify_cli recover --help";
 
 #[derive(Default)]
 pub(crate) struct RollCalls {

@@ -102,7 +102,11 @@ impl Core {
 
     /// Gives raft an append with header-only entries, from which it decides on their places in the
     /// log. Their payloads wait beside raft if it takes the entries.
-    fn step_append(&mut self, IncomingMessage { head, entries }: IncomingMessage) {
+    fn step_append(&mut self, IncomingMessage { head, mut entries }: IncomingMessage) {
+        entries.truncate(self.admit(&entries));
+        if entries.is_empty() {
+            return;
+        }
         let last = entries.last().map(|e| (e.index, e.term));
         let _ = self.raw.step(Message { entries: payloads::headers_of(&entries), ..head });
         if last.is_some_and(|(index, term)| self.raw.raft.raft_log.term(index).is_ok_and(|t| t == term)) {

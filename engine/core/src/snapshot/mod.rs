@@ -38,6 +38,8 @@ pub struct SnapshotFile {
 struct SnapshotInProgress {
     id: u64,
     index: u64,
+    /// The index that the snapshot is labelled with instead, in a recovered cluster (see `index_jump`).
+    jump_to: Option<u64>,
     term: u64,
     cluster: ClusterState,
     asked: Vec<u64>,
@@ -60,12 +62,16 @@ pub(crate) struct Snapshots {
     /// Bytes of the entries that the core has applied since the newest snapshot.
     bytes_since: u64,
     bytes_at_making: u64,
+    /// Bytes of the entries received in this turn, which the log cache does not have yet.
+    admitted_bytes: u64,
     byte_stagger: ByteStagger,
     /// Whether a snapshot was due and had to wait only because of the last one's size (S19 snapshot
     /// pace).
     put_off: bool,
     taken_at: Micros,
     not_before: Micros,
+    /// The reason why the most recent failed snapshot failed.
+    last_failure: Option<String>,
     /// The snapshots that are being sent: peer → index.
     sending: BTreeMap<NodeId, u64>,
     retries: SendRetries,
@@ -86,10 +92,12 @@ impl Snapshots {
             wanted: false,
             bytes_since: log_bytes,
             bytes_at_making: 0,
+            admitted_bytes: 0,
             byte_stagger: ByteStagger::started(),
             put_off: false,
             taken_at: now,
             not_before: 0,
+            last_failure: None,
             sending: BTreeMap::new(),
             retries: SendRetries::default(),
             received: None,
@@ -138,6 +146,7 @@ impl Core {
     /// Takes a snapshot if one is due: by entries, by bytes, by time, because a member needs one,
     /// or because somebody asked.
     pub(crate) fn consider_snapshot(&mut self) {
+        self.snapshots.admitted_bytes = 0;
         if self.raw.mut_store().take_wanted_snapshot().is_some() {
             self.snapshots.wanted = true;
         }
@@ -163,6 +172,12 @@ impl Core {
             return;
         }
         if !asked && self.now < self.snapshots.not_before {
+            return;
+        }
+        if self.pending_jump().is_some() {
+            if at == self.raw.raft.raft_log.last_index() {
+                self.begin_snapshot(at);
+            }
             return;
         }
         let config = &self.config;
@@ -191,10 +206,8 @@ impl Core {
     /// rules say. A log that reaches its quota ends the node, and the logs of all members are much
     /// the same. The rule does not hold where snapshots are taken only when somebody asks.
     fn fills_quota(&self, entries: u64, bytes: u64) -> bool {
-        let config = &self.config;
-        let wanted = config.snapshot_entries > 0 || config.snapshot_bytes > 0 || config.snapshot_interval.is_some();
         let on_disk = bytes.saturating_add(entries.saturating_mul(BYTES_BESIDE));
-        wanted && config.disk_quota.is_some_and(|quota| on_disk >= quota / 4)
+        self.takes_snapshots() && self.config.disk_quota.is_some_and(|quota| on_disk >= quota / 4)
     }
 
     /// Whether proposals wait for a snapshot that is being made. The log is growing faster than the
@@ -255,6 +268,7 @@ impl Core {
         self.snapshots.making = Some(SnapshotInProgress {
             id,
             index,
+            jump_to: self.pending_jump(),
             term,
             cluster,
             asked,
@@ -275,7 +289,8 @@ impl Core {
     /// Returns what the file of the snapshot being made says beside the state: index, term,
     /// cluster.
     pub fn snapshot_header(&self, id: u64) -> Option<(u64, u64, ClusterState)> {
-        self.snapshots.making.as_ref().filter(|m| m.id == id).map(|m| (m.index, m.term, m.cluster.clone()))
+        let making = self.snapshots.making.as_ref().filter(|m| m.id == id)?;
+        Some((making.jump_to.unwrap_or(making.index), making.term, making.cluster.clone()))
     }
 
     /// Returns the table of client sessions, with which the file ends, behind the state. It is
@@ -295,8 +310,7 @@ impl Core {
             self.answer_present(present);
             return;
         }
-        self.snapshots.bytes_since = self.snapshots.bytes_since.saturating_sub(self.snapshots.bytes_at_making);
-        let meta = Arc::new(SnapshotMeta {
+        let meta = SnapshotMeta {
             index: making.index,
             term: making.term,
             cluster: making.cluster,
@@ -305,7 +319,13 @@ impl Core {
             crc: file.crc,
             has_file: true,
             result_digest: making.result_digest,
-        });
+        };
+        if let Some(index) = making.jump_to {
+            self.snapshots.asked.extend(making.asked);
+            return self.jump(SnapshotMeta { index, result_digest: None, ..meta }, making.sessions);
+        }
+        let meta = Arc::new(meta);
+        self.snapshots.bytes_since = self.snapshots.bytes_since.saturating_sub(self.snapshots.bytes_at_making);
         let trailing = self.config.trailing_entries;
         let by_bytes = self.raw.store().index_before_bytes(self.trailing_bytes());
         let mut compact_to = meta.index.saturating_sub(trailing).max(by_bytes).min(meta.index);
@@ -333,6 +353,7 @@ impl Core {
     pub fn snapshot_failed(&mut self, id: u64, reason: String) {
         let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
         self.snapshots.not_before = self.now.saturating_add(10_000_000);
+        self.snapshots.last_failure = Some(reason.clone());
         for request in making.asked {
             let error = Error::not_done(ErrorCode::SnapshotFailed, reason.clone());
             self.complete(request, Err(error.with_index(making.index)));
@@ -572,6 +593,8 @@ fn info(meta: &SnapshotMeta) -> SnapshotInfo {
     SnapshotInfo { index: meta.index, term: meta.term, size: meta.state_size(), path: String::new() }
 }
 
+mod disk_quota;
+mod index_jump;
 mod send_retries;
 mod stagger;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use raft::eraftpb::{ConfState, Message, MessageType};
 
 use crate::log_cache::raft_snapshot;
 use crate::test_cores::{command, follow, founders, leader, log, lone_leader, message, options, sent, snapshot};
-use crate::types::cluster::ClusterState;
+use crate::types::cluster::{ClusterState, Uid};
 use crate::types::entry::Entry;
 use crate::types::error::ErrorCode;
 use crate::types::log_state::SnapshotMeta;
@@ -631,13 +631,9 @@ fn a_snapshot_is_due_before_the_log_fills_its_quota() {
         (core.config.snapshot_entries, core.config.snapshot_bytes) = (0, if automatic { 1 << 30 } else { 0 });
         settle(&mut core);
         follow(&mut core, 20);
-        let large = bytes::Bytes::from(vec![0; 1 << 20]);
         let mut made = Vec::new();
         for index in 21..=60 {
-            let entries = vec![Entry { term: 3, data: large.clone(), ..command(index) }];
-            let log_term = if index == 21 { 2 } else { 3 };
-            let head = Message { index: index - 1, log_term, commit: index, ..message(MessageType::MsgAppend, 2, 3) };
-            core.receive(2, IncomingMessage { head, entries });
+            append_megabyte(&mut core, index);
             while let Some((id, index)) = asked_for_snapshot(&settle(&mut core)) {
                 core.snapshot_made(id, SnapshotFile { size: 1 << 30, sessions: 0, crc: 0 });
                 made.push(index);
@@ -670,4 +666,59 @@ fn what_is_proposed_waits_while_the_log_nears_its_quota_and_a_snapshot_is_made()
         settle(&mut core);
         assert!(core.raw.store().last() > appended, "{quota:?}");
     }
+}
+
+/// Passes the core an append with one committed command of 1 MiB.
+fn append_megabyte(core: &mut Core, index: u64) {
+    let entries = vec![Entry { term: 3, data: vec![0; 1 << 20].into(), ..command(index) }];
+    let log_term = if index == 21 { 2 } else { 3 };
+    let head = Message { index: index - 1, log_term, commit: index, ..message(MessageType::MsgAppend, 2, 3) };
+    core.receive(2, IncomingMessage { head, entries });
+}
+
+#[test]
+fn a_follower_accepts_only_the_entries_that_fit_its_quota_and_gets_them_all_in_the_end() {
+    let mut core = replaying();
+    (core.config.disk_quota, core.config.snapshot_entries) = (Some(16 << 20), 0);
+    settle(&mut core);
+    follow(&mut core, 20);
+    for _ in 0..40 {
+        // The leader sends all that is missing in one burst.
+        for index in core.raw.store().last() + 1..=60 {
+            append_megabyte(&mut core, index);
+        }
+        let mut asked = asked_for_snapshot(&settle(&mut core));
+        let held = core.raw.store().last() - core.snapshot_index().max(20);
+        assert!(held <= 6, "{held} MiB");
+        while let Some((id, _)) = asked {
+            core.snapshot_made(id, SnapshotFile { size: 3, sessions: 0, crc: 0 });
+            asked = asked_for_snapshot(&settle(&mut core));
+        }
+    }
+    assert_eq!(core.raw.store().last(), 60);
+}
+
+#[test]
+fn s23_a_recovered_node_replays_its_log_and_jumps_before_it_leads() {
+    let mut cluster = ClusterState::founding(&founders().into_iter().take(1).collect());
+    (cluster.incarnation, cluster.resume_index) = (Uid(9).to_bytes(), 5000);
+    let mut state = log(Some(snapshot(10, 2, &cluster)), (10, cluster), 12);
+    (state.identity.incarnation, state.hard_state.commit) = (Some(Uid(9)), 12);
+    let entries = vec![command(11), command(12)];
+    let mut core = Core::new(CoreOptions { entries, given: BTreeMap::new(), ..options(state) }).unwrap();
+    let (id, index) = asked_for_snapshot(&settle(&mut core)).unwrap();
+    assert_eq!((index, core.snapshot_header(id).unwrap().0), (12, 5000));
+    core.snapshot_failed(id, "no room".into());
+    (0..100).for_each(|_| core.tick());
+    assert!(asked_for_snapshot(&settle(&mut core)).is_none() && !core.is_leader());
+    assert!(core.status().error.unwrap().contains("no room"));
+
+    core.begin_turn(core.now + 60_000_000, 1);
+    let (id, _) = asked_for_snapshot(&settle(&mut core)).unwrap();
+    core.snapshot_made(id, SnapshotFile { size: 3, sessions: 0, crc: 0 });
+    settle(&mut core);
+    (0..100).for_each(|_| core.tick());
+    settle(&mut core);
+    assert_eq!((core.is_leader(), core.first_index(), core.status().error), (true, 5001, None));
+    assert!(core.applied() > 5000);
 }

@@ -140,6 +140,10 @@ pub struct ClusterState {
     /// The `cluster_id` that the initial members were started with; empty if it is not known.
     #[prost(string, tag = "20")]
     pub cluster_id: String,
+    /// The index at which a rebuilt cluster's own history starts; 0 if it was never rebuilt (S23, rebuilt
+    /// clusters).
+    #[prost(uint64, tag = "30")]
+    pub resume_index: u64,
 }
 
 impl ClusterState {

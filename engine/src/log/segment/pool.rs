@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::Failure;
-use crate::log::files::disk_space;
+use crate::log::files::{disk_reserve, disk_space, FREE_SPACE, RAISE_QUOTA};
 use crate::sys::direct_file::IoThrottle;
 use crate::sys::removal::give_back;
 use crate::sys::threads;
@@ -46,8 +46,6 @@ const LARGE_FRAME: u64 = 512 << 10;
 /// Many frames smaller than this go into one segment, and each costs much more in a segment that is
 /// only allocated. So the log waits, once, until the whole segment has been written with zeros.
 const SMALL_FRAME: u64 = 64 << 10;
-/// Bytes of the disk that a log leaves for snapshots, without which it could not be compacted.
-const DISK_RESERVE: u64 = 8 << 20;
 
 /// Returns the most bytes of a segment: the size that is wished for (64 KiB to 1 GiB), but at least
 /// eight segments must fit into the quota.
@@ -275,7 +273,7 @@ impl Pool {
                 ErrorCode::DiskFull,
                 &self.log_dir,
                 format_args!(
-                    "the log takes {} of {quota} bytes allowed and a segment of {by} more does not fit; take a snapshot so that it is compacted, or raise disk_quota",
+                    "the log takes {} of {quota} bytes allowed and a segment of {by} more does not fit; {RAISE_QUOTA}",
                     self.held
                 ),
             ));
@@ -285,8 +283,8 @@ impl Pool {
                 ErrorCode::DiskFull,
                 &self.log_dir,
                 format_args!(
-                    "{free} bytes are free on this disk, and a segment of {by} and the {} that the log leaves free do not fit; free space, or take a snapshot so that the log is compacted",
-                    reserve(size)
+                    "{free} bytes are free on this disk, and a segment of {by} and the {} that the log leaves free do not fit; {FREE_SPACE}",
+                    disk_reserve(size)
                 ),
             )),
             _ => Ok(()),
@@ -393,12 +391,7 @@ impl Pool {
 /// Returns how many bytes a disk lacks for `by` bytes more and the reserve. The disk has `free`
 /// bytes free, of `size`.
 fn short(by: u64, (free, size): (u64, u64)) -> u64 {
-    by.saturating_add(reserve(size)).saturating_sub(free)
-}
-
-/// Returns how many bytes of a disk of this size the log leaves free.
-fn reserve(size: u64) -> u64 {
-    DISK_RESERVE.min(size / 8)
+    by.saturating_add(disk_reserve(size)).saturating_sub(free)
 }
 
 /// Deletes files. Returns the bytes that are free now, and the bytes that could not be freed.

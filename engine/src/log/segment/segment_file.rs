@@ -6,7 +6,7 @@
 //! one fdatasync makes the frame durable. A segment is never cut or grown. When it is used again,
 //! its content is replaced from the beginning.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use crate::log::files;
 use crate::sys::descriptors::retry_while_out_of_descriptors;
 use crate::sys::direct_file::{allocate, read_no_further, DirectFile, IoThrottle, Piece};
 use crate::sys::log_syncs;
+use crate::sys::private;
 
 const SUFFIX: &str = ".seg";
 const UNFINISHED: &str = ".new";
@@ -56,7 +57,7 @@ impl SegmentFile {
     /// write (measured: two to four times the time with small frames, a fifth more with 1 MiB).
     fn fill(path: &Path, len: u64, throttle: &IoThrottle) -> Result<File> {
         let failed = |e: std::io::Error| Error::io(path, "allocate a new segment", &e);
-        let mut options = OpenOptions::new();
+        let mut options = private::file();
         options.read(true).write(true).create(true).truncate(true);
         let file = retry_while_out_of_descriptors(|| options.open(path)).map_err(failed)?;
         let mut direct = DirectFile::new(file, path);
@@ -76,7 +77,7 @@ impl SegmentFile {
     /// Opens an existing segment. `write` is false for a look that must change nothing.
     fn open(path: PathBuf, slot: u64, write: bool) -> Result<Self> {
         let failed = |e: std::io::Error| Error::io(&path, "open the segment", &e);
-        let file = OpenOptions::new().read(true).write(write).open(&path).map_err(failed)?;
+        let file = private::file().read(true).write(write).open(&path).map_err(failed)?;
         let len = file.metadata().map_err(failed)?.len();
         read_no_further(&file);
         Ok(SegmentFile { file, path, len, slot })

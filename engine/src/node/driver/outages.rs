@@ -103,8 +103,14 @@ impl Outages {
             .map(|(id, peer)| format!("{id} at {}", peer.addr))
             .collect();
         let (reachable, needed) = (voters.saturating_sub(missing.len()), voters / 2 + 1);
-        if voters == 0 || status.role == Role::Removed || reachable >= needed {
-            self.served |= voters > 0;
+        // A new node with an error, such as one that waits to be added, is not waiting for a majority.
+        let new = status.role == Role::Waiting;
+        if voters == 0 || status.role == Role::Removed || (new && status.error.is_some()) {
+            self.lost = None;
+            return None;
+        }
+        if reachable >= needed {
+            self.served = true;
             let told = self.lost.take().is_some_and(|lost| lost.told);
             return told.then(|| {
                 (Level::Warning, format!("there is a majority again: {reachable} of {voters} voters reachable"))
@@ -118,10 +124,12 @@ impl Outages {
         }
         lost.told = true;
         lost.next = now.saturating_add(now.saturating_sub(lost.since).clamp(AGAIN.0, AGAIN.1));
+        let advice =
+            if new { "" } else { ". Start them; if their data is permanently lost, see raftify_cli recover --help" };
         Some((
             Level::Error,
             format!(
-                "no majority: {reachable} of {voters} voters reachable, {needed} needed; missing {}",
+                "no majority: {reachable} of {voters} voters reachable, {needed} needed; missing {}{advice}",
                 missing.join(", ")
             ),
         ))
@@ -232,7 +240,8 @@ mod tests {
     fn a_lost_majority_is_named_again_while_it_lasts_and_so_is_its_end() {
         let mut outages = Outages::default();
         let alone = status(Role::Candidate, 3, &[]);
-        let text = "no majority: 1 of 3 voters reachable, 2 needed; missing 2 at n:2, 3 at n:3";
+        let text = "no majority: 1 of 3 voters reachable, 2 needed; missing 2 at n:2, 3 at n:3. Start them; if their \
+                    data is permanently lost, see raftify_cli recover --help";
         assert_eq!(lines(&mut outages, 30, &alone), [(10, text.to_owned())], "the others may start a little later");
         let again = texts(lines(&mut outages, 30, &status(Role::Follower, 3, &[2])));
         assert_eq!(again, ["node 2 (n:2) is connected", "there is a majority again: 2 of 3 voters reachable"]);
@@ -240,7 +249,8 @@ mod tests {
             lines(&mut outages, 3600, &alone).into_iter().filter(|(_, said)| said == text).map(|(at, _)| at).collect();
         assert_eq!(hour, [0, 60, 121, 242, 484, 968, 1568, 2168, 2768, 3368]);
         let (removed, joining) = (status(Role::Removed, 3, &[]), status(Role::Waiting, 0, &[]));
-        for nobody_waits in [removed, joining, status(Role::Leader, 1, &[])] {
+        let barred = Status { error: Some("there is a cluster already".into()), ..status(Role::Waiting, 4, &[]) };
+        for nobody_waits in [removed, joining, barred, status(Role::Leader, 1, &[])] {
             assert!(lines(&mut Outages::default(), 60, &nobody_waits).is_empty());
         }
     }

@@ -109,6 +109,7 @@ impl Driver {
                 self.snapshot_received(from, header, &raft_message)
             }
             Incoming::SnapshotIntakeFailed { from, index, error } => {
+                self.snapshot_not_stored(index, &error);
                 self.log(slog::Level::Warning, "storage", || {
                     format!("snapshot {index} from node {from} was not stored: {}", error.message)
                 });

@@ -1,0 +1,38 @@
+//! Backpressure that keeps a follower's log within `disk_quota`.
+//!
+//! A follower that catches up receives entries faster than it can apply them and take snapshots. So it
+//! accepts only as many entries as fit, and treats the rest as lost. The leader sends them again.
+//!
+//! Invariant: entries are held off only while a snapshot can free space without them.
+
+use crate::log_cache::log_bytes;
+use crate::types::entry::Entry;
+use crate::Core;
+
+impl Core {
+    /// Whether snapshots are taken without anybody asking for them.
+    pub(super) fn takes_snapshots(&self) -> bool {
+        let config = &self.config;
+        config.snapshot_entries > 0 || config.snapshot_bytes > 0 || config.snapshot_interval.is_some()
+    }
+
+    /// Returns how many of these received entries the log has room for now.
+    pub(crate) fn admit(&mut self, entries: &[Entry]) -> usize {
+        let Some(quota) = self.config.disk_quota.filter(|_| self.takes_snapshots()) else { return entries.len() };
+        let (snapshot, committed) = (self.snapshot_index(), self.raw.raft.raft_log.committed);
+        let can_compact = committed > snapshot && self.divergence.suspect.is_none();
+        // The rest of the quota is for trailing entries, and for spare and partly filled segments.
+        let limit = (quota / 8).saturating_mul(3);
+        let stored = self.raw.store().bytes_after(snapshot);
+        for (count, entry) in entries.iter().enumerate() {
+            let admitted = self.snapshots.admitted_bytes.saturating_add(log_bytes(entry));
+            if can_compact && stored.saturating_add(admitted) > limit {
+                let idle = self.snapshots.making.is_none() && self.snapshots.naming_index == 0;
+                self.snapshots.wanted |= idle && self.pipeline.queued() >= committed;
+                return count;
+            }
+            self.snapshots.admitted_bytes = admitted;
+        }
+        entries.len()
+    }
+}
