@@ -398,14 +398,14 @@ def test_what_listens_and_says_nothing_is_told_from_a_dead_address(tmp_path: Pat
 def test_numbers_stay_whole_after_a_restore_where_columns_may_go(
     capsys: pytest.CaptureFixture[str], watched: bool
 ) -> None:
-    restored = dict.fromkeys((*INDEXES, "snapshot_index"), 10**12 + 15591)
+    restored = dict.fromkeys((*INDEXES, "snapshot_index"), 125 * 10**13 + 15591)
     addr = "node-1.example:7001"
-    view = View({addr: status_of(1, addr=addr, term=10**6 + 5, **restored), "n:2": unreachable("n:2")})
+    view = View({addr: status_of(1, addr=addr, term=10**12 + 5, **restored), "n:2": unreachable("n:2")})
     shown = _watch.frame(view, _watch.History(), "12:00:00") if watched else status_table(view)
     for width in (80, 200):
         Console(width=width, color_system=None).print(shown)
         told = capsys.readouterr().out
-        assert re.search(rf"1 +{addr} +leader \* .*1000000015591 +.*0 *", told), told
+        assert re.search(rf"1 +{addr} +leader \* .*1250000000015591 +.*0 *", told), told
         assert ("commit " in told, "snapshot" in told) == (width == 200 and not watched, width == 200 and watched)
 
 

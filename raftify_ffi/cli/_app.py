@@ -286,11 +286,12 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
     _status.show_status(_cluster.split_addrs(addrs), timeout, output)
 
 
-@app.command(short_help="Check that there is a leader and no member is missing.")
+@app.command(short_help="Check that there is a leader and all members are up to date.")
 @click.argument("addrs", metavar="ADDR...", nargs=-1, required=True)
 @online
 def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
-    """Check that the cluster has a leader and that no member is missing.
+    """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's
+    current log within --timeout. Addresses that belong to no member are ignored.
 
     The exit code is 0 if that is so, 5 if it is not, and 3 if no node answers.
     """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from rich.text import Text
@@ -21,6 +21,10 @@ SILENCE: Final = 5.0
 SLOW: Final = 0.2
 #: The seconds after which a voter that nobody hears of should be replaced.
 LONG: Final = 600.0
+#: How long `status` waits for members to catch up. `health` waits for its whole timeout.
+_STATUS_CATCH_UP_S: Final = 2.0
+_POLL_INTERVAL_S: Final = 0.1
+_RECOVER_HINT: Final = "start the missing voters; if their data is permanently lost, see: raftify_cli recover --help"
 
 
 class Advice(NamedTuple):
@@ -50,6 +54,8 @@ class View:
     asked: Mapping[str, float] = field(default_factory=dict)
     #: The ids of members by their addresses, from an earlier look. They count where nobody says them now.
     known: Mapping[str, int] = field(default_factory=dict)
+    #: The members that did not catch up with the leader in time, each with a description.
+    behind: Mapping[int, str] = field(default_factory=dict)
 
     @property
     def statuses(self) -> list[dict[str, Any]]:
@@ -107,7 +113,51 @@ class View:
     def newest(self) -> dict[str, Any] | None:
         """Returns the answer with the highest term, and among these the leader's if there is one.
         It describes the cluster best."""
-        return max(self.statuses, key=lambda s: (s["term"], s["role"] == "leader", s["commit_index"]), default=None)
+        return max(
+            self.statuses,
+            key=lambda s: (s["role"] != "removed", s["term"], s["role"] == "leader", s["commit_index"]),
+            default=None,
+        )
+
+    def members_only(self) -> View:
+        """Returns the view without the addresses that belong to no member, such as that of a replaced machine.
+        Only a leader's list of members is trusted for this. A node that waits to be added is kept."""
+        leader = self.newest()
+        if leader is None or leader["role"] != "leader":
+            return self
+        members = {peer.get("addr"): int(key) for key, peer in (leader.get("peers") or {}).items()}
+        members[leader["addr"]] = leader["node_id"]
+
+        def counts(status: dict[str, Any]) -> bool:
+            waits_to_be_added = status["role"] == "waiting" and bool(status.get("error"))
+            return waits_to_be_added or members.get(status["addr"]) == status["node_id"]
+
+        kept = {
+            addr: one
+            for addr, one in self.answers.items()
+            if addr in members or (isinstance(one, dict) and counts(one))
+        }
+        return replace(self, answers=kept)
+
+    def short_of(self, index: int) -> dict[int, str]:
+        """Returns the running members that have not applied the log up to `index`, each with a description."""
+        found: dict[int, str] = {}
+        statuses = {status["node_id"]: status for status in self.statuses}
+        for node, status in statuses.items():
+            stored, applied = status["last_index"], status["applied_index"]
+            if stored < index:
+                found[node] = f"node {node} has not caught up: its log ends at index {stored} of {index}"
+            elif status["commit_index"] < index:
+                found[node] = (
+                    f"node {node} has not caught up: it has committed index {status['commit_index']} of {index}"
+                )
+            elif applied < index:
+                found[node] = f"node {node} is slow or stuck in apply: it has applied index {applied} of {index}"
+        for key, peer in ((self.newest() or {}).get("peers") or {}).items():
+            stored = peer.get("match_index")
+            if int(key) not in statuses and self._hears(peer) and stored is not None and stored < index:
+                found[int(key)] = f"node {key} has not caught up: its log ends at index {stored} of {index}"
+        return found
 
     def _hears(self, peer: Mapping[str, Any]) -> bool:
         """Returns whether the leader hears from that member. If the member was silent when it was
@@ -132,34 +182,60 @@ class View:
 
     def verdict(self) -> Verdict:
         """Returns whether the cluster is healthy, and why."""
+        members = self.members_only()
+        verdict = members._verdict()
+        if ignored := [addr for addr in self.answers if addr not in members.answers]:
+            return verdict._replace(summary=f"{verdict.summary}; ignored, not a member: {', '.join(ignored)}")
+        return verdict
+
+    def _verdict(self) -> Verdict:
         newest = self.newest()
         if newest is None:
             return Verdict(False, "nobody answers", list(self.failures().values()))
         voters, up = set(newest["voters"]), self.up()
-        spare = len(up) - (len(voters) // 2 + 1)
+        majority = len(voters) // 2 + 1
         counted = f"{len(up)}/{len(voters)} voters up"
         missing = list(self.failures().values())
         errors = [reason for reason in self.reasons() if reason not in missing]
-        wrong = [reason for reason in (*errors, *list(self.refused().values())[:1], *missing) if reason]
+        refused = list(self.refused().values())[:1]
+        wrong = [reason for reason in (*errors, *refused, *missing, *self.behind.values()) if reason]
         if newest["leader_id"] is None:
             # Candidates do not count as up, because nobody can rely on them for a majority. But
             # they run, so they are counted as answering.
             answering = voters & {s["node_id"] for s in self.statuses if s["role"] != "stopped"}
             counted = f"{len(answering)}/{len(voters)} voters answer"
             return Verdict(False, f"no leader in term {newest['term']}; {counted}", wrong)
-        if spare < 0:
+        if len(up) < majority:
             return Verdict(False, f"{counted}: no majority, nothing can be committed", wrong)
-        tolerates = f"{counted}, tolerates {spare} {'failure' if spare == 1 else 'failures'}"
+        # A voter that is behind or reports an error cannot be relied on when another one fails.
+        sound = up - self.behind.keys() - {status["node_id"] for status in self.statuses if status.get("error")}
+        if sound != up:
+            counted += f", {len(sound)} healthy"
+        if (spare := len(sound) - majority) >= 0:
+            counted += f", tolerates {spare} {'failure' if spare == 1 else 'failures'}"
         if wrong or len(up) < len(voters):
-            return Verdict(False, tolerates, wrong)
+            return Verdict(False, counted, wrong)
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
-        notes = (tolerates, leads, self.held_up(), self.mixture())
+        notes = (counted, leads, self.held_up(), self.mixture())
         return Verdict(True, "; ".join(filter(None, notes)), [])
 
     def judge(self) -> tuple[bool, str]:
         """Returns whether the cluster is healthy, and the sentence that says why."""
         healthy, summary, reasons = self.verdict()
-        return healthy, "; ".join([summary, *reasons[:1]])
+        return healthy, "; ".join([summary, *reasons[:1], *self.hints()])
+
+    def _lacks_majority(self) -> bool:
+        """Returns whether a cluster exists, and too few of its voters run with their data to elect a leader."""
+        newest = self.newest()
+        if newest is None or newest["role"] in ("waiting", "removed"):
+            return False
+        candidates = {status["node_id"] for status in self.statuses if status["role"] == "candidate"}
+        voters = set(newest["voters"])
+        return 2 * len(voters & (self.up() | candidates)) <= len(voters)
+
+    def hints(self) -> list[str]:
+        """Returns what to do without a majority, while it is too early to tell whether it is lost."""
+        return [_RECOVER_HINT] if self._lacks_majority() and not self.advice() else []
 
     def advice(self) -> list[Advice]:
         """Returns what to do about voters that nobody has heard of for long, or that the others refuse. One
@@ -170,7 +246,7 @@ class View:
         voters, refused = set(newest["voters"]), self.refused()
         missing = sorted(voters - self.up())
         silent = {node: since for node in missing if (since := self._silence(node)) >= LONG}
-        if newest["leader_id"] is None:
+        if newest["leader_id"] is None or self._lacks_majority():
             return _without_majority(silent) if 2 * len(silent) >= len(voters) else []
         found = []
         for node in missing:
@@ -256,6 +332,28 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
     return View(answers, {addr: now - begun[addr] for addr in silent})
 
 
+async def assess(addrs: Sequence[str], timeout: float, catch_up: float) -> View:
+    """Like `look`, but also finds the members that fail to apply the leader's current log within `catch_up`
+    seconds. A fixed target works under any load, and with nodes of earlier releases."""
+    view = await look(addrs, timeout)
+    latest, leader = view.members_only(), view.newest()
+    if leader is None or leader["role"] != "leader":
+        return view
+    target, deadline = leader["last_index"], time.monotonic() + catch_up
+    while behind := latest.short_of(target):
+        failed = {status["node_id"] for status in latest.statuses if status.get("error")}
+        if behind.keys() <= failed or time.monotonic() >= deadline:
+            break
+        await asyncio.sleep(_POLL_INTERVAL_S)
+        asked = [addr for addr, answer in latest.answers.items() if not isinstance(answer, CliError)]
+        answers = await asyncio.gather(*(node_status(addr, timeout) for addr in asked), return_exceptions=True)
+        fresh = {addr: answer for addr, answer in zip(asked, answers, strict=True) if isinstance(answer, dict)}
+        latest = replace(latest, answers={**latest.answers, **fresh})
+        if (leader := latest.newest()) is not None and leader["role"] == "leader":
+            target = min(target, leader["last_index"])  # a new leader may have dropped uncommitted entries
+    return replace(view, behind=behind)
+
+
 def heard_since(first: dict[str, Any], again: dict[str, Any]) -> dict[str, Any]:
     """Returns the first answer of a leader with the peers of its second one. The indexes stay as they were
     when the others answered: beside later ones, members that keep up would seem to lag."""
@@ -290,7 +388,7 @@ def explained(view: View) -> Text:
     """Returns the lines below a table of nodes: the counts, each reason, and what to do."""
     healthy, summary, reasons = view.verdict()
     text = Text(summary, style="green" if healthy else "yellow")
-    for reason in reasons:
+    for reason in (*reasons, *view.hints()):
         text.append(f"\n{_render.printable(reason)}", style="default")
     for reason, commands in view.advice():
         text.append(f"\n{reason}:", style="default")
@@ -300,7 +398,7 @@ def explained(view: View) -> Text:
 
 
 def show_status(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    view = run(look(addrs, timeout))
+    view = run(assess(addrs, timeout, min(timeout, _STATUS_CATCH_UP_S)))
     if not view.statuses:
         raise view.first_failure()
     healthy, why = view.judge()
@@ -314,7 +412,7 @@ def show_status(addrs: Sequence[str], timeout: float, output: str | None) -> Non
 
 
 def show_health(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    view = run(look(addrs, timeout))
+    view = run(assess(addrs, timeout, timeout))
     if not view.statuses:
         raise view.first_failure()
     healthy, why = view.judge()

@@ -105,7 +105,10 @@ async def look_later(addrs: Sequence[str], before: View, timeout: float, pause: 
     await asyncio.sleep(pause)
     members = before.ids()
     view = await look(list(dict.fromkeys([*addrs, *members])), timeout)
-    return replace(view, known=members)
+    # Members have had a whole interval to reach the index that the leader had before.
+    earlier = before.newest()
+    behind = view.members_only().short_of(earlier["commit_index"]) if earlier and pause else {}
+    return replace(view, known=members, behind=behind)
 
 
 async def _watch(addrs: Sequence[str], timeout: float) -> None:

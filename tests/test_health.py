@@ -1,0 +1,141 @@
+"""What `raftify_cli health` concludes about members that lag, full disks, former addresses and a lost majority."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from skips import not_applicable
+from stores import KeyValue
+
+from raftify_ffi import Raft, Role, WrongDirectory
+from raftify_ffi.cli._status import assess
+
+TIMEOUT_S = 60.0
+
+
+async def health(*addrs: str, catch_up: float = 0.2) -> tuple[bool, str]:
+    return (await assess(addrs, TIMEOUT_S, catch_up)).judge()
+
+
+async def until_health_says(text: str, *addrs: str) -> tuple[bool, str]:
+    while text not in (result := await health(*addrs))[1]:
+        await asyncio.sleep(0.05)
+    return result
+
+
+class Pausable(KeyValue):
+    def __init__(self) -> None:
+        super().__init__()
+        self.may_apply = asyncio.Event()
+        self.may_apply.set()
+
+    async def apply(self, entry: bytes) -> bytes:  # type: ignore[override]
+        await self.may_apply.wait()
+        return super().apply(entry)
+
+
+async def test_a_node_stuck_in_apply_is_unhealthy_until_it_continues(tmp_path: Path) -> None:
+    async with nodes_in_one_loop(tmp_path, 3, Pausable) as nodes:
+        leader = await leader_of(nodes)
+        stuck = next(node for node in nodes if node is not leader)
+        stuck.store.may_apply.clear()
+        try:
+            await leader.propose(b"a=1", timeout=TIMEOUT_S)
+            expected = f"3/3 voters up, 2 healthy, tolerates 0 failures; node {stuck.node_id} is slow or stuck in apply"
+            assert not (await until_health_says(expected, leader.addr))[0]
+        finally:
+            stuck.store.may_apply.set()
+        assert (await until_health_says("3/3 voters up, tolerates 1 failure; leader", leader.addr))[0]
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    done = subprocess.run(
+        ["mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", str(disk)], capture_output=True, text=True
+    )
+    if done.returncode != 0:
+        not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
+    yield disk
+    subprocess.run(["umount", "-l", str(disk)], check=False)
+
+
+async def test_a_voter_without_room_for_a_snapshot_does_not_count_until_space_is_freed(
+    tmp_path: Path, small_disk: Path
+) -> None:
+    peers = dict(enumerate(free_addrs(3), start=1))
+
+    def node(node_id: int) -> Raft[KeyValue]:
+        config = quick_config(small_disk if node_id == 3 else tmp_path, trailing_entries=0)
+        return Raft.build(node_id, peers[node_id], KeyValue(), config, peers)
+
+    async with node(1) as one, node(2) as two:
+        async with node(3) as three:
+            await three.wait_for(ready=True, timeout=TIMEOUT_S)
+        for key in range(5):
+            await one.propose(b"%d=" % key + os.urandom(500_000).hex().encode(), timeout=TIMEOUT_S)
+        for member in (one, two):
+            await member.read(timeout=TIMEOUT_S)
+            await member.snapshot()
+        filler = small_disk / "filler"
+        filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - (4 << 20)))
+        async with node(3):
+            expected = "3/3 voters up, 2 healthy, tolerates 0 failures; node 3: it cannot catch up"
+            healthy, why = await until_health_says(expected, one.addr)
+            assert not healthy and "make room" in why
+            filler.unlink()
+            assert (await until_health_says("3/3 voters up, tolerates 1 failure; leader", one.addr))[0]
+
+
+async def test_a_full_disk_is_unhealthy_before_the_log_runs_into_it(small_disk: Path) -> None:
+    async with one_node(small_disk, KeyValue()) as node:
+        filler = small_disk / "filler"
+        filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - (3 << 19)))
+        assert not (await until_health_says(f"the disk of {small_disk / 'node-1'} is full", node.addr))[0]
+        filler.unlink()
+        assert (await until_health_says("leader 1", node.addr))[0]
+
+
+async def test_the_address_of_a_replaced_machine_is_ignored_whether_it_answers_or_not(tmp_path: Path) -> None:
+    async with nodes_in_one_loop(tmp_path, 3, KeyValue) as (one, two, three):
+        addrs = [three.addr, one.addr, two.addr]
+        await one.members.remove(3)
+        for _ in ("running", "closed"):
+            healthy, why = await until_health_says("2/2 voters up, tolerates 0 failures; leader", *addrs)
+            assert healthy and why.endswith(f"ignored, not a member: {addrs[0]}")
+            await three.close()
+        await two.close()
+        healthy, why = await until_health_says("no leader", *addrs)
+        assert not healthy
+
+
+async def test_a_lost_majority_is_told_about_recover(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async with nodes_in_one_loop(tmp_path, 3, KeyValue) as (one, two, three):
+        for node in (one, two, three):
+            await node.propose(b"a=1", timeout=TIMEOUT_S)
+        await one.read(timeout=TIMEOUT_S)
+        peers = {node.node_id: node.addr for node in (one, two, three)}
+        await two.close()
+        await three.close()
+        assert (await until_health_says("no leader", one.addr))[1].endswith("raftify_cli recover --help")
+        while not any("no majority" in line and "raftify_cli recover" in line for line in caplog.messages):
+            await asyncio.sleep(0.05)
+        shutil.rmtree(tmp_path / "node-2")
+        async with Raft.build(2, peers[2], KeyValue(), quick_config(tmp_path), peers) as wiped:
+            with pytest.raises(WrongDirectory, match="if a majority has lost its data, see raftify_cli recover"):
+                await wiped.wait()
+
+
+async def test_a_cluster_that_has_not_started_is_not_told_to_recover(tmp_path: Path) -> None:
+    peers = dict(enumerate(free_addrs(3), start=1))
+    async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers) as node:
+        healthy, why = await health(node.addr)
+        assert node.status.role is Role.WAITING and not healthy and "recover" not in why
