@@ -13,7 +13,7 @@ import pytest
 from cluster import free_addrs, quick_config
 
 from raftify_ffi import Raft, Replicated, Role, command, kit, query
-from raftify_ffi._offline import rebuild
+from raftify_ffi._ffi.offline import rebuild
 
 TIMEOUT_S = 60.0
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from ..._util.threads import in_thread
-from .file import DatabaseFile, connect, remove
+from .file import DatabaseFile, connect, create_private, remove
 from .rules import PLACE
 from .syncs import OpenFile, synced_meanwhile
 
@@ -79,6 +79,7 @@ class Copy(AsyncIterator[bytes]):
 
     def _make(self) -> None:
         remove(self._copy)
+        create_private(self._copy)
         with open(self._copy, "wb") as written, contextlib.closing(connect(self._copy)) as copy:
             copy.execute("PRAGMA synchronous = OFF")
             copy.execute("PRAGMA journal_mode = OFF")
@@ -127,6 +128,7 @@ def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
     copy = _place_for(file.path, "restore")
     remove(copy)
     try:
+        create_private(copy)
         with open(copy, "wb") as received, synced_meanwhile(copy):
             for piece in pieces:
                 received.write(piece)

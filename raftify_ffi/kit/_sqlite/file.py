@@ -46,6 +46,14 @@ def connect(path: Path, timeout: float = _PATIENCE) -> sqlite3.Connection:
     return sqlite3.connect(path, timeout=timeout, isolation_level=None, check_same_thread=False)
 
 
+def create_private(path: Path) -> None:
+    """Creates an empty file that only its owner can access, unless the file exists. SQLite gives the write-ahead
+    log and the shared-memory file the permissions of the database."""
+    # An existing file is never opened: closing it would release this process's SQLite locks.
+    with contextlib.suppress(FileExistsError):
+        os.close(os.open(os.path.realpath(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+
+
 class DatabaseFile:
     """The file, from the start of a node to its end."""
 
@@ -62,6 +70,7 @@ class DatabaseFile:
         self._content = 0
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
+            create_private(path)
             self.db = connect(path)
         except (OSError, sqlite3.Error) as error:
             raise StorageError(
