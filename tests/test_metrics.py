@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
+from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from processes import Process, free_ports, run_command
 from stores import KeyValue
 from test_example_python import eventually
@@ -99,7 +99,54 @@ async def test_calls_that_fail_are_counted_by_their_error(tmp_path: Path) -> Non
         assert value(raft.metrics(), name) == 1
 
 
+async def test_a_closed_node_reports_no_connections_and_no_lag(tmp_path: Path) -> None:
+    async with nodes_in_one_loop(tmp_path, 2, KeyValue) as nodes:
+        leader = await leader_of(nodes)
+        await leader.propose(b"a=1", timeout=PATIENCE)
+        while not all(peer.connected for node in nodes for peer in node.status.peers.values()):
+            await asyncio.sleep(0.02)
+    for node in nodes:
+        metrics = node.metrics()
+        assert value(metrics, f'raftify_peer_connected{{node_id="{node.node_id}",peer="{3 - node.node_id}"}}') == 0
+        assert value(metrics, f'raftify_has_leader{{node_id="{node.node_id}"}}') == 0
+        assert "raftify_peer_lag_entries" not in metrics
+
+
 # ---- a real Prometheus
+
+
+def test_a_healthy_cluster_does_not_hide_the_alerts_of_another(tmp_path: Path) -> None:
+    promtool = shutil.which("promtool")
+    if promtool is None:
+        pytest.skip("there is no promtool, which evaluates alert rules")
+    series = {
+        'raftify_has_leader{job="good",node_id="1"}': "1x20",
+        'raftify_has_leader{job="leaderless",node_id="1"}': "0x20",
+        'raftify_has_leader{job="down",node_id="1"}': "1 1 stale",
+        'raftify_peer_connected{job="good",node_id="1",peer="2"}': "1x20",
+        'raftify_peer_connected{job="leaderless",node_id="1",peer="2"}': "0x20",
+    }
+    firing = {
+        "NoLeader": [{"job": "down"}, {"job": "leaderless"}],
+        "MemberMissing": [{"job": "leaderless", "peer": "2"}],
+    }
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "alert_rule_test": [
+            {"eval_time": "15m", "alertname": name, "exp_alerts": [{"exp_labels": one} for one in labels]}
+            for name, labels in firing.items()
+        ],
+    }
+    (tmp_path / "alerts.yml").write_text(PAGE["save alerts.yml"])
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["alerts.yml"], "tests": [case]}))
+    done = run_command([promtool, "test", "rules", "test.yml"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_every_alert_and_panel_keeps_clusters_apart() -> None:
+    assert not re.findall(r"(?:max|sum)(?:\(| by \((?!job))", PAGE["save alerts.yml"])
+    assert not re.findall(r'raftify_\w+\b(?!\{job=\\"\$job)', json.dumps(DASHBOARD["panels"]))
 
 
 class Prometheus:
@@ -130,7 +177,7 @@ def queries() -> Iterator[str]:
     """Yields the queries of the dashboard, and what the alerts compare with a limit."""
     for panel in DASHBOARD["panels"]:
         for target in panel["targets"]:
-            yield target["expr"].replace("$__rate_interval", "10s")
+            yield target["expr"].replace("$__rate_interval", "10s").replace("$job", "kv")
     for compared in re.findall(r"expr: (.+) (?:==|>) [\d.]+$", PAGE["save alerts.yml"], re.MULTILINE):
         yield re.sub(r"\[\w+\]", "[10s]", compared)
 
