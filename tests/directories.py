@@ -24,11 +24,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster import quick_config
+from locations import DATA
 from processes import RECORDED_PORTS
 
 from raftify_ffi import ApplyError, InitialRole, Peer, Peers, Raft, RaftServiceClient
 
-RECORDED: Final = Path(__file__).resolve().parent / "data" / "directories"
+RECORDED: Final = DATA / "directories"
 ENDS: Final = ("closed", "kill")
 #: Members know each other by address, so the nodes of an archive run at the addresses where they
 #: were recorded. The first port is a lock: the program that listens there may run them.

@@ -6,12 +6,12 @@ import os
 import re
 from pathlib import Path
 
+from locations import ROOT
 from processes import run_command
 from skips import need
 
 from raftify_ffi._ffi.library import library_path
 
-ROOT = Path(__file__).resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 
 

@@ -17,13 +17,14 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from child_environment import environment
 from cluster import free_addrs
 from history import ABSENT, DONE, PRESENT, UNKNOWN, History
-from test_seed_program import environment
+from locations import PROGRAMS
 
 from raftify_ffi import RaftError
 
-PROGRAM = Path(__file__).resolve().parent / "programs" / "fault_node.py"
+PROGRAM = PROGRAMS / "fault_node.py"
 #: Seconds after which a wait for something that must happen is given up.
 PATIENCE = 60.0
 #: Settings with which no member is deposed if the machine stands still for a moment. They are for

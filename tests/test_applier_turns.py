@@ -4,65 +4,20 @@ entries. The test has its own clock."""
 from __future__ import annotations
 
 import asyncio
-import struct
 
 import pytest
+from applier_fakes import Clock, Node, Store, batch
 
 from raftify_ffi._apply import applier as _applier
 from raftify_ffi._apply import scheduler
 from raftify_ffi._apply.applier import Applier
 from raftify_ffi._bridge.completions import Waiters
 from raftify_ffi._model.store import inspect_store
-from raftify_ffi._model.store_requests import ApplyRequest
-
-ENTRY = struct.Struct("=QQQQIIQ")
-
-
-class Clock:
-    now = 100.0
-
-    def monotonic(self) -> float:
-        return self.now
-
-
-class Node:
-    """Stands for the library. It only accepts calls."""
-
-    def call(self, *_: object) -> None:
-        pass
-
-
-class Store:
-    """A store whose commands say how many microseconds they take to apply."""
-
-    def __init__(self, clock: Clock) -> None:
-        self.clock = clock
-        self.applied = 0
-        self.seconds = 0.0
-
-    def apply(self, command: bytes) -> None:
-        (micros,) = struct.unpack("<I", command)
-        self.applied += 1
-        self.seconds += micros / 1e6
-        self.clock.now += micros / 1e6
-
-    def snapshot(self) -> bytes:
-        return b""
-
-    def restore(self, snapshot: bytes) -> None:
-        raise NotImplementedError
 
 
 class AsyncStore(Store):
     async def apply(self, command: bytes) -> None:  # type: ignore[override]
         super().apply(command)
-
-
-def batch(micros: list[int]) -> ApplyRequest:
-    places = range(1, len(micros) + 1)
-    start = len(micros) * ENTRY.size
-    table = b"".join(ENTRY.pack(at, 1, 0, start + 4 * (at - 1), 4, 0, 0) for at in places)
-    return ApplyRequest(1, len(micros), table + struct.pack(f"<{len(micros)}I", *micros))
 
 
 @pytest.mark.parametrize("kind", [Store, AsyncStore])

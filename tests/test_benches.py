@@ -10,11 +10,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from locations import ROOT
 from processes import free_ports
 from skips import need
 from turns import in_turns
 
-BENCHES = Path(__file__).resolve().parent.parent / "benches"
+BENCHES = ROOT / "benches"
 #: Compiling raftify-py takes minutes, so it is measured only where it has been built already.
 RAFTIFY_PY = ["raftify-py"] if (BENCHES / "out/peers/raftify/.installed").exists() else []
 #: The packages of the other libraries have to be fetched and compiled first.

@@ -24,11 +24,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from blocking_accounts import Accounts
+from child_environment import environment
 from cluster import free_addrs
+from doc_examples import blocks, place_in, three_in
+from locations import ROOT
 from processes import Process, run_command
 from stores import KeyValue
-from test_readme import ROOT, blocks, place_in, three_in
-from test_seed_program import environment
 
 import raftify_ffi
 from raftify_ffi import (
@@ -51,28 +53,6 @@ from raftify_ffi._replicated.calls import ClientAt, ClientWithin
 from raftify_ffi.testing import RaftClusters
 
 PATIENCE = 60.0
-
-
-class Accounts(Replicated):
-    balance: dict[str, int]
-
-    def __init__(self) -> None:
-        self.balance = {}
-
-    @command
-    def deposit(self, who: str, amount: int = 1) -> int:
-        self.balance[who] = self.balance.get(who, 0) + amount
-        return self.balance[who]
-
-    @command
-    def withdraw(self, who: str, amount: int) -> int:
-        if self.balance.get(who, 0) < amount:
-            raise Refused("not enough money", code="poor")
-        return self.deposit(who, -amount)
-
-    @query
-    def total(self) -> int:
-        return sum(self.balance.values())
 
 
 class Tickets(Replicated):
@@ -105,7 +85,7 @@ class Program:
         head = f"""
             import os, signal, sys, threading, time
             from raftify_ffi import RaftError, connect_blocking
-            from test_blocking_client import Accounts
+            from blocking_accounts import Accounts
             ADDRS = {list(addrs.values())!r}
         """
         self.directory = directory

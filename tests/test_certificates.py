@@ -11,7 +11,7 @@ import pytest
 from cluster import nodes_in_one_loop
 from processes import run_command
 from stores import KeyValue
-from test_operating import in_terminal
+from terminals import in_terminal
 
 from raftify_ffi import RaftServiceClient, TlsConfig
 from raftify_ffi.cli._certificates import Authority, parse_hosts

@@ -20,6 +20,7 @@ from typing import Any
 
 import click
 import pytest
+from cli_runner import answer, failure, raftify_cli, status_of, unreachable
 from processes import Process, free_ports, run_command
 from rich.console import Console
 
@@ -77,27 +78,6 @@ def raises(packed):
 
 not_callable = 3
 """
-
-
-def raftify_cli(directory: Path, *args: str) -> subprocess.CompletedProcess[str]:
-    return run_command([sys.executable, "-m", "raftify_ffi.cli", *args], directory)
-
-
-def failure(done: subprocess.CompletedProcess[str], code: ExitCode) -> str:
-    """Returns the one line on stderr of a command that failed with this code. Nothing may be on
-    stdout."""
-    assert done.returncode == code, done.stdout + done.stderr
-    assert done.stdout == ""
-    assert len(done.stderr.splitlines()) == 1, done.stderr
-    assert done.stderr.startswith("raftify_cli: ")
-    return done.stderr
-
-
-def answer(done: subprocess.CompletedProcess[str]) -> Any:
-    """Returns the JSON of a command that succeeded (its stdout is a pipe here)."""
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert done.stderr == ""
-    return json.loads(done.stdout)
 
 
 # ---- nothing there
@@ -310,30 +290,6 @@ def test_the_addresses_of_all_members_are_shown(capsys: pytest.CaptureFixture[st
     _render.console().print(_render.fields("membership", {"members": members}))
     shown = "".join(line.strip("│ \n") for line in capsys.readouterr().out.splitlines())
     assert all(addr in shown for addr in members.values())
-
-
-def status_of(node_id: int, **changes: Any) -> dict[str, Any]:
-    peers = {str(i): {"addr": f"n:{i}", "connected": True} for i in (1, 2, 3) if i != node_id}
-    return {
-        "node_id": node_id,
-        "addr": f"n:{node_id}",
-        "role": "leader" if node_id == 1 else "follower",
-        "term": 2,
-        "leader_id": 1,
-        "last_index": 9,
-        "commit_index": 9,
-        "applied_index": 9,
-        "snapshot_index": 0,
-        "voters": [1, 2, 3],
-        "learners": [],
-        "peers": peers,
-        "error": None,
-        **changes,
-    }
-
-
-def unreachable(addr: str) -> CliError:
-    return CliError(f"{addr}: connection refused", ExitCode.NO_CONNECTION)
 
 
 ALONE = {"2": {"addr": "n:2", "connected": False}, "3": {"addr": "n:3", "connected": False}}

@@ -18,11 +18,11 @@ from uuid import UUID
 
 import msgspec
 import pytest
+from child_environment import environment
+from cli_runner import answer, failure
 from parts import Shop
 from processes import Process, run_command
 from stores import KeyValue
-from test_cli import answer, failure
-from test_seed_program import environment
 from typing_extensions import NotRequired, TypedDict
 
 from raftify_ffi import Refused, Replicated, command, query

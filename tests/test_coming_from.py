@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import re
 import textwrap
-from pathlib import Path
 from typing import Any
+
+from locations import ROOT
 
 from raftify_ffi import kit
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "guides" / "coming-from.md"
+PAGE = ROOT / "docs" / "guides" / "coming-from.md"
 #: The first column, and the code of the last one.
 ROWS = {
     row.split(" | ")[0].strip("| "): re.findall("`(.+?)`", row.split(" | ")[2])

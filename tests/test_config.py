@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from locations import ROOT
 
 from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, RaftConfig, ReadOnlyOption
 from raftify_ffi._model.native_config import NativeConfig
@@ -183,7 +184,7 @@ def test_a_language_is_one_line_that_can_be_shown(language: str) -> None:
 
 
 def test_the_settings_are_documented_with_their_defaults() -> None:
-    root = Path(__file__).resolve().parent.parent
+    root = ROOT
     rows = re.findall(r"^\| (`.+?) \| (.+?) \| .+ \|$", (root / "docs" / "reference" / "settings.md").read_text(), re.M)
     documented: dict[str, str] = {}
     for names, defaults in rows:

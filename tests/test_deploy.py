@@ -18,10 +18,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from doc_examples import Place, blocks, place_in, three_in
+from locations import ROOT
+from modules import module_of
+from polling import eventually
 from processes import Process, free_ports, run_command
-from test_example_python import eventually
-from test_readme import ROOT, Place, blocks, place_in, three_in
-from test_stores_guide import module_of
 
 from raftify_ffi import RaftServiceClient
 

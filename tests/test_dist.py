@@ -18,11 +18,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from example_clusters import Cluster, Program, is_answer, is_ok
 from installed import ROOT, TARGET, example
 from processes import free_ports, run_command
 from skips import need, not_applicable
-from test_examples import Cluster, Program, is_answer, is_ok
-from test_packaging import installed, new_environment, smoke
+from wheels import installed, new_environment, smoke
 
 RELEASE = ROOT / "dist" / "release"
 

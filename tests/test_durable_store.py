@@ -10,13 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from child_environment import environment
+from locations import PROGRAMS
 from processes import Process, free_ports
-from test_seed_program import environment
 
 #: The tests make hundreds of writes one after the other, on any disk.
 pytestmark = pytest.mark.hangs_after(600)
 
-PROGRAM = Path(__file__).resolve().parent / "programs" / "durable_node.py"
+PROGRAM = PROGRAMS / "durable_node.py"
 PATIENCE = 60.0
 ROUNDS = 5
 

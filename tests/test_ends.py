@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
+from scripts import run_program
 from stores import KeyValue, Scripted
-from test_loops import run_program
 
 from raftify_ffi import (
     Closed,

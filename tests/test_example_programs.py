@@ -19,15 +19,16 @@ from types import ModuleType
 from typing import Any
 
 import pytest
+from doc_examples import blocks
+from locations import ROOT
+from polling import eventually
 from processes import Process, free_ports, run_command
-from test_example_python import eventually
-from test_readme import blocks
 
 from raftify_ffi import RaftError, RaftServiceClient
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import check
 
-PROGRAMS = Path(__file__).resolve().parent.parent / "examples" / "programs"
+PROGRAMS = ROOT / "examples" / "programs"
 GUIDE = blocks(PROGRAMS / "README.md")
 # Long enough for a loaded machine. It is reached only if something is wrong.
 PATIENCE = 90.0

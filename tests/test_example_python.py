@@ -8,18 +8,18 @@ import json
 import re
 import signal
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import pytest
+from locations import ROOT
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports
 
-EXAMPLE = Path(__file__).resolve().parent.parent / "examples" / "python"
-TIMEOUT = 60.0
+EXAMPLE = ROOT / "examples" / "python"
 
 
 @dataclass(frozen=True)
@@ -47,17 +47,6 @@ def fetch(
             return 0, repr(error)
 
     return asyncio.run(work())
-
-
-def eventually(what: str, ask: Callable[[], Any], timeout: float = TIMEOUT) -> Any:
-    """Returns the first true answer. The time limit is for broken programs."""
-    deadline = time.monotonic() + timeout
-    while True:
-        answer = ask()
-        if answer:
-            return answer
-        assert time.monotonic() < deadline, f"not within {timeout:g} s: {what}"
-        time.sleep(0.05)
 
 
 def put(url: str) -> tuple[int, str]:

@@ -6,40 +6,28 @@ from __future__ import annotations
 import json
 import os
 import re
-import select
 import shutil
 import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import pytest
+from example_clusters import PATIENCE, Cluster, Program, is_answer, is_ok
 from installed import install
+from locations import PROGRAMS, ROOT
 from processes import Process, free_ports, run_command
 from skips import need
 from turns import in_turns
 
 from raftify_ffi._ffi.library import library_path
 
-ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "examples"
-# Long enough for a loaded machine. It is reached only if something is wrong.
-PATIENCE = 120.0
 # The programs are built wherever the library is: also in a directory with a blank in its name.
 PREFIX = "installed here"
-
-
-@dataclass(frozen=True)
-class Program:
-    """The way to start an example: the words before its arguments, and its environment."""
-
-    command: Sequence[str]
-    environment: Mapping[str, str] = field(default_factory=dict)
 
 
 def build(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> None:
@@ -126,72 +114,6 @@ def program(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     return built(request.param, tmp_path_factory)
 
 
-class Cluster:
-    def __init__(self, programs: Sequence[Program], directory: Path) -> None:
-        """Each node runs one of the programs."""
-        self.programs = dict(zip((1, 2, 3), programs, strict=True))
-        self.directory = directory
-        ports = free_ports(6)
-        self.raft_ports = dict(zip((1, 2, 3), ports[:3], strict=True))
-        self.ports = dict(zip((1, 2, 3), ports[3:], strict=True))
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-
-    def start(self, node: int) -> None:
-        peers = [f"{i}=127.0.0.1:{port}" for i, port in self.raft_ports.items()]
-        program = self.programs[node]
-        self.processes[node] = subprocess.Popen(
-            [*program.command, str(node), str(self.directory), str(self.ports[node]), *peers],
-            stdout=subprocess.PIPE,
-            env={**os.environ, **program.environment},
-        )
-
-    def wait_ready(self, node: int) -> None:
-        out = self.processes[node].stdout
-        assert out is not None
-        readable, _, _ = select.select([out], [], [], PATIENCE)
-        assert readable, f"node {node} does not become ready"
-        line = out.readline().decode()
-        assert line.startswith("ready {"), (line, self.processes[node].poll())
-
-    def ask(self, node: int, request: str) -> str:
-        with socket.create_connection(("127.0.0.1", self.ports[node]), timeout=PATIENCE) as s:
-            s.sendall(request.encode() + b"\n")
-            with s.makefile("r", encoding="utf-8") as answers:
-                return answers.readline().rstrip("\n")
-
-    def ask_until(self, node: int, request: str, good: Callable[[str], bool]) -> str:
-        """Asks again as long as the answer is not good, for example while the cluster has no
-        leader."""
-        deadline = time.monotonic() + PATIENCE
-        while True:
-            answer = self.ask(node, request)
-            if good(answer):
-                return answer
-            assert time.monotonic() < deadline, f"{request!r} is still answered by {answer!r}"
-            time.sleep(0.05)
-
-    def leader(self, of: int) -> int:
-        def known(answer: str) -> bool:
-            return json.loads(answer)["leader_id"] in self.processes
-
-        return int(json.loads(self.ask_until(of, "status", known))["leader_id"])
-
-    def kill(self, node: int) -> None:
-        # Leaving the block closes the output and waits for the process.
-        with self.processes.pop(node) as process:
-            process.kill()
-
-    def start_all(self) -> None:
-        for node in (1, 2, 3):
-            self.start(node)
-        for node in (1, 2, 3):
-            self.wait_ready(node)
-
-    def close(self) -> None:
-        for node in list(self.processes):
-            self.kill(node)
-
-
 @pytest.fixture
 def cluster(program: Program, tmp_path: Path) -> Iterator[Cluster]:
     cluster = Cluster([program] * 3, tmp_path)
@@ -200,14 +122,6 @@ def cluster(program: Program, tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
     finally:
         cluster.close()
-
-
-def is_answer(answer: str) -> bool:
-    return not answer.startswith("error")
-
-
-def is_ok(answer: str) -> bool:
-    return answer.startswith("ok ")
 
 
 def test_data_survives_kill_9_of_the_leader_and_the_killed_node_catches_up(cluster: Cluster) -> None:
@@ -372,7 +286,7 @@ def test_a_snapshot_in_node_is_of_one_moment_also_where_the_machine_hands_out_it
     program: Program, tmp_path: Path
 ) -> None:
     beside = Path(program.command[1]).parent
-    shutil.copy(ROOT / "tests" / "programs" / "live_snapshot.mjs", beside)
+    shutil.copy(PROGRAMS / "live_snapshot.mjs", beside)
     command = ["node", str(beside / "live_snapshot.mjs"), str(tmp_path), f"127.0.0.1:{free_ports(1)[0]}"]
     done = run_command(command, tmp_path, {**os.environ, **program.environment}, timeout=PATIENCE)
     assert done.stdout == "as acknowledged\n", done.stdout + done.stderr

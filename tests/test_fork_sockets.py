@@ -10,10 +10,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from child_environment import environment
+from locations import PROGRAMS
 from processes import Process, free_ports
-from test_seed_program import environment
 
-PROGRAM = Path(__file__).resolve().parent / "programs" / "forking_node.py"
+PROGRAM = PROGRAMS / "forking_node.py"
 PATIENCE = 60.0
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cli_runner import raftify_cli
 from cluster import free_addrs, quick_config
 from stores import KeyValue
-from test_cli import raftify_cli
 
 from raftify_ffi import NoLeader, Raft, RaftConfig, WrongDirectory
 

@@ -13,12 +13,13 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, quick_config
+from locations import DATA
 from processes import run_command
 
 from raftify_ffi import Raft
 from raftify_ffi.cli._exit import ExitCode
 
-UPSTREAM = Path(__file__).resolve().parent / "data" / "upstream" / "pairs"
+UPSTREAM = DATA / "upstream" / "pairs"
 
 
 class Pairs:

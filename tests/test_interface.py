@@ -11,11 +11,11 @@ from pathlib import Path
 import interface
 import pytest
 from interface import changes
+from locations import PROGRAMS, ROOT
 from processes import free_ports, run_command
 
 from raftify_ffi._ffi.library import library_path
 
-ROOT = Path(__file__).resolve().parent.parent
 RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))
 
 
@@ -42,7 +42,7 @@ def test_a_program_in_c_that_was_compiled_with_its_header_runs_with_this_library
         (tmp_path / name).symlink_to(library_path())
     flags = ["-std=c99", "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-pthread", f"-I{tmp_path}"]
     flags += os.environ.get("CFLAGS", "").split()
-    program, written = str(tmp_path / "one_node"), str(ROOT / "tests" / "programs" / "one_node.c")
+    program, written = str(tmp_path / "one_node"), str(PROGRAMS / "one_node.c")
     subprocess.run(["cc", *flags, "-o", program, written, str(library_path())], check=True)
     environment = {"LD_LIBRARY_PATH": str(tmp_path), "DYLD_LIBRARY_PATH": str(tmp_path)}
     address = f"127.0.0.1:{free_ports(1)[0]}"

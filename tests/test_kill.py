@@ -8,14 +8,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from child_environment import environment
 from processes import Process, free_ports
-from test_seed_program import environment
+from writing_nodes import PATIENCE, PROGRAM
 
 #: The tests make hundreds of writes one after the other, on any disk.
 pytestmark = pytest.mark.hangs_after(600)
 
-PROGRAM = Path(__file__).resolve().parent / "programs" / "writing_node.py"
-PATIENCE = 90.0
 ROUNDS = 6
 
 

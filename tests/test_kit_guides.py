@@ -16,8 +16,9 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
+from doc_examples import Block, blocks
+from locations import ROOT
 from processes import Process, free_ports
-from test_readme import ROOT, Block, blocks
 
 from raftify_ffi import kit
 from raftify_ffi.cli import run

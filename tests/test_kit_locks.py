@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from locations import PROGRAMS
 from processes import Process
 from programs.locked_writer import Ledger
 from skips import need
@@ -25,7 +26,6 @@ from raftify_ffi._model.watch import Watch
 from raftify_ffi.kit import LeaseLost, Leases, SharedState
 from raftify_ffi.testing import Cluster, RaftClusters, free_ports
 
-PROGRAMS = Path(__file__).parent / "programs"
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
 PATIENCE = 60.0
 #: An address that no test connects to.

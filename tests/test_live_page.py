@@ -7,8 +7,9 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from doc_examples import blocks, place_in, three_in
+from locations import ROOT
 from processes import run_command
-from test_readme import ROOT, blocks, place_in, three_in
 
 PATIENCE = 60.0
 

@@ -6,8 +6,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import subprocess
-import sys
 import threading
 import time
 import warnings
@@ -16,16 +14,13 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
+from scripts import run_program
 from stores import KeyValue
 
-import raftify_ffi
 from raftify_ffi import Raft, Role
 from raftify_ffi._bridge import bridge as _bridge
 from raftify_ffi._bridge import registry
 from raftify_ffi._util import threads as _threads
-
-TESTS = Path(__file__).resolve().parent
-PACKAGE = Path(raftify_ffi.__file__).resolve().parent
 
 
 async def test_another_loop_may_call(tmp_path: Path) -> None:
@@ -214,24 +209,6 @@ def test_a_loop_without_readers_is_served_by_a_thread(tmp_path: Path) -> None:
         loop.run_until_complete(body())
     finally:
         loop.close()
-
-
-def run_program(tmp_path: Path, body: str) -> subprocess.CompletedProcess[str]:
-    """Runs a program of its own, because its exit is tested."""
-    program = f"""
-import asyncio, os, sys, threading, time
-sys.path[:0] = [{str(TESTS)!r}, {str(PACKAGE.parent)!r}]
-from pathlib import Path
-from cluster import free_addrs, quick_config
-from raftify_ffi import *
-from raftify_ffi._bridge.completions import TOKENS
-from stores import KeyValue
-tmp = Path({str(tmp_path)!r})
-def build():
-    return Raft.build(1, free_addrs(1)[0], KeyValue(), quick_config(tmp))
-{body}
-"""
-    return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
 
 
 @pytest.mark.parametrize(

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
+from locations import ROOT
 from packaging.version import Version
-
-ROOT = Path(__file__).resolve().parent.parent
 
 
 def test_every_declared_lower_bound_is_locked() -> None:

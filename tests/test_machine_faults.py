@@ -10,9 +10,9 @@ from types import FrameType
 from typing import Any
 
 import pytest
+from applier_fakes import ENTRY, Clock, Node, Store, batch
 from cluster import free_addrs, one_node, quick_config
 from stores import KeyValue
-from test_applier_turns import ENTRY, Clock, Node, Store, batch
 
 from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
 from raftify_ffi._apply.applier import Applier

@@ -10,9 +10,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from locations import ROOT
 from skips import need
 
-BENCHES = Path(__file__).resolve().parent.parent / "benches"
+BENCHES = ROOT / "benches"
 MEASURE = "import json; from stress.clients import measure; print(json.dumps(measure(40, 16, 10, 3)))"
 
 

@@ -18,10 +18,11 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from doc_examples import blocks, place_in
+from locations import ROOT
+from polling import eventually
 from processes import Process, free_ports, run_command
 from stores import KeyValue
-from test_example_python import eventually
-from test_readme import ROOT, blocks, place_in
 
 from raftify_ffi import NoLeader, PeerStatus, Raft, Role, Status
 from raftify_ffi._telemetry.histograms import Durations

@@ -16,9 +16,10 @@ from typing import Any
 import msgspec
 import pytest
 from cluster import nodes_in_one_loop, one_node
+from doc_examples import blocks
+from locations import ROOT
+from modules import module_of
 from processes import free_ports, run_command
-from test_readme import ROOT, blocks
-from test_stores_guide import module_of
 
 from raftify_ffi import Applied, FormatTooNew, RaftServiceClient, Refused, Replicated, cli_main, command
 from raftify_ffi._apply.faults import is_of_this_node

@@ -15,7 +15,7 @@ from cluster import free_addrs, one_node, quick_config
 from deploys import switched
 from msgspec import msgpack
 from parts import Lock, Shelf, Shop
-from test_objects_snapshots import Steps
+from snapshot_steps import Steps
 
 from raftify_ffi import (
     Applied,

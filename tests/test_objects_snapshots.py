@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, cast
@@ -12,6 +11,7 @@ from typing import Any, cast
 import pytest
 from cluster import one_node, quick_config
 from msgspec import msgpack
+from snapshot_steps import Steps
 
 from raftify_ffi import Applied, Raft, Replicated, command, query
 from raftify_ffi._replicated.machine import Machine
@@ -139,20 +139,6 @@ class Accounts(Replicated):
     def deposit(self, who: str, amount: int) -> int:
         self.balance[who] += amount
         return self.balance[who]
-
-
-class Steps:
-    """What each turn of the loop takes of the processor: what else the machine does is not counted."""
-
-    def __init__(self) -> None:
-        self.longest = 0.0
-
-    async def watch(self) -> None:
-        before = time.thread_time()
-        while True:
-            await asyncio.sleep(0)
-            now = time.thread_time()
-            self.longest, before = max(self.longest, now - before), now
 
 
 @pytest.mark.hangs_after(600)

@@ -3,11 +3,11 @@
 import pickle
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
+from locations import DATA
 
-RECORDED = Path(__file__).resolve().parent / "data" / "pickles-5ebaf16.txt"
+RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cli_runner import raftify_cli
 from members import CALM, Cluster, Member, cluster_of
-from test_cli import raftify_cli
 
 from raftify_ffi import CorruptData, HistoryLost, RaftError
 

@@ -17,15 +17,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from child_environment import environment
 from cluster import free_addrs
+from locations import PROGRAMS
 from processes import Process, run_command
 from skips import not_applicable
-from test_seed_program import environment
 
 from raftify_ffi import InvalidArgument, connect_blocking, kit
 from raftify_ffi._ffi.library import PATH_VARIABLE
 
-PROGRAMS = Path(__file__).resolve().parent / "programs"
 PATIENCE = 90.0
 pytestmark = pytest.mark.hangs_after(600)
 

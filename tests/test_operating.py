@@ -19,12 +19,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cli_runner import status_of, unreachable
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from doc_examples import START_TIMEOUT, Place, blocks, place_in, three_in
+from locations import ROOT
+from polling import eventually
 from processes import Process, free_ports, run_command
 from stores import KeyValue
-from test_cli import status_of, unreachable
-from test_example_python import eventually
-from test_readme import ROOT, START_TIMEOUT, Place, blocks, place_in, three_in
+from terminals import in_terminal
 
 from raftify_ffi import MembershipError, NoLeader, Raft
 from raftify_ffi.cli._exit import ExitCode
@@ -216,30 +218,6 @@ async def test_who_watches_a_cluster_sees_its_members_and_none_that_was_removed(
         assert {two.addr, three.addr} <= after.answers.keys()
         last = await look_later([one.addr], after, 30.0, 0)
         assert last.answers.keys() == {one.addr, two.addr} and last.judge()[0]
-
-
-def in_terminal(command: list[str], directory: Path, steps: list[tuple[str, bytes]]) -> tuple[int, str]:
-    """Runs a command in a terminal of its own. Each step is a text that it waits for, and the keys that are
-    pressed then. Returns the exit code and what was written."""
-    child, terminal = pty.fork()
-    if child == 0:
-        os.chdir(directory)
-        os.environ.update(TERM="xterm", COLUMNS="80", LINES="24")
-        os.execv(command[0], command)
-    written, seen = b"", 0
-    try:
-        while True:
-            if select.select([terminal], [], [], 1.0)[0]:
-                written += os.read(terminal, 1 << 16)
-            if steps and (at := written.find(steps[0][0].encode(), seen)) >= 0:
-                text, keys = steps.pop(0)
-                seen = at + len(text)
-                os.write(terminal, keys)
-    except OSError:  # the terminal is closed: the command has ended
-        pass
-    finally:
-        os.close(terminal)
-    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), written.decode(errors="replace")
 
 
 def watching(addr: str) -> list[str]:

@@ -19,13 +19,13 @@ from typing import Any
 import pytest
 import raftify_py
 from cluster import free_addrs
+from locations import ROOT
 from processes import Process, free_ports, run_command
 
 import raftify_ffi
 from raftify_ffi import WrongDirectory, compat
 from raftify_ffi._legacy.aliases import OTHER_NAMES
 
-ROOT = Path(__file__).resolve().parent.parent
 PAGE = (ROOT / "docs" / "guides" / "raftify-py.md").read_text(encoding="utf-8")
 RECORDED = ROOT / "tests" / "data" / "raftify-py"
 PATIENCE = 60.0

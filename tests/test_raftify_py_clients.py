@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 from cluster import leader_of, nodes_in_one_loop
+from locations import PROGRAMS, ROOT
 
-ROOT = Path(__file__).resolve().parent.parent
 PYTHON = ROOT / "benches" / "out" / "peers" / "raftify" / "bin" / "python"
-PROGRAM = ROOT / "tests" / "programs" / "raftify_py_client.py"
+PROGRAM = PROGRAMS / "raftify_py_client.py"
 
 pytestmark = pytest.mark.skipif(not PYTHON.exists(), reason="make test-raftify-py compiles raftify-py")
 

@@ -7,8 +7,6 @@ how to run is a failure.
 
 from __future__ import annotations
 
-import contextlib
-import os
 import re
 import shlex
 import shutil
@@ -18,15 +16,13 @@ import sys
 import textwrap
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from processes import Process, free_ports, run_command
+from doc_examples import README, START_TIMEOUT, TUTORIAL, Block, Place, blocks, directed, place_in, three_in
+from locations import ROOT
+from processes import Process, run_command
 
-ROOT = Path(__file__).resolve().parent.parent
-README = ROOT / "README.md"
-TUTORIAL = ROOT / "docs" / "tutorial.md"
 DOCUMENTS = [
     README,
     ROOT / "CONTRIBUTING.md",
@@ -35,42 +31,6 @@ DOCUMENTS = [
     ROOT / "examples" / "README.md",
     *sorted(ROOT.glob("examples/*/README.md")),
 ]
-START_TIMEOUT = 60.0
-
-
-@dataclass(frozen=True)
-class Block:
-    """A fenced block: its language, the directive before it, its text and its line."""
-
-    language: str
-    directive: str
-    text: str
-    line: int
-
-
-def blocks(path: Path) -> list[Block]:
-    found: list[Block] = []
-    directive = ""
-    lines = path.read_text().splitlines()
-    at = 0
-    while at < len(lines):
-        line = lines[at]
-        comment = re.fullmatch(r"<!-- test: (.+) -->", line)
-        fence = re.fullmatch(r"```(\w*)", line)
-        if comment:
-            directive = comment[1]
-        elif fence:
-            end = lines.index("```", at + 1)
-            found.append(Block(fence[1], directive, "\n".join(lines[at + 1 : end]) + "\n", at + 1))
-            directive, at = "", end
-        at += 1
-    return found
-
-
-def directed(directive: str) -> list[Block]:
-    found = [block for page in (README, TUTORIAL) for block in blocks(page) if block.directive == directive]
-    assert found, f"neither the README nor the tutorial has a block for: {directive}"
-    return found
 
 
 KNOWN = {
@@ -123,48 +83,6 @@ def test_every_link_between_the_documents_leads_somewhere(document: Path) -> Non
 def test_setup_demo_and_test_are_the_commands_shown_first() -> None:
     shown = [line for block in blocks(README) if not block.directive for line in block.text.splitlines()]
     assert [line.partition("#")[0].strip() for line in shown] == ["make setup", "make demo", "make test"]
-
-
-@dataclass(frozen=True)
-class Place:
-    """A directory with the tutorial's kv.py in it, and the ports that replace those of the documents."""
-
-    directory: Path
-    ports: dict[str, str]
-
-    def adapt(self, text: str) -> str:
-        text = re.sub(r"\b[78]00\d\b", lambda match: self.ports[match[0]], text)
-        # With these settings, the test does not depend on how long the machine's disk takes.
-        settings = "Config(tick_interval=0.2, request_timeout=60"
-        text = text.replace(" Config(log_dir", f" {settings}, log_dir")
-        text = text.replace("run(Store(), ", f"run(Store(), config=__import__('raftify_ffi').{settings}), ")
-        return re.sub(r"\b(timeout=|within\()[12]\.0\b", r"\g<1>60.0", text)
-
-    def environment(self) -> dict[str, str]:
-        # The `python` and `raftify_cli` of the README are those of this environment.
-        return {**os.environ, "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])}
-
-    def start(self, command: str) -> Process:
-        return Process(shlex.split(self.adapt(command)), self.directory, self.environment())
-
-
-def place_in(directory: Path) -> Place:
-    names = ["7001", "7002", "7003", "7004", "8001"]
-    made = Place(directory, dict(zip(names, map(str, free_ports(len(names))), strict=True)))
-    (program,) = directed("save kv.py")
-    (directory / "kv.py").write_text(made.adapt(program.text))
-    return made
-
-
-@contextlib.contextmanager
-def three_in(place: Place) -> Iterator[list[Process]]:
-    """Runs the three processes. Each of them has written its value and read it back."""
-    (block,) = directed("three processes")
-    with contextlib.ExitStack() as stack:
-        nodes = [stack.enter_context(place.start(line)) for line in block.text.splitlines()]
-        for node_id, node in enumerate(nodes, 1):
-            node.wait_for_line(f"'node-{node_id}': 'was here'", START_TIMEOUT)
-        yield nodes
 
 
 @pytest.fixture

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
+from doc_examples import blocks, place_in
+from locations import ROOT
 from stores import KeyValue
-from test_readme import ROOT, blocks, place_in
 
 from raftify_ffi import InvalidConfig, NoLeader, Raft
 from raftify_ffi._model.config import _CHANGEABLE

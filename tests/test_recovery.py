@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from doc_examples import Place, place_in, three_in
+from locations import ROOT
+from polling import eventually
 from processes import run_command
-from test_example_python import eventually
-from test_readme import ROOT, Place, place_in, three_in
 
 PAGE = (ROOT / "docs" / "operations" / "recovery.md").read_text(encoding="utf-8")
 PATIENCE = 60.0

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from test_cli import raftify_cli
-from test_sessions import Counter, behind_a_lossy_way
-from test_stores_guide import module_of
+from cli_runner import raftify_cli
+from lossy_link import Counter, behind_a_lossy_way
+from modules import module_of
 
 from raftify_ffi.testing import Cluster
 from raftify_ffi.testing._recording import recorded

@@ -21,6 +21,7 @@ from typing import Any
 import directories
 import pytest
 from cluster import free_addrs
+from locations import DATA
 from processes import Process, run_command
 from recorded_library import Library, Tally, stored_fields
 
@@ -28,7 +29,7 @@ from raftify_ffi import Config, Raft, RaftServiceClient, RaftTimeout, Replicated
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 
-ARCHIVE = Path(__file__).resolve().parent / "data" / "released" / "5ebaf16.tar.xz"
+ARCHIVE = DATA / "released" / "5ebaf16.tar.xz"
 #: The ports of nodes 1 to 3 of each cluster, which are stored in its data.
 PORTS = {"service": range(28351, 28354), "objects": range(28355, 28358), "sql": range(28359, 28362)}
 CLI = [sys.executable, "-m", "raftify_ffi.cli"]

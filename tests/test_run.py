@@ -16,16 +16,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from child_environment import environment
 from cluster import free_addrs, quick_config
+from locations import PROGRAMS
 from processes import Process
 from skips import need, not_applicable
 from stores import KeyValue
-from test_seed_program import environment
 
 from raftify_ffi import PeerStatus, Raft, Role, Status, run
 from raftify_ffi._node.wait_reason import awaited
 
-PROGRAM = Path(__file__).resolve().parent / "programs" / "run_node.py"
+PROGRAM = PROGRAMS / "run_node.py"
 PATIENCE = 60.0
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import pickle
 import re
 import sys
@@ -13,24 +12,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from child_environment import environment
+from locations import DATA, PROGRAMS
 from processes import Process, free_ports
 
-import raftify_ffi
 from raftify_ffi import RaftServiceClient
 
-TESTS = Path(__file__).resolve().parent
-README = TESTS / "data" / "seed_readme.md"
+README = DATA / "seed_readme.md"
 BLOCKS = re.findall(r"^```py\n(.*?)^```", README.read_text(), re.DOTALL | re.MULTILINE)
-PACKAGE = Path(raftify_ffi.__file__).resolve().parent
-PROGRAM = TESTS / "programs" / "seed_node.py"
+PROGRAM = PROGRAMS / "seed_node.py"
 PATIENCE = 60.0
-
-
-def environment() -> dict[str, str]:
-    # The program of a test uses the same package as the tests: the installed one, or that of the
-    # source tree.
-    path = os.pathsep.join([str(TESTS), str(PACKAGE.parent), os.environ.get("PYTHONPATH", "")])
-    return {**os.environ, "PYTHONPATH": path}
 
 
 class Node(Process):

@@ -12,11 +12,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from child_environment import environment
 from cluster import one_node
+from locations import PROGRAMS
 from stores import KeyValue
-from test_seed_program import environment
 
-PROGRAM = Path(__file__).resolve().parent / "programs" / "default_sigpipe.py"
+PROGRAM = PROGRAMS / "default_sigpipe.py"
 TASKS = Path("/proc/self/task")
 
 pytestmark = pytest.mark.skipif(not TASKS.is_dir(), reason="no /proc here")

@@ -8,9 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from locations import ROOT, SUPPORT
 from processes import run_command
-
-TESTS = Path(__file__).resolve().parent
 
 SUITE = """
 import pytest
@@ -51,7 +50,7 @@ def test_a_missing_tool_is_a_failure_only_in_ci(tmp_path: Path, ci: str, totals:
     (tmp_path / "test_suite.py").write_text(SUITE)
     (tmp_path / "test_import.py").write_text("import pytest\npytest.importorskip('no_such_package')")
     (tmp_path / "test_version.py").write_text("import skips\nskips.not_applicable('another Python')")
-    environment = {**os.environ, "CI": ci, "PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environment = {**os.environ, "CI": ci, "PYTHONPATH": str(SUPPORT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-p", "skips", "--continue-on-collection-errors", "--color=no"]
     done = run_command(command, tmp_path, environment)
     assert totals in done.stdout
@@ -65,7 +64,7 @@ def test_this_suite_enforces_the_rule(pytestconfig: pytest.Config) -> None:
 def test_no_skipif_mark_looks_for_a_tool() -> None:
     marks = [
         f"{file.name}: {line.strip()}"
-        for file in TESTS.rglob("*.py")
+        for file in (ROOT / "tests").rglob("*.py")
         for line in re.findall(r"^.*skipif\(\s*.*\b(?:which|find_spec)\(.*$", file.read_text("utf-8"), re.MULTILINE)
     ]
     assert not marks, "call skips.need() instead, so that CI notices when the tool is missing"

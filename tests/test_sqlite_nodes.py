@@ -8,16 +8,17 @@ import sqlite3
 import sys
 import textwrap
 import threading
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from child_environment import environment
 from cluster import free_addrs, one_node, quick_config
+from doc_examples import blocks
+from locations import PROGRAMS, ROOT
 from processes import Process, free_ports, run_command
-from test_readme import ROOT, blocks
-from test_seed_program import environment
+from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import (
     InvalidArgument,
@@ -36,17 +37,7 @@ from raftify_ffi.testing import RaftClusters
 PATIENCE = 240.0
 #: Some tests start several programs, one after the other.
 pytestmark = pytest.mark.hangs_after(600)
-PROGRAM = Path(__file__).resolve().parent / "programs" / "sqlite_node.py"
-
-
-def rows_of(path: Path) -> list[str]:
-    """Returns what a file has, without the library's own table."""
-    with closing(sqlite3.connect(path)) as db:
-        return [line for line in db.iterdump() if "_raftify" not in line]
-
-
-def stores(directory: Path) -> Callable[[int], SqliteStore]:
-    return lambda node_id: SqliteStore(directory / f"{node_id}.db")
+PROGRAM = PROGRAMS / "sqlite_node.py"
 
 
 async def test_sql_comes_to_the_same_from_every_node_and_client(raft_cluster: RaftClusters, tmp_path: Path) -> None:

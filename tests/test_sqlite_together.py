@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from cluster import one_node
 from msgspec import msgpack
+from sqlite_clusters import rows_of, stores
 from sqlite_store import Alone, applied, opened
-from test_sqlite_nodes import rows_of, stores
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
 from raftify_ffi._client.abandoned_batches import AbandonedBatches

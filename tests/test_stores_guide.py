@@ -3,7 +3,6 @@ node that is killed and comes back."""
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import textwrap
 from pathlib import Path
@@ -12,7 +11,9 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
-from test_readme import ROOT, blocks
+from doc_examples import blocks
+from locations import ROOT
+from modules import module_of
 
 from raftify_ffi import Applied, ApplyError, Raft
 from raftify_ffi.testing import RaftClusters
@@ -21,16 +22,6 @@ from raftify_ffi.testing import RaftClusters
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
 GUIDE = blocks(ROOT / "docs" / "guides" / "stores.md")
-
-
-def module_of(path: Path, text: str) -> ModuleType:
-    """A program that a page shows, as a module."""
-    path.write_text(text)
-    spec = importlib.util.spec_from_file_location(path.stem, path)
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 @pytest.fixture

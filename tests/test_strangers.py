@@ -10,9 +10,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from child_environment import environment
 from processes import Process, free_ports
-from test_kill import PATIENCE, PROGRAM
-from test_seed_program import environment
+from writing_nodes import PATIENCE, PROGRAM
 
 #: The tests make hundreds of writes one after the other, on any disk.
 pytestmark = pytest.mark.hangs_after(600)

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from accounts import Accounts
 from stores import AsyncKeyValue, KeyValue, Rows
-from test_objects_nodes import Accounts
 
 from raftify_ffi import Config, InvalidArgument, InvalidConfig, NoLeader, RaftServiceClient, Refused, Role
 from raftify_ffi.testing import Cluster, RaftClusters

@@ -7,8 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from doc_examples import blocks
+from locations import ROOT
 from processes import run_command
-from test_readme import ROOT, blocks
 
 import raftify_ffi
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from doc_examples import place_in
 from processes import free_ports, run_command
-from test_readme import place_in
 
 PROGRAM = """
 import asyncio, json, socket, sys

@@ -7,8 +7,9 @@ import re
 from pathlib import Path
 
 import pytest
+from locations import ROOT
 
-HERE = Path(__file__).parent.parent
+HERE = ROOT
 PROTO = HERE / "docs" / "internals" / "raftify.proto"
 
 #: The fields of a message by number: (label or oneof, type, name). The values of an enum by number: ("", "", name).

@@ -5,13 +5,12 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from locations import PROGRAMS, ROOT
 from processes import free_ports, run_command
-
-ROOT = Path(__file__).resolve().parent.parent
 
 
 def test_every_function_of_the_header_refuses_each_wrong_pointer(tmp_path: Path) -> None:
-    program, header = ROOT / "tests" / "programs" / "wrong_arguments.py", ROOT / "include" / "raftify.h"
+    program, header = PROGRAMS / "wrong_arguments.py", ROOT / "include" / "raftify.h"
     address = f"127.0.0.1:{free_ports(1)[0]}"
     done = run_command([sys.executable, str(program), str(header), str(tmp_path / "logs"), address], ROOT, timeout=120)
     last = done.stdout.splitlines()[-1:]

@@ -5,10 +5,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parent.parent.parent
+from locations import ROOT
+
 #: For each commit its facts, `<commit>.txt`, and its header, `<commit>.h`.
 RECORDED: Final = ROOT / "tests" / "data" / "interface"
 

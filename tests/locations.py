@@ -1,0 +1,8 @@
+"""The folders that tests read from."""
+
+from pathlib import Path
+
+SUPPORT = Path(__file__).resolve().parent
+ROOT = SUPPORT.parent
+DATA = ROOT / "tests" / "data"
+PROGRAMS = SUPPORT / "programs"

@@ -1,0 +1,20 @@
+"""Helpers for clusters of `SqliteStore`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+from raftify_ffi.kit import SqliteStore
+
+
+def rows_of(path: Path) -> list[str]:
+    """Returns what a file has, without the library's own table."""
+    with closing(sqlite3.connect(path)) as db:
+        return [line for line in db.iterdump() if "_raftify" not in line]
+
+
+def stores(directory: Path) -> Callable[[int], SqliteStore]:
+    return lambda node_id: SqliteStore(directory / f"{node_id}.db")
