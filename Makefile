@@ -223,7 +223,7 @@ sanitize: $(INSTALLED) ## the library, and programs in C, C++ and Python that us
 
 .PHONY: test-dist
 test-dist: dist ## what `make dist` makes, used as its users do
-	$(BIN)/pytest tests/test_dist.py
+	$(BIN)/pytest tests/release/test_dist.py
 
 # What upstream brings along is compiled for this alone, in a target directory of its own.
 .PHONY: test-upstream
@@ -249,12 +249,12 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 
 .PHONY: test-older
 test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## rolling upgrades from earlier releases, which are built from the history
-	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest tests/test_older_release.py
+	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest tests/compat/test_older_release.py
 
 .PHONY: test-raftify-py
 test-raftify-py: $(INSTALLED) ## client programs of raftify-py 0.1.67, which is compiled for this, with today's nodes
 	BENCH_PYTHON=$(BIN)/python $(MAKE) -C benches/peers raftify-py
-	$(BIN)/pytest tests/test_raftify_py_clients.py
+	$(BIN)/pytest tests/compat/test_raftify_py_clients.py
 
 header: $(TOOLS) ## write include/raftify.h anew after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test --package raftify-capi --locked --test header

@@ -1,10 +1,10 @@
-"""The names and answers of raftify-py's compiled module, as facts. `test_raftify_py.py` compares
+"""The names and answers of raftify-py's compiled module, as facts. `compat/test_raftify_py.py` compares
 `raftify_ffi.compat` with them.
 
 They are recorded with the Python of an environment that has that release and nothing of this
 package:
 
-    python tests/raftify_py.py > tests/data/raftify-py/0.1.67.json
+    python tests/support/raftify_py.py > tests/data/raftify-py/0.1.67.json
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> str:
         try:
             return loop.run_until_complete(_supervise(loop, seed, is_verbose))
         except Exception as error:
-            command = f"cd tests; python -m kit_simulator --first {seed} --seeds 1 --verbose"
+            command = f"cd tests/support; python -m kit_simulator --first {seed} --seeds 1 --verbose"
             raise SeedFailed(f"seed {seed}: {error!r}\nreplay it with: {command}") from error
 
 

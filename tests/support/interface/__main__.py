@@ -1,4 +1,4 @@
-"""Promises the interface of a commit from now on: `cd tests; python -m interface COMMIT`, or `python -m interface COMMIT --header` for its
+"""Promises the interface of a commit from now on: `cd tests/support; python -m interface COMMIT`, or `python -m interface COMMIT --header` for its
 C header alone.
 
 Its package and header are taken out of git and described by the code that also compares. The library is today's: it serves them all.
@@ -31,7 +31,7 @@ def record(commit: str, *alone: str) -> None:
         subprocess.run(["tar", "-x", "-C", then], input=_git("archive", name, "raftify_ffi", "include"), check=True)
         subprocess.run([sys.executable, f"{then}/raftify_ffi/_build_ffi.py"], stdout=subprocess.DEVNULL, check=True)
         declared = Path(then, "include", "raftify.h")
-        paths = {"PYTHONPATH": f"{then}{os.pathsep}{ROOT / 'tests'}", PATH_VARIABLE: str(library_path())}
+        paths = {"PYTHONPATH": f"{then}{os.pathsep}{ROOT / 'tests' / 'support'}", PATH_VARIABLE: str(library_path())}
         facts = subprocess.run(
             [sys.executable, "-m", "interface", "--describe", str(declared), *alone],
             cwd=then,

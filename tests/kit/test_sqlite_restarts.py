@@ -1,6 +1,6 @@
 """The outcome of an SQL command does not depend on restarts, restores, batches or anything a connection has cached.
 
-`SQL_SEEDS=500 pytest tests/test_sqlite_restarts.py` tries more generated logs.
+`SQL_SEEDS=500 pytest tests/kit/test_sqlite_restarts.py` tries more generated logs.
 """
 
 from __future__ import annotations

@@ -3,6 +3,6 @@
 from pathlib import Path
 
 SUPPORT = Path(__file__).resolve().parent
-ROOT = SUPPORT.parent
+ROOT = SUPPORT.parents[1]
 DATA = ROOT / "tests" / "data"
 PROGRAMS = SUPPORT / "programs"
