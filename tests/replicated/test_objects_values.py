@@ -201,6 +201,7 @@ def with_cached_title() -> Job:
     [
         (list[Decimal], [sum([]), Decimal("1.50")], None),
         (Box[float], Box(0), None),
+        (list[Point | Box[float]], [Point(1), Box(0)], None),
         (Box[int], Box[int](1), Box(1)),
         (Job, with_cached_title(), Job("mail")),
         (datetime, TOKYO_NIGHT, None),

@@ -161,6 +161,7 @@ def types(*, overwriting_hooks: bool) -> st.SearchStrategy[Typed]:
             _records(inner, hooks),
             _records(inner, hooks),
             st.lists(inner, min_size=2, max_size=3).map(_union),
+            st.lists(_records(inner, hooks), min_size=2, max_size=2).map(_union),
             st.lists(inner, min_size=1, max_size=2).map(_tuple),
             st.builds(_collection, st.sampled_from([list, tuple]), inner),
             st.builds(_collection, st.sampled_from([set, frozenset]), hashable),

@@ -7,16 +7,18 @@ that do neither, and then builds the real objects.
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import typing
 from collections.abc import Callable
-from typing import Any, ClassVar, Final, Literal, Union
+from typing import Any, Final, Literal, Union
 
 import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
 from .annotations import SCALAR_NAMES, bare
+from .compare import field_names
 from .type_text import SCALARS, typed_dict
 
 _COLLECTIONS: Final[dict[type[seen.Type], Any]] = {
@@ -26,11 +28,8 @@ _COLLECTIONS: Final[dict[type[seen.Type], Any]] = {
 }
 
 
-class _Record(msgspec.Struct, eq=False):
-    """Stands in for a dataclass, Struct or NamedTuple. It hashes by identity, so it fits in any set."""
-
-    real: ClassVar[type[Any]]
-    names: ClassVar[tuple[str, ...]]
+#: The class attribute in which the stand-in for a dataclass, Struct or NamedTuple keeps the real class.
+_REAL: Final = "__stands_in_for__"
 
 
 class StoredDecoder:
@@ -75,20 +74,10 @@ class StoredDecoder:
             return Literal[kind.values]
         if isinstance(kind, seen.TypedDictType):
             return typed_dict("Record", {one.name: self._stand_in(one.type) for one in kind.fields}, total=False)
-        encoded_names = {f"field_{number}": one.encode_name for number, one in enumerate(kind.fields)}
-        return msgspec.defstruct(
-            "Record",
-            [(name, self._stand_in(one.type), msgspec.UNSET) for name, one in zip(encoded_names, kind.fields)],
-            bases=(_Record,),
-            namespace={
-                "real": typing.get_origin(kind.cls) or kind.cls,
-                "names": tuple(one.name for one in kind.fields),
-            },
-            rename=encoded_names,
-            tag=getattr(kind, "tag", None),
-            tag_field=getattr(kind, "tag_field", None),
-            array_like=isinstance(kind, seen.NamedTupleType) or getattr(kind, "array_like", False),
-        )
+        cls = typing.get_origin(kind.cls) or kind.cls
+        stand_in = _record_like(kind, cls, {one.name: self._stand_in(one.type) for one in kind.fields})
+        setattr(stand_in, _REAL, cls)
+        return stand_in
 
     def _build(self, value: Any) -> Any:
         kind = type(value)
@@ -96,15 +85,14 @@ class StoredDecoder:
             return {self._build(key): self._build(item) for key, item in value.items()}
         if kind in (list, tuple, set, frozenset):
             return kind(map(self._build, value))
-        return self._build_record(value) if isinstance(value, _Record) else value
+        cls = getattr(kind, _REAL, None)
+        return value if cls is None else self._build_record(cls, value)
 
-    def _build_record(self, record: _Record) -> Any:
-        cls = record.real
-        stored = dict(zip(record.names, msgspec.structs.astuple(record)))
+    def _build_record(self, cls: Any, record: Any) -> Any:
+        if isinstance(record, tuple):
+            return tuple.__new__(cls, map(self._build, record))
+        stored = {name: getattr(record, name) for name in field_names(cls) or ()}
         fields = {name: self._build(value) for name, value in stored.items()}
-        if issubclass(cls, tuple):
-            defaults = cls._field_defaults  # type: ignore[attr-defined]
-            return tuple.__new__(cls, (defaults[name] if one is msgspec.UNSET else one for name, one in fields.items()))
         if not hasattr(cls, "__post_init__"):
             return _construct(cls, fields)
         # The hook still runs, because it may derive attributes that are not fields. Its changes to the
@@ -122,6 +110,22 @@ class StoredDecoder:
             return self._encode(value) == data
         except TypeError:
             return False
+
+
+def _record_like(kind: Any, cls: Any, annotations: dict[str, Any]) -> Any:
+    """Returns a class of the same category as `cls`, so that it is valid in the same unions. With `eq=False` it
+    hashes by identity, so it fits in any set."""
+    if isinstance(kind, seen.NamedTupleType):
+        row = collections.namedtuple("Record", annotations, defaults=cls._field_defaults.values())  # type: ignore[misc]
+        row.__annotations__ = annotations
+        return row
+    fields = [(name, annotation, msgspec.UNSET) for name, annotation in annotations.items()]
+    if isinstance(kind, seen.DataclassType):
+        return dataclasses.make_dataclass("Record", fields, eq=False)
+    rename = {one.name: one.encode_name for one in kind.fields}
+    return msgspec.defstruct(
+        "Record", fields, rename=rename, tag=kind.tag, tag_field=kind.tag_field, array_like=kind.array_like, eq=False
+    )
 
 
 def _takes_ints(kind: seen.Type) -> bool:
