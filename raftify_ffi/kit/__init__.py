@@ -11,27 +11,50 @@ from __future__ import annotations
 from ._blocking_shared import BlockingShared, connect_blocking
 from ._common.errors import LeaseLost, NotAcquired, QueueEmpty
 from ._connect import Shared, connect
-from ._counters import Counter, Counters
+from ._counters import BlockingCounter, Counter, Counters
+from ._dicts.blocking import BlockingDict, BlockingTransaction
 from ._dicts.handles import BeginAgain, Dict, Transaction
 from ._dicts.state import Dicts
+from ._leases.blocking import (
+    BlockingBarrier,
+    BlockingElection,
+    BlockingGroup,
+    BlockingLease,
+    BlockingReadWriteLock,
+    Held,
+)
 from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
 from ._leases.partition import Partition
 from ._leases.state import Leases
-from ._limiters import Limiter, Limits
+from ._limiters import BlockingLimiter, Limiter, Limits
 from ._on import on
+from ._queues.blocking import BlockingJob, BlockingQueue, BlockingTimers
 from ._queues.handles import Queue
 from ._queues.jobs import Job
 from ._queues.state import Queues
 from ._queues.timer_handles import Timers
-from ._sets import Set, Sets
+from ._sets import BlockingSet, Set, Sets
 from ._shared import SharedState
 from ._sqlite import BlockingDatabase, Database, Rows, SqliteStore
 
 __all__ = [
     "Barrier",
     "BeginAgain",
+    "BlockingBarrier",
+    "BlockingCounter",
     "BlockingDatabase",
+    "BlockingDict",
+    "BlockingElection",
+    "BlockingGroup",
+    "BlockingJob",
+    "BlockingLease",
+    "BlockingLimiter",
+    "BlockingQueue",
+    "BlockingReadWriteLock",
+    "BlockingSet",
     "BlockingShared",
+    "BlockingTimers",
+    "BlockingTransaction",
     "Counter",
     "Counters",
     "Database",
@@ -39,6 +62,7 @@ __all__ = [
     "Dicts",
     "Election",
     "Group",
+    "Held",
     "Job",
     "Lease",
     "LeaseLost",

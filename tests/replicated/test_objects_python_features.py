@@ -17,7 +17,7 @@ import pytest
 from cluster import one_node
 from machines import Replica
 
-from raftify_ffi import RaftServiceClient, Refused, Replicated, command, query
+from raftify_ffi import RaftServiceClient, Refused, Replicated, command, kit, query
 from raftify_ffi._errors import apply_error
 from raftify_ffi._replicated.replicated import interface_of
 
@@ -225,6 +225,12 @@ def test_an_old_log_entry_keeps_the_text_of_its_refusal() -> None:
     with pytest.raises(TooHigh) as caught:
         Replica(Counted, format=1).call(Counted.add, 11)
     assert caught.value.to_text() == "Refused: the limit is 10\n{}"
+
+
+def test_the_kit_exports_its_blocking_handles_for_annotations() -> None:
+    for factory in ("dict", "queue", "lock", "counter"):
+        returned = inspect.signature(getattr(kit.BlockingShared, factory)).return_annotation
+        assert returned.partition("[")[0] in kit.__all__
 
 
 def test_help_and_inspect_show_the_parameters_of_methods() -> None:
