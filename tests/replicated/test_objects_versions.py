@@ -198,7 +198,7 @@ async def test_a_class_without_the_one_before_does_not_serve_too_early(tmp_path:
     async with Raft.build(1, addr, Old(), config) as raft:
         await raft.call(Old.deposit, "ann", 5)
     async with Raft.build(1, addr, Alone(), config) as raft:
-        with pytest.raises(FormatTooNew, match="commands of version 1 of the state machine have to be applied here"):
+        with pytest.raises(FormatTooNew, match=r"commands of version 1 of the state machine have to be .* `before=`"):
             await raft.call(Alone.total)
 
 
