@@ -1,18 +1,35 @@
-"""An embeddable Raft cluster for asyncio programs.
+"""An embeddable Raft library for asyncio: it turns a Python class into a replicated state machine.
 
-    async with Raft.build(1, "127.0.0.1:7001", store, config, peers) as raft:
-        value = await raft.propose(b"command", timeout=2.0)
-        value = await raft.read(lambda store: store.get("key"))
+```python
+class Counter(Replicated):
+    value: int
 
-A program that is just a node is one call: `run(store, nodes=NODES, node_id=1)`.
+    def __init__(self) -> None:
+        self.value = 0
 
-Begin with `Raft` (a node), `StateMachine` (the methods that your store needs) and `Config` (the
-settings). `RaftServiceClient` is for programs outside the cluster, and `connect_blocking` for those
-without an event loop. `RaftError` is the base class of all errors.
+    @command
+    def add(self, amount: int) -> int:
+        self.value += amount
+        return self.value
 
-Everything public is named here. Modules with a leading underscore are internal. Importing the
-package starts nothing: no thread, no event loop, no file. The module `compat` has the names of
-raftify-py 0.1.29 and later, with the arguments and results that they have there.
+async with Raft.build(1, "127.0.0.1:7001", Counter()) as raft:
+    print(await raft.call(Counter.add, 1))
+```
+
+Where to start:
+
+- `Replicated`, with `@command` and `@query`, defines the replicated state. To handle commands and snapshots as bytes
+  instead, implement `StateMachine`.
+- `Raft` is a node, and `Config` holds its settings. `run(store, nodes=NODES, node_id=1)` runs a process that is only
+  a node.
+- `RaftServiceClient` calls a cluster from another process. `connect_blocking` does so without an event loop.
+- `RaftError` is the base class of the library's errors.
+- `raftify_ffi.kit` has distributed locks, leader election, job queues, dicts and replicated SQLite.
+- `raftify_ffi.testing` has test clusters and determinism checks.
+- `raftify_ffi.compat` has the API of raftify-py 0.1.29 and later.
+
+Modules with a leading underscore are internal. Importing the package starts no thread or event loop and creates no
+file.
 """
 
 from __future__ import annotations

@@ -81,18 +81,10 @@ __all__ = [
 
 
 class RaftError(Exception):
-    """The base class of all errors of this library.
+    """The base class of the library's errors.
 
-    Its attributes say what is known, and are None where they do not apply:
-
-    - `committed`: True if the command is in the log for good, False if it is not and never will be,
-      None if nobody can know.
-    - `retryable`: whether trying again is safe and may help. It is True only if `committed` is
-      False.
-    - `leader_id`, `leader_addr`: the leader, if the error names it.
-    - `path`: the file or directory concerned.
-    - `index`: the log index concerned.
-    - `field`, `value`: the setting concerned, and the value that it was given.
+    Check `committed` to learn whether a failed command took effect, and `retryable` before you retry it. The other
+    attributes are None where they do not apply.
     """
 
     def __init__(
@@ -109,21 +101,22 @@ class RaftError(Exception):
         value: object = None,
     ) -> None:
         super().__init__(message)
-        #: Whether the command was done. True: it is in the log for good. False: it is not and never
-        #: will be. None: nobody can know.
+        #: True if the command is permanently in the log, False if it is not and never will be, and None if the outcome
+        #: is unknown.
         self.committed = committed
-        #: Whether sending the command again is safe and may help. This is so only if `committed` is
-        #: False.
+        #: Whether a retry is safe and may succeed. It is True only if `committed` is False.
         self.retryable = retryable and committed is False
-        #: The leader, if the error names it.
+        #: The leader's id, if the error names a leader.
         self.leader_id = leader_id
+        #: That leader's address.
         self.leader_addr = leader_addr
-        #: The file or directory concerned.
+        #: The file or directory that the error is about.
         self.path = path
-        #: The log index concerned.
+        #: The log index that the error is about.
         self.index = index
-        #: The setting concerned, and the value it was given.
+        #: The name of the invalid setting.
         self.field = field
+        #: The value of the invalid setting.
         self.value = value
 
     @property
@@ -153,20 +146,21 @@ def _unpickle(kind: type[E], message: str, state: dict[str, Any]) -> E:
 
 
 class InvalidConfig(RaftError, ValueError):
-    """A setting cannot work. `field` and `value` name it, and the text says what would work."""
+    """A setting is invalid. `field` and `value` identify it, and the message says what is allowed."""
 
 
 class InvalidArgument(RaftError, ValueError):
-    """The arguments of a call are wrong, or the call makes no sense at this moment."""
+    """An argument is invalid, or the call is not allowed in the current state."""
 
 
 class NotLeader(RaftError):
-    """The request was made to a node that does not lead. `leader_id` and `leader_addr` name the
-    leader, if it is known."""
+    """The request needs the leader, but went to another node. `leader_id` and `leader_addr` identify the leader, if
+    known.
+    """
 
 
 class Overloaded(RaftError):
-    """A queue of the node is full, and the command was not proposed. Slow down and try again."""
+    """One of the node's queues is full, so the command was not proposed. Retry with backoff."""
 
 
 class ProposalTooLarge(RaftError):
@@ -174,9 +168,9 @@ class ProposalTooLarge(RaftError):
 
 
 class LeadershipLost(RaftError):
-    """The leader was lost before it answered, so nobody can know whether the command was done.
+    """The leader was lost before it replied, so the outcome of the command is unknown.
 
-    `Raft.leadership` raises it, too, when the node loses the leadership.
+    `Raft.leadership` also raises this when the node loses leadership.
     """
 
     def __init__(self, message: str = "", *, committed: bool | None = None, **facts: Any) -> None:
@@ -186,29 +180,27 @@ class LeadershipLost(RaftError):
 if sys.version_info >= (3, 11):
 
     class RaftTimeout(RaftError, TimeoutError):
-        """The deadline of the call has passed. `committed` says what is known of the command."""
+        """The call's deadline passed. `committed` says whether the command took effect."""
 
 else:  # on Python 3.10 `asyncio.TimeoutError` is a class of its own
 
     class RaftTimeout(RaftError, TimeoutError, asyncio.TimeoutError):
-        """The deadline of the call has passed. `committed` says what is known of the command."""
+        """The call's deadline passed. `committed` says whether the command took effect."""
 
 
 class NoLeader(RaftTimeout):
-    """The deadline of the call has passed without a leader being found. Nothing was ever sent."""
+    """No leader was found before the call's deadline. Nothing was sent."""
 
 
 class ApplyError(RaftError):
-    """The store's `apply` raised an exception for this command. That is the outcome of the command
-    on every node.
+    """The store's `apply` raised an exception for this command.
 
-    The command is in the log for good. `type_name` and `text` are the type and the text of the
-    exception.
+    The command is committed, and the exception is its outcome on every node.
     """
 
-    #: The type of the exception that was raised, and its text, as the node that applied the command
-    #: has sent them.
+    #: The name of the exception's type, as reported by the node that applied the command.
     type_name: str
+    #: The exception's message.
     text: str
 
     def __init__(self, message: str = "", *, committed: bool | None = True, **facts: Any) -> None:
@@ -226,15 +218,26 @@ _FACTS_LIMIT: Final = 3000
 
 
 class Refused(ApplyError):
-    """Raised by a command as its answer. It is no fault: it stops no node and is not logged.
+    """Raise this in a command to reject a request. It is an expected outcome, so it is not logged and stops no node.
 
-    The caller gets it as it was raised, with `code` and `data`. `data` is converted to JSON and back.
+    The caller gets the same exception. If a `Replicated` class raises a subclass and the caller has imported it, the
+    caller gets that subclass with its JSON-serializable attributes. Its `__init__` is not called again.
 
-    A subclass that a `Replicated` class raises arrives as that subclass if the caller has imported it, with
-    the attributes that are JSON-serializable. Its `__init__` is not called there.
+    Args:
+        message: The reason, for people to read.
+        code: A string for callers to compare. Codes that start with `raftify.` are reserved for the library.
+        data: JSON-serializable details, which are converted to JSON and back. `code` and `data` together can be at
+            most 3,000 characters of JSON.
+
+    Example:
+        ```python
+        if amount > balance:
+            raise Refused("insufficient funds", code="overdrawn", data={"balance": balance})
+        ```
     """
 
     # A subclass whose `__init__` calls no other has these.
+    #: A string for callers to compare. A subclass that does not call `super().__init__` gets these defaults.
     code: str | None = None
     data: Any = None
     _line = "{}"
@@ -362,10 +365,10 @@ def apply_error(text: str, **facts: Any) -> ApplyError:
 
 
 class ResultLost(RaftError):
-    """The command was done, but its result is lost.
+    """The command was applied, but its result is no longer available.
 
-    This node took a snapshot of the leader instead of applying the command itself, or the cluster
-    no longer kept the result for the client's session.
+    Either this node installed a snapshot from the leader instead of applying the command itself, or the cluster had
+    already dropped the result from the client's session.
     """
 
     def __init__(self, message: str = "", *, committed: bool | None = True, **facts: Any) -> None:
@@ -373,48 +376,46 @@ class ResultLost(RaftError):
 
 
 class SnapshotFailed(RaftError):
-    """No snapshot was taken. The node goes on running."""
+    """A snapshot could not be taken. The node keeps running."""
 
 
 class StateDiverged(RaftError):
-    """This node has stopped, because a command had another outcome here than on the majority of the
-    nodes. `index` is the first such command.
+    """This node stopped because a command's outcome differed from the majority's. `index` is the first such command.
 
-    The nodes compare whether `apply` raised, and with `Config(verify_results=True)` also what it
-    returned. The state of this node is no longer that of the others: find the cause, then do what
-    the message says. A start with the same state ends with the same error.
+    Nodes compare whether `apply` raised, and with `Config(verify_results=True)` also what it returned. This node's
+    state no longer matches the others. Find the cause, and then follow the instructions in the message. Restarting
+    with the same state raises the same error.
     """
 
 
 class HistoryLost(RaftError):
-    """This node has stopped, because a majority went on without entries that this node knows to be
-    committed. That happens when members came back with older copies of their directories.
+    """This node stopped because a majority continued without entries that this node knows to be committed.
 
-    The node has changed nothing: its directory (`path`) may be the only place where those entries
-    are left. Keep a copy of it before the member joins again.
+    That happens when members restart from older copies of their directories. This node has changed nothing, and its
+    directory (`path`) may hold the only copy of those entries. Back it up before the node rejoins.
     """
 
 
 class MachineFailed(RaftError):
-    """The store has failed on this node, and the node has stopped. `__cause__` is the exception
-    that the store raised.
+    """The store failed on this node, and the node stopped. `__cause__` is the exception that the store raised.
 
-    That is an exception of `restore`, or one of `apply` that tells of a fault of this node and not
-    of the command. With `Config(on_apply_error="stop")` every exception of `apply` counts.
+    Either `restore` raised, or `apply` raised an exception that indicates a problem with this node rather than with
+    the command. With `Config(on_apply_error="stop")`, every exception from `apply` has this effect.
     """
 
 
 class SessionExpired(RaftError):
-    """The cluster has forgotten the session of the client (`RaftServiceClient.connect(…,
-    session=True)`), so nobody can know any more whether the proposal was done. The next proposal
-    opens a new session."""
+    """The cluster has dropped the caller's session, so the outcome of the command is unknown.
+
+    The next command opens a new session. See `RaftServiceClient` for how sessions work.
+    """
 
     def __init__(self, message: str = "", *, committed: bool | None = None, **facts: Any) -> None:
         super().__init__(message, committed=committed, **facts)
 
 
 class MembershipError(RaftError):
-    """The members cannot be changed in this way, now or ever. The text says why."""
+    """The membership change is not possible, either now or at all. The message says why."""
 
 
 class Removed(MembershipError):
@@ -422,7 +423,7 @@ class Removed(MembershipError):
 
 
 class StorageError(RaftError):
-    """The disk has failed, or what is on it cannot be used. `path` names the file or directory."""
+    """The disk failed, or the data on it cannot be used. `path` is the file or directory."""
 
 
 class DiskFull(StorageError):
@@ -430,11 +431,11 @@ class DiskFull(StorageError):
 
 
 class CorruptData(StorageError):
-    """A file does not hold what was written to it. Nothing is deleted or repaired unasked."""
+    """A file is corrupt. The library never deletes or repairs it automatically."""
 
 
 class WrongDirectory(StorageError):
-    """The directory belongs to another node, cluster or program."""
+    """The directory belongs to another node, cluster or application."""
 
 
 class DirectoryInUse(StorageError):
@@ -442,21 +443,25 @@ class DirectoryInUse(StorageError):
 
 
 class FormatTooNew(StorageError):
-    """The directory or the log was written by a newer program or a newer version of this library."""
+    """The directory or log was written by a newer version of your application or of this library."""
 
 
 class ConnectionFailed(RaftError):
-    """A connection to a node could not be made. The text says why."""
+    """A node could not be reached. The message says why."""
 
 
 class TlsError(ConnectionFailed):
-    """The certificates do not work: a file cannot be used, or one side does not accept the
-    certificate of the other. The text says which, and why. Nothing was done."""
+    """A certificate file cannot be used, or one side rejected the other's certificate.
+
+    The message says which, and why. The call had no effect.
+    """
 
 
 class ClusterMismatch(ConnectionFailed):
-    """The node at the other end belongs to another cluster. A client says so if its cluster was founded
-    anew or restored at the same addresses. Nothing was done."""
+    """The node at the other end belongs to a different cluster. The call had no effect.
+
+    A client raises this if its cluster was bootstrapped again, or restored from a backup, at the same addresses.
+    """
 
 
 class Closed(RaftError):
@@ -464,12 +469,11 @@ class Closed(RaftError):
 
 
 class Forked(RaftError):
-    """The node or client was made by the parent process and cannot be used after a fork. Build a
-    new one in the child."""
+    """The node or client was created by the parent process, and cannot be used after a fork. Create a new one."""
 
 
 class InternalError(RaftError):
-    """The library has a bug and has stopped the node (a caught panic). Please report it."""
+    """A bug in the library (a Rust panic) stopped the node. Please report it."""
 
 
 # The names of raftify-py for the errors that come nearest to them: a command that is not bytes, a

@@ -1,7 +1,7 @@
-"""`connect_blocking`: the client of a cluster for programs without an event loop.
+"""`connect_blocking`: a synchronous client, for code without an event loop.
 
-Its calls are those of `RaftServiceClient`, which runs on an event loop in a thread of its own. Each
-process has its own: a forked child begins with a new connection and a new session.
+It runs a `RaftServiceClient` on an event loop in a background thread. Each process has its own thread, so a forked
+child starts with a new connection and a new session.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ class Run(Protocol):
 
 
 class BlockingClient:
-    """A client of a cluster whose calls return when they are done. `connect_blocking` makes it.
+    """A synchronous client. Create one with `connect_blocking`.
 
-    Its calls are those of `RaftServiceClient`, with the same deadlines and errors. Any number of
-    threads may use it at once. Ctrl-C interrupts a call, which is then not sent again.
+    Its methods have the same deadlines and errors as those of `RaftServiceClient`. It is thread-safe. Ctrl-C
+    interrupts a call, which is then not retried.
 
-    After a fork the child uses the same object, with a connection and a session of its own.
+    A forked child can keep using the same object, and gets its own connection and session.
     """
 
     def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
@@ -76,8 +76,7 @@ class BlockingClient:
     # ---- end ---------------------------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Closes the client and its connections. Calls of other threads that are still waiting end with
-        `Closed`. It may be called any number of times."""
+        """Closes the client and its connections. Other threads' pending calls raise `Closed`. Closing is idempotent."""
         self._close_was_called = True
         _end(self._threads)
         thread = self._threads.get(os.getpid())
@@ -96,27 +95,27 @@ class BlockingClient:
     # ---- calls -------------------------------------------------------------------------------------------------------------------------
 
     def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or a query of the cluster's `Replicated` class and returns its result:
-        `client.call(Accounts.withdraw, "ann", 10)`.
+        """Calls a command or query of the cluster's `Replicated` class, and returns its result.
 
-        A command is always called within a session, so it is applied once however often it was sent.
+        Commands always use a session, so they are applied at most once even if they are retried. The arguments and
+        errors are those of `Raft.call`.
         """
         return self._run("call()", lambda client: client.call(method, *args, **kwargs))
 
     def within(self, timeout: float | None) -> BlockingWithin:
-        """Gives calls a deadline in seconds, or none: `client.within(2.0).call(…)`."""
+        """Sets the deadline for a call, in seconds or None for no limit: `client.within(2.0).call(…)`."""
         milliseconds(timeout)
         return BlockingWithin(self._run, timeout)
 
     def at(self, *path: object) -> BlockingAt:
-        """Names a part of the cluster's `Replicated` class whose commands are to be called:
-        `client.at("queues", "mail").call(Queue.put, "a letter")`."""
+        """Selects a part of the cluster's `Replicated` class:
+        `client.at("queues", "mail").call(Queue.put, "a letter")`.
+        """
         Path(path)  # raises if it is none
         return BlockingAt(self._run, path)
 
     def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Replicates a command to the cluster and returns what `apply` returned for it on the
-        leader."""
+        """Replicates a command, and returns the result of `apply` on the leader."""
         return self._run("propose()", lambda client: client.propose(data, timeout=timeout))
 
     @overload
@@ -130,8 +129,7 @@ class BlockingClient:
     def propose_many(
         self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
     ) -> list[Any]:
-        """Replicates several commands and returns their results in the same order, as
-        `Raft.propose_many` does."""
+        """Replicates several commands, and returns their results in the same order, like `Raft.propose_many`."""
         taken = list(commands)  # what the program's iterator does belongs to this thread
 
         def work(client: RaftServiceClient) -> Awaitable[list[Any]]:
@@ -140,7 +138,7 @@ class BlockingClient:
         return self._run("propose_many()", work)
 
     def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Asks the cluster's store and returns what its method `query` returned."""
+        """Passes `data` to the store's `query` method, and returns the result."""
         return self._run("query()", lambda client: client.query(data, timeout=timeout))
 
     @overload
@@ -148,43 +146,46 @@ class BlockingClient:
     @overload
     def watch(self, what: Buffer, /) -> Iterator[bytes]: ...
     def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Iterator[Any]:
-        """Returns an iterator over the answers to a query: the present one, and then another one whenever it
-        has changed: `for total in client.watch(Accounts.total):`."""
+        """Returns an iterator that yields a query's current result, and a new one whenever it changes.
+
+        Example:
+            ```python
+            for total in client.watch(Accounts.total):
+                print(total)
+            ```
+        """
         self._new().watch(what, *args, **kwargs)  # raises if an argument is wrong
         return BlockingWatch(self._run, lambda client: client.watch(what, *args, **kwargs))
 
     def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
-        """Brings the next version of the cluster's store into force."""
+        """Activates the next version of the cluster's store, like `Raft.set_version`."""
         self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))
 
     @property
     def members(self) -> BlockingMembers:
-        """The changes that can be made to the members of the cluster: `client.members.add(id, addr)`.
-        Each is made at once."""
+        """Changes the cluster's membership: `client.members.add(id, addr)`. Each call makes one change immediately."""
         return BlockingMembers(self._run)
 
     def change_config(self, change: ConfChangeV2 | ConfChangeRequest, *, timeout: Timeout = DEFAULT) -> None:
-        """Changes the members of the cluster, several in one step if need be."""
+        """Changes the cluster's membership. Unlike `members`, it can make several changes in one step."""
         self._run("change_config()", lambda client: client.change_config(change, timeout=timeout))
 
     def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Hands the leadership to the member with this id, or without an id to the voter whose log
-        is most up to date."""
+        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log."""
         self._run("transfer_leader()", lambda client: client.transfer_leader(node_id, timeout=timeout))
 
     def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
-        """Makes the node that answers take a snapshot, and returns what is known of it. The default
-        deadline is 600 s."""
+        """Takes a snapshot on the node that replies, and returns its details. The default deadline is 600 seconds."""
         return self._run("snapshot()", lambda client: client.snapshot(timeout=timeout))
 
     def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
-        """Writes a backup of the cluster to a new file, with everything that was acknowledged before this
-        call. It is there whole and checked, or not at all."""
+        """Writes a backup to a new file, with every write acknowledged before this call. The file appears only once it
+        is complete and verified.
+        """
         return self._run("backup()", lambda client: client.backup(path, timeout=timeout))
 
     def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
-        """Reserves an id for a new node at `raft_addr` and returns the ticket with which the node
-        joins."""
+        """Reserves an id for a new node at `raft_addr`, and returns its join ticket."""
         return self._run("reserve_id()", lambda client: client.reserve_id(raft_addr, timeout=timeout))
 
     def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
@@ -200,7 +201,7 @@ class BlockingClient:
         return self._run("get_peers()", lambda client: client.get_peers(timeout=timeout))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Makes a client that is sent to another process begin anew there."""
+        """Pickles only the constructor's arguments, so that another process gets a new client."""
         return self._remake, ()
 
     def __repr__(self) -> str:
@@ -310,14 +311,16 @@ class BlockingMembers:
 
 
 def connect_blocking(*addrs: str, tls: TlsConfig | None = None, session: bool = False) -> BlockingClient:
-    """Returns a client of the cluster to which these addresses belong, for programs without an event loop:
-    threads, web workers, scripts, notebooks.
+    """Creates a synchronous client, for threads, web workers, scripts and notebooks.
 
-        with connect_blocking("a:1", "b:2") as client:
+    The client connects on demand, so you can create it at module level. It is closed at the end of a `with` block,
+    by `close()`, or when the process exits. The arguments are those of `RaftServiceClient`.
+
+    Example:
+        ```python
+        with connect_blocking("10.0.0.1:7001", "10.0.0.2:7001") as client:
             client.call(Accounts.withdraw, "ann", 10)
-
-    The arguments are those of `RaftServiceClient.connect`. The client connects when a call needs it, so
-    it may be made at the top of a module. Without `with`, `close()` ends it, or the end of the program.
+        ```
     """
     return BlockingClient(*addrs, tls=tls, session=session)
 

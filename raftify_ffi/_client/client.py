@@ -1,8 +1,7 @@
-"""`RaftServiceClient`: a client that talks to a cluster without being a member of it.
+"""`RaftServiceClient`: calls a cluster without being a member of it.
 
-The client finds the leader and follows it when it changes. It sends a call again by itself only if
-the call was certainly not done. Within a session it also repeats proposals that may have been done,
-because the cluster applies them only once.
+The client finds the leader and follows leader changes. It retries a call only if the call certainly had no effect.
+In a session it also retries proposals with an unknown outcome, because the cluster deduplicates them.
 """
 
 from __future__ import annotations
@@ -50,23 +49,29 @@ _DEFAULT_TIMEOUT: Final = 5.0
 
 
 class RaftServiceClient:
-    """A client of a cluster, for programs that are not a node of it.
+    """An async client, for processes that are not nodes of the cluster.
 
-    Use it as `async with RaftServiceClient.connect("a:1", "b:2") as client:`, or as `client = await
-    RaftServiceClient.build("a:1")` with a `close()` at the end. One address of a member is enough;
-    the client learns the others. It belongs to the event loop on which it is first used, and
-    connects when a call needs it. Its calls are those of `Raft`, with the same deadlines and
-    errors. `tls` has the client's certificates, for a cluster whose nodes use certificates.
+    The client needs the address of only one member, and discovers the others. It connects on demand, and belongs to
+    the event loop that first uses it. Its methods have the same deadlines and errors as those of `Raft`.
 
-    With `session=True` each proposal is applied at most once. If its outcome is not known, the
-    client sends it again, to any node, until the deadline. However often the proposal is sent, it
-    is applied once, and `propose` returns what that one `apply` returned.
+    In a session, the client retries a proposal with an unknown outcome, on any node, until the deadline. The
+    proposal is applied at most once, and `propose` returns the result of that one `apply`. The first proposal opens
+    the session, and `close()` ends it. Up to 1024 proposals can be in flight; further ones wait for the oldest.
 
-    The first proposal opens the session, and `close()` ends it. The cluster remembers the 4096
-    sessions that were used last. When it has forgotten the client's session, a proposal that may
-    have been done before ends with `SessionExpired`. A proposal that was certainly not done is sent
-    in a new session by itself. Up to 1024 proposals are under way at a time; more wait for the
-    oldest.
+    The cluster keeps the 4096 most recently used sessions. If it has dropped this client's session, a proposal that
+    may already have been applied raises `SessionExpired`. One that certainly was not applied is retried in a new
+    session.
+
+    Args:
+        *addrs: The `host:port` of one or more members.
+        tls: The client's certificates, if the cluster uses TLS.
+        session: Whether `propose` and `propose_many` use a session. `call` always uses one for commands.
+
+    Example:
+        ```python
+        async with RaftServiceClient.connect("10.0.0.1:7001", "10.0.0.2:7001") as client:
+            await client.call(Accounts.withdraw, "ann", 10)
+        ```
     """
 
     def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
@@ -93,16 +98,14 @@ class RaftServiceClient:
 
     @classmethod
     async def build(cls, addr: str, *, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
-        """Returns a client that begins with the address of one member and learns the others from
-        it. Close it with `close()`."""
+        """Creates a client from the address of one member. Call `close()` when you are done with it."""
         client = cls(addr, tls=tls, session=session)
         client._open()
         return client
 
     @classmethod
     def connect(cls, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
-        """Returns a client of the cluster to which these addresses belong, for use with `async
-        with`."""
+        """Creates a client from the addresses of one or more members, for use with `async with`."""
         return cls(*addrs, tls=tls, session=session)
 
     def _open(self) -> Connection:
@@ -149,8 +152,7 @@ class RaftServiceClient:
     # ---- end ---------------------------------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
-        """Closes the client and its connections. Calls that are still waiting end with `Closed`. It
-        may be called any number of times."""
+        """Closes the client and its connections. Pending calls raise `Closed`. Closing is idempotent."""
         self._close_was_called = True
         connection = self._connection
         if connection is None or connection.bridge.home_is_gone():
@@ -170,21 +172,26 @@ class RaftServiceClient:
     # ---- calls -------------------------------------------------------------------------------------------------------------------------
 
     async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or a query of the cluster's `Replicated` class and returns its result:
-        `await client.call(Accounts.withdraw, "ann", 10)`.
+        """Calls a command or query of the cluster's `Replicated` class, and returns its result.
 
-        A command is always called within a session, so it is applied once however often it was sent.
+        Commands always use a session, so they are applied at most once even if they are retried. The arguments and
+        errors are those of `Raft.call`.
         """
         return await self._call(method, args, kwargs, DEFAULT)  # type: ignore[no-any-return]
 
     def within(self, timeout: float | None) -> ClientWithin:
-        """Gives calls a deadline in seconds, or none: `await client.within(2.0).call(…)`."""
+        """Sets the deadline for a call, in seconds or None for no limit: `await client.within(2.0).call(…)`."""
         milliseconds(timeout)
         return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))
 
     def at(self, *path: object) -> ClientAt:
-        """Names a part of the cluster's `Replicated` class whose commands are to be called:
-        `await client.at("queues", "mail").call(Queue.put, "a letter")`, as `Raft.at` does."""
+        """Selects a part of the cluster's `Replicated` class, like `Raft.at`.
+
+        Example:
+            ```python
+            await client.at("queues", "mail").call(Queue.put, "a letter")
+            ```
+        """
         where = Path(path)
         return ClientAt(
             lambda method, args, kwargs, timeout: self._call(method, args, kwargs, timeout, where),
@@ -192,7 +199,7 @@ class RaftServiceClient:
         )
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
-        """Brings the next version of the cluster's store into force, as `Raft.set_version` does."""
+        """Activates the next version of the cluster's store, like `Raft.set_version`."""
         number = checked("version", "count", version)
         await self._request("set_version()", lib.raftify_client_set_machine_version, number, milliseconds(timeout))
 
@@ -231,13 +238,15 @@ class RaftServiceClient:
 
     @also(proposal="data")
     async def propose(self, data: Buffer | None = None, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Replicates a command to the cluster and returns what `apply` returned for it on the
-        leader.
+        """Replicates a command, and returns the result of `apply` on the leader.
 
-        The client sends the command again by itself only if it was certainly not done, or within a
-        session. Raises the same errors as `Raft.propose`. Within a session it may also raise
-        `SessionExpired` (the cluster has forgotten the session) or `ResultLost` (the command was
-        done, but its result is gone). `committed` of the error says whether the command was done.
+        Outside a session, the client retries only if the command certainly had no effect. It raises the errors of
+        `Raft.propose`, and in a session also the two below. The error's `committed` says whether the command took
+        effect.
+
+        Raises:
+            SessionExpired: The cluster has dropped the session, so the outcome is unknown.
+            ResultLost: The command was applied, but the cluster no longer has its result.
         """
         if data is None or self._prepared is not None:
             data = self._take("propose", "prepare_propose", data)
@@ -265,9 +274,10 @@ class RaftServiceClient:
     async def propose_many(
         self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
     ) -> list[Any]:
-        """Replicates several commands and returns their results in the same order, as
-        `Raft.propose_many` does. They are sent in the given order, but one that has to be sent again
-        may be applied after later ones."""
+        """Replicates several commands, and returns their results in the same order, like `Raft.propose_many`.
+
+        The commands are sent in order, but one that is retried may be applied after later ones.
+        """
         outbox = await self._outbox("propose_many()")
         taken, ms = [command_bytes(data) for data in commands], milliseconds(timeout)
         if not taken:
@@ -280,8 +290,10 @@ class RaftServiceClient:
             raise
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Asks the cluster's store and returns what its method `query` returned on one of the nodes. The
-        answer has everything that was acknowledged before the call."""
+        """Passes `data` to the store's `query` method on one of the nodes, and returns the result.
+
+        The read is linearizable: it reflects every write acknowledged before this call.
+        """
         return (await self._ask(command_bytes(data), None, timeout)).data
 
     async def _ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
@@ -295,8 +307,10 @@ class RaftServiceClient:
     @overload
     def watch(self, what: Buffer, /) -> Watch[bytes]: ...
     def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Watch[Any]:
-        """Returns an async iterator over the answers to a query, as `Raft.watch` does:
-        `async for total in client.watch(Accounts.total):`. The client goes to another node by itself."""
+        """Watches a query, like `Raft.watch`: `async for total in client.watch(Accounts.total):`.
+
+        The client fails over to another node automatically.
+        """
         return self._watch(question_of(what, args, kwargs, self._versions))
 
     def _watch(self, question: Question[Any]) -> Watch[Any]:
@@ -304,8 +318,7 @@ class RaftServiceClient:
 
     @property
     def members(self) -> MemberChanges:
-        """The changes that can be made to the members of the cluster, as in `Raft.members`: `await
-        client.members.add(id, addr)`."""
+        """Changes the cluster's membership, like `Raft.members`: `await client.members.add(id, addr)`."""
         return MemberChanges(self._change_members)
 
     async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
@@ -316,9 +329,10 @@ class RaftServiceClient:
     async def change_config(
         self, change: ConfChangeV2 | ConfChangeRequest | None = None, *, timeout: Timeout = DEFAULT
     ) -> None:
-        """Changes the members of the cluster, given as a message of earlier releases.
-        `client.members` does the same with plain arguments. `timeout` covers the whole call, which
-        first asks who the members are."""
+        """Changes the cluster's membership from a raftify-py message. New code should use `members`.
+
+        The call first fetches the current members, and `timeout` covers both steps.
+        """
         request = self._take("change_config", "prepare_change_config", change)
         begun = time.monotonic()
         status = await self.status(timeout=timeout)
@@ -328,25 +342,37 @@ class RaftServiceClient:
         await self._change_members(changes, left)
 
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Hands the leadership to the member with this id, or without an id to the voter whose log
-        is most up to date. Returns once that is done. Raises `MembershipError` if the leadership
-        cannot be handed over."""
+        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log.
+
+        Returns when the transfer is complete.
+
+        Raises:
+            MembershipError: Leadership cannot be transferred.
+        """
         to = 0 if node_id is None else checked_node_id(node_id)
         await self._request("transfer_leader()", lib.raftify_client_transfer_leader, to, milliseconds(timeout))
 
     async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
-        """Makes the node that answers take a snapshot, and returns what is known of it. Its `path`
-        is a file on that node's machine. The default deadline is 600 s."""
+        """Takes a snapshot on the node that replies, and returns its details.
+
+        The result's `path` is a file on that node's machine. The default deadline is 600 seconds.
+        """
         limit = 600_000 if timeout is DEFAULT else milliseconds(timeout)
         return SnapshotInfo.from_json(await self._request("snapshot()", lib.raftify_client_snapshot, limit))
 
     async def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
-        """Writes a backup of the cluster to a new file, and returns what is known of it. Everything that
-        was acknowledged before this call is in it. The first member that answers gives it.
+        """Writes a backup of the cluster to a new file, and returns its details.
 
-        The file is there whole and checked, or not at all; until then `.part` is at the end of its name.
-        It must not exist yet. Without a `timeout` the call goes on as long as something arrives. Raises
-        `WrongDirectory` if there is something of that name, `DiskFull`, or another `StorageError`.
+        The backup comes from the first member that replies, and contains every write acknowledged before this call.
+
+        Args:
+            path: The file to create. Its name ends in `.part` until it is complete and verified.
+            timeout: The deadline in seconds. By default, the call continues as long as data arrives.
+
+        Raises:
+            WrongDirectory: `path` already exists.
+            DiskFull: There is no space for the file.
+            StorageError: The file cannot be written for another reason.
         """
         limit = milliseconds(timeout)
         text = os.fsencode(expand_path("path", path))
@@ -355,8 +381,7 @@ class RaftServiceClient:
         )
 
     async def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
-        """Reserves an id for a new node at `raft_addr` and returns the ticket with which the node
-        joins; see `Raft.request_id`."""
+        """Reserves an id for a new node at `raft_addr`, and returns its join ticket. See `Raft.request_id`."""
         addr = (checked_address(raft_addr, "raft_addr") if raft_addr else "").encode()
         return ClusterJoinTicket.from_json(
             await self._request("reserve_id()", lib.raftify_client_reserve_id, addr, len(addr), milliseconds(timeout))
@@ -368,8 +393,10 @@ class RaftServiceClient:
         return data.decode()
 
     async def status(self, *, timeout: Timeout = DEFAULT) -> Status:
-        """Returns the status of the first node that answers. It never leads the client to a member that it
-        was not given, so that a program can watch a single node."""
+        """Returns the status of the first node that replies.
+
+        Only the addresses that you gave the client are asked, so you can use this to monitor a single node.
+        """
         try:
             return Status.from_json(await self.debug_node(timeout=timeout))
         except (RaftTimeout, ConnectionFailed) as error:
@@ -415,18 +442,19 @@ class RaftServiceClient:
 
     @also(proposal="data")
     def prepare_propose(self, data: Buffer) -> None:
-        """Keeps a command for the next `propose()` without an argument in the same task."""
+        """Stores a command for this task's next `propose()` call that has no argument."""
         self._slot()["propose"] = data
 
     @also(data="message")
     def prepare_message(self, message: Message) -> None:
-        """Keeps a raft message for the next `send_message()` without an argument in the same
-        task."""
+        """Stores a Raft message for this task's next `send_message()` call that has no argument."""
         self._slot()["send_message"] = message
 
     async def send_message(self, message: Message | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Hands a raft message to the first node that answers, as `RaftNode.send_message` does. It
-        is kept for programs of earlier releases; new programs should not use it."""
+        """Delivers a Raft message to the first node that replies, like `RaftNode.send_message`.
+
+        Kept for compatibility with raftify-py. Do not use it in new code.
+        """
         message = checked_message(self._take("send_message", "prepare_message", message))
         encoded = encode_message(message)
         await self._request(
@@ -435,12 +463,10 @@ class RaftServiceClient:
 
     @also(conf_change="change")
     def prepare_change_config(self, change: ConfChangeV2 | ConfChangeRequest) -> None:
-        """Keeps a change of the members for the next `change_config()` without an argument in the
-        same task."""
+        """Stores a membership change for this task's next `change_config()` call that has no argument."""
         self._slot()["change_config"] = change
 
-    #: Two more names for the same methods: the type stubs of the first releases had the names
-    #: above, the library itself had these.
+    #: This and `prepare_send_message` are aliases: raftify-py's type stubs and its library used different names.
     prepare_conf_change = prepare_change_config
     prepare_send_message = prepare_message
 
@@ -448,8 +474,11 @@ class RaftServiceClient:
         """Does nothing; see `RaftNode.leave_joint`."""
 
     async def set_peers(self, peers: Mapping[int, str]) -> None:
-        """Does nothing, because members know each other and the client learns of them. It is kept
-        so that programs that call it still run. Raises `InvalidConfig` if `peers` are not valid."""
+        """Only validates `peers`, because the client discovers the members. Kept for compatibility with raftify-py.
+
+        Raises:
+            InvalidConfig: `peers` is invalid.
+        """
         checked_peers(peers)
 
     def __repr__(self) -> str:

@@ -37,18 +37,20 @@ Submit = Callable[[list[Change], Timeout], Awaitable[object]]
 
 
 class MemberChanges(Call[None]):
-    """Changes of the members of a cluster. They are made when this object is awaited, all in one
-    step:
+    """A set of membership changes. Awaiting it applies them all in one step.
 
+    Each method returns a new object with one more change. If several are given a `timeout=`, the last one applies.
+    The default is `conf_change_request_timeout`.
+
+    A new voter starts as a learner, and is promoted automatically once it has caught up. Its node must therefore be
+    running, or the call cannot complete. The call returns once this node has applied the change, and raises
+    `MembershipError` if the change is not possible.
+
+    Example:
+        ```python
         await raft.members.add(4, "host:7004")
         await raft.members.add(5, "host:7005").remove(2)
-
-    Each method returns a new object with one more change. If several of them get a `timeout=`, the
-    last one counts; the default is `conf_change_request_timeout`.
-
-    A voter that is added begins as a learner, and is promoted by itself once it has caught up. So
-    its node has to run for the call to return. The call returns once the change is applied on this
-    node. Raises `MembershipError` if the change cannot be made.
+        ```
     """
 
     __slots__ = ("_changes", "_submit", "_timeout")
@@ -63,8 +65,9 @@ class MemberChanges(Call[None]):
         return MemberChanges(self._submit, (*self._changes, change), last)
 
     def add(self, node_id: int, addr: str, *, learner: bool = False, timeout: Timeout = DEFAULT) -> MemberChanges:
-        """Adds a member at this address: a voter, or with `learner=True` a learner, which receives
-        the log but has no vote. The id must be one that no member ever had."""
+        """Adds a voter, or with `learner=True` a learner, which receives the log but does not vote. The id must never
+        have belonged to another member.
+        """
         kind = ChangeKind.ADD_LEARNER if learner else ChangeKind.ADD
         return self._and(Change(kind, checked_node_id(node_id), checked_address(addr, "addr")), timeout)
 
@@ -77,7 +80,7 @@ class MemberChanges(Call[None]):
         return self._and(Change(ChangeKind.DEMOTE, checked_node_id(node_id)), timeout)
 
     def remove(self, node_id: int, *, timeout: Timeout = DEFAULT) -> MemberChanges:
-        """Removes a member for good. Its id cannot be used again."""
+        """Permanently removes a member. Its id cannot be reused."""
         return self._and(Change(ChangeKind.REMOVE, checked_node_id(node_id)), timeout)
 
     def replace(self, old_id: int, node_id: int, addr: str, *, timeout: Timeout = DEFAULT) -> MemberChanges:

@@ -74,11 +74,11 @@ async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit
 
 
 class Watch(AsyncIterator[T], Generic[T]):
-    """The present answer to a query, and then another one whenever it has changed.
+    """An async iterator that yields a query's current result, and a new one whenever it changes.
 
-    None is older than the one before, also if another node gives it. Answers in between are left out if
-    they follow each other quickly, or if the program takes its time. While no leader is there, it
-    waits. An exception does not end it: the next step goes on behind the last answer.
+    Results never go back in time, even if they come from different nodes. Intermediate results are skipped if they
+    follow each other quickly, or if you consume them slowly. While there is no leader, the iterator waits. You can
+    keep using it after an exception: it resumes after the last result.
     """
 
     def __init__(self, ask: Ask, question: Question[T], timeout: float | None) -> None:

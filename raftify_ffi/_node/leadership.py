@@ -22,14 +22,13 @@ from .lifecycle import RunningNode
 class Leadership:
     """The context manager that `Raft.leadership` returns: `async with raft.leadership() as term:`.
 
-    It waits until this node leads, and gives the block the term of the leadership. If the
-    leadership is lost, the block is cancelled and `LeadershipLost` is raised. If the block raises
-    an exception of its own, that one is raised instead. If the program itself cancels the task,
-    that cancel passes through.
+    It waits until this node is the leader, and passes the term to the block. If the node loses leadership, the block
+    is cancelled and `LeadershipLost` is raised. An exception from the block, or your own cancellation of the task,
+    propagates unchanged.
 
-    A node learns late that it has lost the leadership, so two nodes may believe for a moment that
-    they lead. So this alone is no lock. Use the term as a fencing token: pass it on with everything
-    that the block does, and let the receiver refuse a lower term than it has seen.
+    This is not a lock. A node learns that it has lost leadership only after a delay, so two nodes may briefly both
+    act as the leader. Use the term as a fencing token: send it with every action, and have the receiver reject any
+    term lower than the highest it has seen.
     """
 
     def __init__(self, node: Callable[[], Awaitable[RunningNode]], timeout: float | None = None) -> None:

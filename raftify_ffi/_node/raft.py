@@ -1,4 +1,4 @@
-"""`Raft`: one node of a Raft cluster, as a Python program uses it."""
+"""`Raft`: the public interface of one node."""
 
 from __future__ import annotations
 
@@ -62,19 +62,25 @@ T = TypeVar("T")
 
 
 class Raft(Generic[S]):
-    """One node of a Raft cluster, which keeps your `store` the same as on all other nodes.
+    """One node of a Raft cluster. It keeps your `store` identical to the stores of the other nodes.
 
-    Build the object anywhere, also before an event loop runs. Start the node with `await
-    raft.run()` or `async with raft:`. The event loop that does so becomes the node's home loop: the
-    methods of your store are called there. Coroutines on other event loops may call the node, too.
-    A call from a thread without a running event loop raises `RuntimeError`.
+    You can build a node before an event loop is running. Start it with `async with raft:` or `await raft.run()`. The
+    event loop that starts it becomes its home loop, where your store's methods are called. Coroutines on other event
+    loops can call the node too. A call from a thread with no running event loop raises `RuntimeError`.
 
-    Every call that waits takes `timeout=` in seconds. `None` means no limit. Without the argument
-    the call's default applies. Every call may be cancelled at any time: the node is not harmed, but
-    nobody can say then whether the command was done.
+    Most methods that wait take `timeout=` in seconds, where `None` means no limit. The default is usually
+    `Config.request_timeout`. `call` passes all its arguments to your method, so set its deadline with `within`.
+    Cancelling a call is always safe for the node, but leaves the outcome of the command unknown.
 
-    Failures are raised as `RaftError`. Its `committed` says what is known about the command, and
-    its `retryable` says whether it is safe and useful to try again.
+    Failures raise a `RaftError`. Its `committed` attribute says whether the command took effect, and `retryable`
+    says whether a retry is safe and may succeed.
+
+    Example:
+        ```python
+        peers = {1: "10.0.0.1:7001", 2: "10.0.0.2:7001", 3: "10.0.0.3:7001"}
+        async with Raft.build(1, peers[1], Accounts(), peers=peers) as raft:
+            await raft.call(Accounts.withdraw, "ann", 10)
+        ```
     """
 
     def __init__(
@@ -130,24 +136,28 @@ class Raft(Generic[S]):
         cfg: Config | None = None,
         peers: Mapping[int, str] | None = None,
     ) -> Raft[T]:
-        """Returns a new node, which does not run yet. `run()` or `async with` starts it.
+        """Creates a node without starting it. Start it with `async with` or `run()`.
 
-        If the directory of the node (`cfg.log_dir`) holds data, the node resumes as the member that
-        it was, whatever `peers` says. If the directory is empty, `peers` (ids and addresses)
-        decides:
+        If the node's directory under `cfg.log_dir` holds data, the node resumes as the member it was, regardless of
+        `peers`. If the directory is empty, `peers` decides how the node starts:
 
-        - `peers` has this node and others: the node is one of the initial members of a new cluster.
-        - `peers` has only this node: the node founds a cluster of one.
-        - `peers` has only other nodes: the node waits until it is joined to a cluster. The peers
-          are its contacts.
-        - `peers` is None: the node with id 1 founds a cluster of one. A node with any other id
-          waits until it is joined.
+        - This node and others: the node is an initial member of a new cluster.
+        - Only this node: it bootstraps a single-node cluster.
+        - Only other nodes: it waits to be added to a cluster, and uses the peers as contacts.
+        - None: node 1 bootstraps a single-node cluster. Any other node waits to be added.
 
-        All initial members have to be given the same `peers`. Initial members are voters. A member
-        given as `Peer(addr, InitialRole.LEARNER)` begins as a learner: it receives the log but has
-        no vote until `members.promote` gives it one.
+        Args:
+            node_id: The node's id, unique in the cluster.
+            raft_addr: The `host:port` at which other nodes and clients reach this node.
+            store: The state machine: a `Replicated` object, or one that implements `StateMachine`.
+            cfg: The settings. Defaults to `Config()`.
+            peers: The initial members' addresses by id. Give every initial member the same mapping. Each is a voter,
+                unless it is given as `Peer(addr, InitialRole.LEARNER)`. A learner receives the log, but does not
+                vote until `members.promote` promotes it.
 
-        Raises `InvalidConfig` or `InvalidArgument` if an argument cannot work.
+        Raises:
+            InvalidConfig: A setting or argument is invalid.
+            InvalidArgument: An argument is invalid.
         """
         return cast("type[Raft[T]]", cls)(node_id, raft_addr, store, cfg, peers)
 
@@ -156,11 +166,11 @@ class Raft(Generic[S]):
     def bootstrap(
         cls, node_id: int, raft_addr: str, fsm: T, config: Config | None = None, logger: object = None
     ) -> Raft[T]:
-        """Returns a new node, as `build` does, with the arguments of later releases of raftify-py.
+        """Creates a node like `build`, with the arguments of later raftify-py releases.
 
-        The initial members come from `Config.initial_peers`, and `run()` returns only when the node
-        has ended. The node's log records go to `logger`, an `AbstractLogger` or a `logging.Logger`.
-        If `logger` is None, they go to `logging` as usual.
+        The initial members come from `Config.initial_peers`, and `run()` does not return until the node stops. Log
+        records go to `logger`, an `AbstractLogger` or a `logging.Logger`. If it is None, they go to `logging` as
+        usual.
         """
         raft = cast("type[Raft[T]]", cls)(node_id, raft_addr, fsm, config)
         raft._run_to_the_end = True
@@ -172,14 +182,18 @@ class Raft(Generic[S]):
     async def run(self, *, timeout: float | None = None) -> None:
         """Starts the node on the running event loop.
 
-        Returns once the node has restored its own snapshot and accepts connections. It does not
-        wait for a leader, and the commands in the log are applied after it has returned; `wait_for`
-        waits for either. On a node that `bootstrap` made, it returns only when the node has ended,
-        as `serve_forever()` does. `timeout` limits the start alone.
+        Returns once the node has restored its snapshot and accepts connections. At that point it may not know a
+        leader or have replayed its log; use `wait_for` to wait for either. On a node created by `bootstrap`, this
+        returns only when the node stops, like `serve_forever()`.
 
-        Raises what made the start fail, for instance a `StorageError`, or `MachineFailed` if the
-        store's `restore` raised. Raises `RaftTimeout` if the start took longer than `timeout`; the
-        node is closed then.
+        Args:
+            timeout: The limit in seconds for startup only.
+
+        Raises:
+            StorageError: The node's directory cannot be used.
+            MachineFailed: The store's `restore` raised.
+            RaftTimeout: Startup took longer than `timeout`. The node has been closed.
+            RaftError: Startup failed for another reason.
         """
         if self._run_to_the_end:
             self._begin(timeout)
@@ -229,8 +243,12 @@ class Raft(Generic[S]):
             node.bridge.keep(self._replacing)
 
     async def wait(self, *, timeout: float | None = None) -> None:
-        """Waits until the node has ended. Returns after a `close()`; otherwise raises the error
-        that ended the node. Raises `RaftTimeout` if the node still runs after `timeout` seconds."""
+        """Waits until the node stops. Returns normally if `close()` stopped it.
+
+        Raises:
+            RaftTimeout: The node is still running after `timeout` seconds.
+            RaftError: The error that stopped the node.
+        """
         refuse_inside_store("wait()")
         if self._running is None:
             if self._closed:
@@ -246,11 +264,13 @@ class Raft(Generic[S]):
             raise plain_copy(error)
 
     async def serve_forever(self, *, timeout: float | None = None) -> None:
-        """Starts the node if it does not run yet, and waits until it has ended.
+        """Starts the node if necessary, and waits until it stops.
 
-        Returns after a `close()`; otherwise raises the error that ended the node. If this call is
-        cancelled, it closes the node. If `timeout` passes, it raises `RaftTimeout` and the node
-        goes on running.
+        Returns normally if `close()` stopped the node. Cancelling this call closes the node.
+
+        Raises:
+            RaftTimeout: `timeout` seconds have passed. The node keeps running.
+            RaftError: The error that stopped the node.
         """
         refuse_inside_store("serve_forever()")
         if self._running is None:
@@ -262,14 +282,14 @@ class Raft(Generic[S]):
             raise
 
     def is_finished(self) -> bool:
-        """Returns whether the node has ended, for whatever reason."""
+        """Returns whether the node has stopped, for any reason."""
         return self._running.ended.is_set() if self._running is not None else self._closed
 
     async def close(self, *, timeout: Timeout = DEFAULT) -> None:
-        """Ends the node and releases its directory. Calls that are still waiting end with `Closed`.
+        """Stops the node and releases its directory. Pending calls raise `Closed`.
 
-        It may be called any number of times. Called inside a method of the store, it only asks for
-        the close and returns at once, because the node cannot end before that method has.
+        Closing is idempotent. Inside a method of the store, this only requests the shutdown and returns immediately,
+        because the node cannot stop until that method returns.
         """
         limit = seconds(timeout, self._config.request_timeout)
         self._closed = True
@@ -297,8 +317,9 @@ class Raft(Generic[S]):
 
     @property
     def store(self) -> S:
-        """The store that the node was built with. While an older version of a `Replicated` class is
-        in force, it is an object of the older class."""
+        """The store that the node was built with. While an older version of a `Replicated` class is active, this is an
+        instance of the older class.
+        """
         return self._state()
 
     def _state(self) -> S:
@@ -311,8 +332,9 @@ class Raft(Generic[S]):
 
     @property
     def addr(self) -> str:
-        """The address at which other nodes reach this one. If the node was given port 0, this is
-        the real port once the node runs."""
+        """The address at which other nodes reach this one. If you passed port 0, it has the assigned port once the node
+        is running.
+        """
         return self._running.addr if self._running is not None else self._raft_addr
 
     @property
@@ -321,11 +343,13 @@ class Raft(Generic[S]):
         return self._config
 
     def reconfigure(self, config: Config) -> None:
-        """Takes the settings of `config` while the node runs: `raft.reconfigure(Config.from_toml(…))`.
+        """Changes the settings of a running node: `raft.reconfigure(Config.from_toml(…))`.
 
-        These can change: `request_timeout`, `conf_change_request_timeout`, `snapshot_entries`,
-        `snapshot_bytes`, `snapshot_interval` and `trailing_entries`. Raises `InvalidConfig` if another
-        one is different, and nothing has changed then.
+        You can change `request_timeout`, `conf_change_request_timeout`, `snapshot_entries`, `snapshot_bytes`,
+        `snapshot_interval` and `trailing_entries`.
+
+        Raises:
+            InvalidConfig: Another setting differs. Nothing was changed.
         """
         node = self._node()
         changed = self._config.changes_to(config)
@@ -336,32 +360,35 @@ class Raft(Generic[S]):
 
     @property
     def status(self) -> Status:
-        """The state of the node and its cluster at this moment, as this node knows it.
+        """This node's current view of itself and the cluster.
 
-        It can be read from any thread, inside the methods of the store, and after the node has
-        ended.
+        You can read it from any thread, inside the store's methods, and after the node has stopped.
         """
         if self._running is None:
             return Status(self._node_id, self._raft_addr, Role.STOPPED)
         return self._running.status()
 
     def metrics(self) -> str:
-        """Returns the metrics of this node in the text format of Prometheus, for an endpoint like
-        `/metrics`."""
+        """Returns the node's metrics in the Prometheus text format, for a `/metrics` endpoint."""
         return metrics_of(self.status) if self._running is None else self._running.metrics()
 
     def healthz(self) -> tuple[int, str]:
-        """Returns the HTTP status and the text with which a web server can answer `/healthz`: 200 as long
-        as this node runs, and otherwise 503. A node that waits for others is healthy, because a restart
-        would not help it."""
+        """Returns the HTTP status and body for a liveness probe such as `/healthz`.
+
+        The status is 200 while the node is running, and 503 if it is stopped or removed. A node that is waiting for
+        its peers counts as healthy, because restarting it would not help.
+        """
         status = self.status
         if status.role in (Role.STOPPED, Role.REMOVED):
             return 503, f"{status.role}: {status.error}" if status.error else str(status.role)
         return 200, "ok"
 
     async def readyz(self, *, timeout: float = 1.0) -> tuple[int, str]:
-        """Returns the same for `/readyz`: 200 if this node has everything that was committed before its
-        start, and knows a leader. Otherwise 503 with the reason, after `timeout` seconds at most."""
+        """Returns the HTTP status and body for a readiness probe such as `/readyz`.
+
+        The status is 200 if the node knows a leader and has applied everything that was committed before it started.
+        If that is not the case within `timeout` seconds, it is 503 and the body gives the reason.
+        """
         try:
             await self.wait_for(ready=True, leader=True, timeout=timeout)
         except RaftError as error:
@@ -428,24 +455,38 @@ class Raft(Generic[S]):
     # ---- calls of a state machine that is a class ---------------------------------------------------------------------------------------
 
     def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
-        """Calls a command or a query of a `Replicated` store and returns its result:
-        `await raft.call(Accounts.withdraw, "ann", 10)`.
+        """Calls a command or query of a `Replicated` store, and returns its result.
 
-        Any node may be asked. Arguments and results are copies. A wrong argument raises
-        `InvalidArgument` before anything is proposed; if the command refuses, `Refused` is raised.
+        You can call any node. Arguments and results are copied. If the leader is lost, the node retries a command
+        until its deadline, and the command is still applied at most once. Set the deadline with `within`.
 
-        A command is applied once, although the node sends it again, until its deadline, if the
-        leader was lost. If the cluster has forgotten the node's session meanwhile, `SessionExpired`
-        is raised.
+        Args:
+            method: A `@command` or `@query` method, taken from the class.
+            *args: Positional arguments for the method.
+            **kwargs: Keyword arguments for the method.
+
+        Raises:
+            InvalidArgument: The arguments do not match the method. Nothing was proposed.
+            Refused: The method raised `Refused`.
+            ApplyError: The command raised another exception.
+            RaftTimeout: The deadline passed. Check `committed`.
+            SessionExpired: The cluster dropped the node's session during a retry, so the outcome is unknown.
+
+        Example:
+            ```python
+            balance = await raft.call(Accounts.withdraw, "ann", 10)
+            ```
         """
         # This is not `async`, because that would be one more step for each call.
         return call_member(self, self._machine, method, args, kwargs, DEFAULT)
 
     def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[S]:
-        """Gives calls a deadline in seconds, or none: `await raft.within(2.0).call(…)`.
+        """Sets the deadline for a call: `await raft.within(2.0).call(…)`.
 
-        With `session=False` a command is sent once, as `propose` does it. If the leader is lost, the
-        call then ends with an unknown outcome.
+        Args:
+            timeout: The deadline in seconds, or None for no limit.
+            session: If False, a command is sent only once, as with `propose`. If the leader is lost, the call then
+                fails with an unknown outcome.
         """
         return self._within(timeout, session, None)
 
@@ -457,11 +498,15 @@ class Raft(Generic[S]):
         )
 
     def at(self, *path: object) -> NodeAt:
-        """Names a part of a `Replicated` store whose commands and queries are to be called:
-        `await raft.at("queues", "mail").call(Queue.put, "a letter")`.
+        """Selects a part of a `Replicated` store, so that you can call its commands and queries.
 
-        `path` is the name of the field, a key if the field is a dict of parts, and so on for parts within
-        parts.
+        Args:
+            *path: The field's name, followed by a key if the field is a dict of parts. Repeat for nested parts.
+
+        Example:
+            ```python
+            await raft.at("queues", "mail").call(Queue.put, "a letter")
+            ```
         """
         where = Path(path)
         return NodeAt(
@@ -470,14 +515,15 @@ class Raft(Generic[S]):
         )
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
-        """Brings the next version of the store into force, on all members at the same entry of the log.
+        """Activates the next version of the store on all members, at the same log entry.
 
-        The versions of a store are those of its `Replicated` class, or its `applies_versions`. Returns
-        when this node's store has gone over to the new one. There is no way back.
+        A store's versions are those of its `Replicated` class, or its `applies_versions`. Returns once this node's
+        store has switched to the new version. You cannot go back to an earlier one.
 
-        Raises `MembershipError` if a member does not know that version, or is away, and names it;
-        nothing has changed then. Raises `ApplyError` if the `upgrade` of the class raised; the class
-        goes on in the version before.
+        Raises:
+            MembershipError: A member is unavailable or does not support the version. The message names it. Nothing
+                was changed.
+            ApplyError: The class's `upgrade` raised. The class keeps running the previous version.
         """
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
@@ -486,16 +532,23 @@ class Raft(Generic[S]):
     # ---- commands and reads ------------------------------------------------------------------------------------------------------------
 
     async def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Replicates a command to the cluster and returns what the store's `apply` returned for it.
+        """Replicates a command, and returns the result of the store's `apply`.
 
-        Any node may be asked: a follower passes the command on to the leader. When the call
-        returns, the command is on the disks of a majority of the voters, and this node has applied
-        it.
+        You can call any node: a follower forwards the command to the leader. When this returns, the command is on
+        the disks of a majority of the voters, and this node has applied it. If it raises, the error's `committed`
+        says whether the command took effect: True, False, or None for unknown.
 
-        Raises `ApplyError` if `apply` raised; the command is in the log then. Raises `Overloaded`
-        or `ProposalTooLarge` if the command was not accepted, and `RaftTimeout`, `NoLeader` or
-        `LeadershipLost` if no answer came in time. In all of them `committed` says whether the
-        command was done: True, False, or None if nobody can know.
+        Args:
+            data: The command, which is passed to `apply`.
+            timeout: The deadline in seconds, or None for no limit.
+
+        Raises:
+            ApplyError: `apply` raised. The command is committed.
+            Overloaded: The node has too much pending work, and rejected the command.
+            ProposalTooLarge: The command exceeds `max_proposal_size`.
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The deadline passed.
+            LeadershipLost: The leader was lost before it replied.
         """
         if inside_store():
             refuse_inside_store("propose()")
@@ -538,13 +591,18 @@ class Raft(Generic[S]):
     async def propose_many(
         self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
     ) -> list[Any]:
-        """Replicates several commands in the given order and returns their results in the same
-        order.
+        """Replicates several commands in order, and returns their results in the same order.
 
-        The commands are accepted as a whole or not at all (`Overloaded`). The call waits for the
-        outcomes of all of them. If some failed, it then raises the first failure. With
-        `return_exceptions=True` it raises none of them: each failure stands in the list in place of
-        the result.
+        The node accepts either all the commands or none. The call waits for every outcome, and then raises the first
+        failure, if there is one.
+
+        Args:
+            commands: The commands, each as for `propose`.
+            timeout: The deadline in seconds, or None for no limit.
+            return_exceptions: If True, each failure is returned in the list instead of being raised.
+
+        Raises:
+            Overloaded: The node rejected the whole batch.
         """
         refuse_inside_store("propose_many()")
         taken = list(commands)
@@ -562,26 +620,31 @@ class Raft(Generic[S]):
     @overload
     def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> Read[S, T]: ...
     def read(self, fn: Callable[[S], Any] | None = None, *, timeout: Timeout = DEFAULT) -> Read[S, Any]:
-        """Reads the store so that everything is in it that was acknowledged on any node before the
-        call (a linearizable read). Any node may be asked.
+        """Performs a linearizable read, on any node.
+
+        The store reflects every write that any node acknowledged before this call. There are three forms:
 
         - `await raft.read(fn)` returns `fn(store)`.
-        - `await raft.read()` returns None once the store is that current; your code then reads it.
-        - `async with raft.read() as store:` gives the store to the block.
+        - `await raft.read()` returns None once the store is up to date. You then read the store directly.
+        - `async with raft.read() as store:` passes the store to the block.
 
-        In the last two forms the store is that current only until your code awaits something else.
-        Raises `RaftTimeout` or `NoLeader` if the cluster did not confirm the read in time.
+        In the last two forms, the guarantee holds only until your code next awaits something.
+
+        Raises:
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The cluster did not confirm the read before the deadline.
         """
         if self._machine is not None and not self._machine.has_begun:
             return Read(lambda: None, self._with_state, self._state, fn, timeout)
         return Read(self._open_node, self._opened, self._state, fn, timeout)
 
     def stale_read(self, fn: Callable[[S], T]) -> T:
-        """Returns `fn(store)` for the store as it is on this node now, without asking the cluster.
+        """Returns `fn(store)` for this node's current state, without contacting the cluster.
 
-        The state may be old, and may be half way through an async `apply` that is awaiting
-        something. Works only on the node's home loop; on another event loop it raises
-        `RuntimeError`.
+        The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
+
+        Raises:
+            RuntimeError: The call was made outside the node's home loop.
         """
         node = self._node()
         if asyncio.get_running_loop() is not node.home:
@@ -589,11 +652,9 @@ class Raft(Generic[S]):
         return run_reader(fn, self._state())
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Asks the store and returns what its method `query` returned. The answer has everything that was
-        acknowledged on any node before the call.
+        """Passes `data` to the store's `query` method, and returns the result. This is a linearizable read.
 
-        It is what a client gets, which has no store to read. Here `read` does the same with any
-        function.
+        It matches `RaftServiceClient.query`. On a node you can also use `read`, which takes any function.
         """
         return (await self._ask(command_bytes(data), None, timeout)).data
 
@@ -607,13 +668,21 @@ class Raft(Generic[S]):
     @overload
     def watch(self, what: Buffer, /) -> Watch[bytes]: ...
     def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Watch[Any]:
-        """Returns an async iterator over the answers to a query: the present one, and then another one
-        whenever it has changed: `async for total in raft.watch(Accounts.total):`.
+        """Returns an async iterator that yields a query's current result, and a new one whenever it changes.
 
-        The query is one of a `Replicated` class with its arguments, or bytes for a store with a method
-        `query`. No answer is older than the one before. Answers that follow each other within 50 ms, and
-        those for which the program is too slow, are left out. While no leader is there, the iterator
-        waits.
+        Results never go back in time. Intermediate results are skipped if they follow each other within 50 ms, or if
+        you consume them too slowly. While there is no leader, the iterator waits.
+
+        Args:
+            what: A `@query` method of a `Replicated` class, or bytes for the store's `query` method.
+            *args: Positional arguments for the query.
+            **kwargs: Keyword arguments for the query.
+
+        Example:
+            ```python
+            async for total in raft.watch(Accounts.total):
+                print(total)
+            ```
         """
         return self._watch(question_of(what, args, kwargs))
 
@@ -623,11 +692,9 @@ class Raft(Generic[S]):
     # ---- events, waiting, leadership -----------------------------------------------------------------------------------------------------
 
     def events(self, *, timeout: float | None = None) -> EventStream:
-        """Returns an async iterator over the events of this node. The first item is a
-        `PresentState`, the state at the beginning.
+        """Returns an async iterator over this node's events. The first is a `PresentState` with the current status.
 
-        `timeout` limits the wait for each item. After a `RaftTimeout` you may go on with the same
-        iterator.
+        `timeout` limits the wait for each event. You can keep using the iterator after a `RaftTimeout`.
         """
         refuse_inside_store("events()")
         return self._node().event_stream(timeout=seconds(timeout, None))
@@ -635,16 +702,20 @@ class Raft(Generic[S]):
     async def wait_for(
         self, *, leader: bool = False, applied: int | None = None, timeout: Timeout = DEFAULT, ready: bool = False
     ) -> Status:
-        """Waits until all given conditions are true at once, and returns the node's status then.
+        """Waits until all the given conditions hold at the same time, and returns the node's status.
 
-        - `leader=True`: this node knows a leader that can serve. This node may still be applying
-          its own log.
-        - `applied=N`: the store has every command up to index N.
-        - `ready=True`: the store has everything that was committed when the node started. This
-          stays true once it is, so it suits the probe of a load balancer.
+        Args:
+            leader: Wait until this node knows a leader that can serve requests. The node may still be replaying its
+                own log.
+            applied: Wait until the store has applied every command up to this index.
+            timeout: The deadline in seconds, or None for no limit.
+            ready: Wait until the store has applied everything that was committed when the node started. Once true,
+                this stays true, so it suits a load balancer's probe.
 
-        Raises `NoLeader` or `RaftTimeout` if that takes longer than `timeout`, and `Closed` if the
-        node ends.
+        Raises:
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The deadline passed.
+            Closed: The node stopped.
         """
         refuse_inside_store("wait_for()")
         if applied is not None and (isinstance(applied, bool) or not isinstance(applied, int)):
@@ -686,24 +757,28 @@ class Raft(Generic[S]):
             await node.progressed(min(self._config.tick_interval, left if left is not None else 1.0))
 
     def leadership(self, *, timeout: float | None = None) -> Leadership:
-        """Returns a context manager that waits until this node leads: `async with raft.leadership()
-        as term:`.
+        """Returns a context manager that waits up to `timeout` seconds for this node to become the leader.
 
-        It waits for `timeout` seconds at most. `Leadership` says what happens when the leadership
-        is lost.
+        The block is cancelled if the node loses leadership; see `Leadership`.
+
+        Example:
+            ```python
+            async with raft.leadership() as term:
+                await send_reports(fencing_token=term)
+            ```
         """
         return Leadership(self._begun, seconds(timeout, None))
 
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Hands the leadership to the member with this id, or without an id to the member whose log
-        is most up to date. Returns once that is done."""
+        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log. Returns when the
+        transfer is complete.
+        """
         refuse_inside_store("transfer_leader()")
         to = 0 if node_id is None else checked_node_id(node_id)
         await self._request(lib.raftify_transfer_leader, to, timeout=timeout, default=self._change_timeout)
 
     async def step_down(self, *, timeout: Timeout = DEFAULT) -> None:
-        """Makes this node give up the leadership without naming a successor. The members then elect
-        a leader."""
+        """Gives up leadership without naming a successor. The members then elect a leader."""
         refuse_inside_store("step_down()")
         await self._request(lib.raftify_step_down, timeout=timeout, default=self._change_timeout)
 
@@ -711,11 +786,15 @@ class Raft(Generic[S]):
 
     @property
     def members(self) -> MemberChanges:
-        """The changes that can be made to the members of the cluster.
+        """Changes the cluster's membership; see `MemberChanges`.
 
-        `await raft.members.add(id, addr)`, `.promote(id)`, `.remove(id)`, `.replace(old, id, addr)`
-        and `.update_address(id, addr)` each make one change. Chained, as in `await
-        raft.members.add(…).remove(…)`, they are made in one step.
+        `add`, `promote`, `demote`, `remove`, `replace` and `update_address` each make one change. Chain them to make
+        several changes in one step.
+
+        Example:
+            ```python
+            await raft.members.add(4, "10.0.0.4:7001").remove(2)
+            ```
         """
         return MemberChanges(self._change_members)
 
@@ -724,8 +803,10 @@ class Raft(Generic[S]):
         await self._request(lib.raftify_change_members, table, count, timeout=timeout, default=self._change_timeout)
 
     async def leave(self, *, timeout: Timeout = DEFAULT) -> None:
-        """Removes this node from its cluster for good. Its id cannot be used again. The node goes
-        on running with the role `removed` until it is closed."""
+        """Permanently removes this node from its cluster. Its id cannot be reused.
+
+        The node keeps running with the role `removed` until you close it.
+        """
         refuse_inside_store("leave()")
         await self._request(lib.raftify_leave, timeout=timeout, default=self._change_timeout)
 
@@ -737,14 +818,14 @@ class Raft(Generic[S]):
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
     ) -> ClusterJoinTicket:
-        """Reserves an id in a running cluster, and returns the ticket with which a new node joins.
+        """Reserves an id in a running cluster, and returns the ticket that a new node needs to `join`.
 
-        Call `request_id(peer_addr)`, or `request_id(raft_addr, peer_addr)` with the address that
-        the new node will have. If a member has that address already, the ticket is for that
-        member's id. Several peers may be given, as in `request_id(raft_addr, one, other)`: any of
-        them may answer. Peers that are not up yet are tried again until the deadline.
+        Call `request_id(peer_addr)`, or `request_id(raft_addr, peer_addr)` to include the new node's address. If a
+        member already has that address, the ticket is for that member's id. You can list several peers, as in
+        `request_id(raft_addr, one, other)`, and any of them may reply. Peers that are not up yet are retried until
+        the deadline.
 
-        `tls` has the certificates of the new node, in a cluster that uses certificates.
+        If the cluster uses TLS, pass the new node's certificates as `tls`.
         """
         from .join import request_id
 
@@ -753,22 +834,24 @@ class Raft(Generic[S]):
         return await request_id([*addrs, *named], timeout, tls)
 
     def prepare_join(self, ticket: ClusterJoinTicket) -> None:
-        """Keeps the ticket for the next `join()` that is called without one."""
+        """Stores a ticket for the next `join()` call that has none."""
         self._join_ticket = ticket
 
     async def join(
         self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None = None, *, timeout: Timeout = DEFAULT
     ) -> None:
-        """Makes this node a member of the ticket's cluster. Without an argument it uses the ticket
-        of `prepare_join`.
+        """Adds this node to the cluster that issued the ticket.
 
-        The node has to run; one that `bootstrap` made is started if it does not. Its id has to be
-        the one in the ticket. It begins as a learner and becomes a voter once it has caught up. If
-        it is a member already, the call returns at once. Raises `InvalidArgument` if there is no
-        ticket or it is for another id.
+        The node must be running, except that one created by `bootstrap` is started automatically. It joins as a
+        learner, and becomes a voter once it has caught up. If it is already a member, this returns immediately.
 
-        Without `timeout`, `conf_change_request_timeout` is how long a leader is waited for. While one
-        serves this node, the call takes as long as the state needs, up to ten minutes.
+        Args:
+            ticket: A ticket from `request_id` for this node's id. Defaults to the one given to `prepare_join`.
+            timeout: The deadline in seconds. By default, the call waits `conf_change_request_timeout` for a leader,
+                and then up to ten minutes while a leader transfers the state.
+
+        Raises:
+            InvalidArgument: There is no ticket, or it is for another id.
         """
         refuse_inside_store("join()")
         prepared, self._join_ticket = self._join_ticket, None
@@ -816,15 +899,21 @@ class Raft(Generic[S]):
         timeout: Timeout = DEFAULT,
         replace: int | None = None,
     ) -> Raft[T]:
-        """Returns a running member of an existing cluster: reserves an id, builds the node, starts
-        it and joins it, in one call.
+        """Reserves an id, builds and starts a node, and adds it to an existing cluster. Returns the running node.
 
-        `seeds` are addresses of members, in any order. If the program was killed and makes the same
-        call again, the node becomes the same member again.
+        If the process is killed and repeats the call, the node resumes as the same member.
 
-        `replace` is the id of a lost member, which is removed in the same step. Otherwise it would go on
-        counting as a voter, and the log says so. If the lost node comes back, the others refuse it.
-        Raises `MembershipError` if nobody has that id.
+        Args:
+            raft_addr: The new node's `host:port`.
+            store: The state machine, as for `build`.
+            cfg: The settings, as for `build`.
+            seeds: Addresses of existing members, in any order.
+            timeout: The deadline in seconds, as for `join`.
+            replace: The id of a lost member to remove in the same step. The cluster rejects that member if it comes
+                back. Without this, a lost member still counts as a voter, which is logged.
+
+        Raises:
+            MembershipError: No member has the id given as `replace`.
         """
         from .join import join_cluster
 
@@ -834,19 +923,23 @@ class Raft(Generic[S]):
     # ---- snapshots ---------------------------------------------------------------------------------------------------------------------
 
     async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
-        """Takes a snapshot of this node's store now, and returns what is known of it. If nothing
-        was applied since the last snapshot, returns that one. The default deadline is 600 s. Raises
-        `SnapshotFailed` if none could be taken."""
+        """Takes a snapshot of this node's store, and returns its details.
+
+        If nothing was applied since the last snapshot, this returns that one. The default deadline is 600 seconds.
+
+        Raises:
+            SnapshotFailed: No snapshot could be taken.
+        """
         refuse_inside_store("snapshot()")
         return SnapshotInfo.from_json(await self._request(lib.raftify_snapshot, timeout=timeout, default=600.0))
 
     async def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
-        """Writes a backup of the cluster to a new file, and returns what is known of it. Everything that
-        was acknowledged before this call is in it.
+        """Writes a backup of the cluster to a new file, and returns its details.
 
-        It is a snapshot of this node, or of another member if this one cannot give it. The file is there
-        whole and checked, or not at all. Without a `timeout` the call goes on as long as something moves.
-        Raises the errors of `RaftServiceClient.backup`.
+        The backup contains every write acknowledged before this call. It is a snapshot of this node, or of another
+        member if this node cannot provide one. The file appears only once it is complete and verified. Without a
+        `timeout`, the call continues as long as it makes progress. It raises the same errors as
+        `RaftServiceClient.backup`.
         """
         from .._client.client import RaftServiceClient
 
@@ -859,23 +952,20 @@ class Raft(Generic[S]):
     # ---- names of earlier releases -------------------------------------------------------------------------------------------------------
 
     def get_raft_node(self) -> RaftNode:
-        """Returns a new `RaftNode`, the handle of earlier releases. Arguments that were prepared on
-        one handle are not seen by others."""
+        """Returns a new `RaftNode`, the handle that raftify-py uses. Handles do not share prepared arguments."""
         from .legacy_handle import RaftNode
 
         return RaftNode(self)
 
     def prepare_member_bootstrap_ready(self, leader_addr: str, node_id: int) -> None:
-        """Does nothing, because initial members find each other. It is kept so that programs that
-        call it still run."""
+        """Does nothing, because initial members find each other. Kept for compatibility with raftify-py."""
 
     async def member_bootstrap_ready(self) -> None:
         """Does nothing; see `prepare_member_bootstrap_ready`."""
 
 
 async def wait_for_termination(raft: Raft[Any], *, timeout: float | None = None) -> None:
-    """Waits until the node has ended. Returns after a `close()`; otherwise raises the error that
-    ended the node."""
+    """Waits until the node stops, like `Raft.wait`. Raises the error that stopped it, unless `close()` did."""
     await raft.wait(timeout=timeout)
 
 

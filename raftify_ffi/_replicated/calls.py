@@ -103,7 +103,7 @@ def beginning_of(kind: str, version: int, command: str) -> bytes:
 
 
 class Within(Generic[S]):
-    """Calls with a deadline: `raft.within(2.0).call(…)`."""
+    """Makes calls with a deadline: `raft.within(2.0).call(…)`."""
 
     __slots__ = ("_call",)
 
@@ -113,6 +113,7 @@ class Within(Generic[S]):
         self._call = call
 
     async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Calls a command or query like `Raft.call`, with this deadline."""
         return await self._call(method, args, kwargs)  # type: ignore[no-any-return]
 
 
@@ -125,16 +126,16 @@ class At:
         self._within = within
 
     async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or a query of the part, as `raft.call` does it for the whole state."""
+        """Calls a command or query of the part, like `Raft.call`."""
         return await self._within(DEFAULT, True).call(method, *args, **kwargs)
 
     def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[Any]:
-        """Gives calls a deadline in seconds, or none, as `raft.within` does."""
+        """Sets the deadline for a call, like `Raft.within`."""
         return self._within(timeout, session)
 
 
 class NodeAt(At):
-    """A part of the state of a running node."""
+    """The part of a node's state that `Raft.at` selected."""
 
     __slots__ = ("_watch",)
 
@@ -143,8 +144,7 @@ class NodeAt(At):
         self._watch = watch
 
     def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
-        """Returns an async iterator over the answers to a query of the part, as `raft.watch` does for the
-        whole state."""
+        """Watches a query of the part, like `Raft.watch`."""
         return self._watch(what, args, kwargs)
 
 

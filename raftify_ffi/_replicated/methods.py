@@ -76,7 +76,7 @@ class Method(Generic[S_contra, P, R_co]):
 
 
 class Command(Method[S_contra, P, R_co]):
-    """A method that changes the state: through the log, on every node alike."""
+    """A method decorated with `@command`. Pass it to `call` to run it on every node."""
 
     what = "command"
 
@@ -84,8 +84,7 @@ class Command(Method[S_contra, P, R_co]):
         self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None, since: int | None = None
     ) -> None:
         super().__init__(function, name)
-        #: The version of the class that brought the command. None if the class has had it from the
-        #: beginning.
+        #: The version of the class that added the command, or None if the class has always had it.
         self.since = since
         #: The library formats in which callers may use the command, or None for all (`formats.py`).
         self.formats: range | None = None
@@ -99,7 +98,7 @@ class Command(Method[S_contra, P, R_co]):
 
 
 class Query(Method[S_contra, P, R_co]):
-    """A method that looks at the state and changes nothing."""
+    """A method decorated with `@query`. Pass it to `call` or `watch` to read the state."""
 
     what = "query"
 
@@ -118,10 +117,12 @@ def command(
     *, name: str | None = None, since: int | None = None
 ) -> Callable[[Callable[Concatenate[S, P], R]], Command[S, P, R]]: ...
 def command(function: Any = None, /, *, name: str | None = None, since: int | None = None) -> Any:
-    """Marks a method that changes the state, and is carried out on every node alike.
+    """Marks a method that changes the state. It is written to the log and runs on every node, so it must be
+    deterministic.
 
-    `name` is the command's name in the log, for a method that was renamed. `since` is the version of
-    the class that added the command: `@command(since=2)` in a class with `version=2`.
+    Args:
+        name: The command's name in the log. Set it to the old name when you rename the method.
+        since: The version of the class that added the command: `@command(since=2)` in a class with `version=2`.
     """
     # Names with a dot are kept for the commands of a part of the state.
     if name is not None and (not isinstance(name, str) or not name or "." in name):
@@ -134,6 +135,5 @@ def command(function: Any = None, /, *, name: str | None = None, since: int | No
 
 
 def query(function: Callable[Concatenate[S, P], R], /) -> Query[S, P, R]:
-    """Marks a method that looks at the state. It is a linearizable read and makes no entry in the
-    log."""
+    """Marks a method that reads the state without changing it. A call is linearizable, and adds no log entry."""
     return Query(function)

@@ -245,17 +245,37 @@ def _methods_of(cls: type[Any]) -> dict[str, Method[Any, Any, Any]]:
 
 
 class Replicated:
-    """The base class of a state machine. Its annotated fields are the state, `@command` methods
-    change it, `@query` methods look at it.
+    """The base class for a replicated state machine.
 
-    Words of the `class` statement:
+    Annotated fields are the replicated state. `@command` methods change it, and `@query` methods read it. Commands
+    run on every node in the same order, so they must be deterministic. Use `self.raft.now` and `self.raft.random`
+    instead of the system's clock and random numbers.
 
-    - `name="Accounts"` is the name of the class in the log, for a class that was renamed.
-    - `version=2` is the version of fields and commands. The cluster goes on with the version that it
-      has until somebody sets the new one.
-    - `before=AccountsV1` is the class of the version before. Commands run in it until the new version
-      comes into force, and so do they in a replay. Then `upgrade(old)` makes the new state.
-    - `activate="auto"` sets the new version as soon as every member has told that it knows it.
+    The `class` statement takes these keywords:
+
+    - `name="Accounts"`: the class's name in the log. Set it to the old name when you rename the class.
+    - `version=2`: the version of the fields and commands. The cluster keeps running its active version until you
+      call `set_version`.
+    - `before=AccountsV1`: the class of the previous version. It runs all commands up to the activation of the new
+      version, also when the log is replayed. `upgrade(old)` then creates the new state.
+    - `activate="auto"`: activates the new version as soon as every member reports that it supports it.
+
+    Example:
+        ```python
+        class Accounts(Replicated):
+            balances: dict[str, int]
+
+            def __init__(self) -> None:
+                self.balances = {}
+
+            @command
+            def deposit(self, name: str, amount: int) -> None:
+                self.balances[name] = self.balances.get(name, 0) + amount
+
+            @query
+            def total(self) -> int:
+                return sum(self.balances.values())
+        ```
     """
 
     __raftify__: ClassVar[Declared]
@@ -303,8 +323,7 @@ class Replicated:
 
     @property
     def raft(self) -> Moment:
-        """The facts that a command may use beside the state and its arguments: `now`, `index`,
-        `random`."""
+        """The context of the running command, which is identical on every node: `now`, `index` and `random`."""
         moment: Moment = self.__dict__[OURS]
         return moment
 

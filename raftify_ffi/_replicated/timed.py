@@ -1,9 +1,8 @@
-"""`Timed`: a class whose commands can set alarms, for whatever ends after a while: a lease, a lock, a key.
+"""`Timed`: a class whose commands can set alarms, for example to expire a lease or a key.
 
-A command cannot look at a clock, because each node would see another time. So the leader says how much
-time has passed, by a command that stands in the log like any other (`_node/alarm_clock.py`). It does so only
-while an alarm is set, and only by its monotonic clock. So no clock that is set ahead makes an alarm
-ring early, and the time without a leader does not count.
+A command cannot read a clock, because each node would see a different time. Instead, the leader proposes a command
+that reports the elapsed time (`_node/alarm_clock.py`). It does so only while an alarm is set, and uses only its
+monotonic clock. So a clock that is set ahead never fires an alarm early, and time without a leader does not count.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _TOGETHER: Final = 1000
 
 
 class Alarms(Replicated):
-    """The alarms of one part. An alarm has a name, and rings once."""
+    """The named, one-shot alarms of a `Timed` object."""
 
     #: The seconds that have passed so far, and the last word about them: the leader's term, and the
     #: seconds since it began to lead.
@@ -49,7 +48,7 @@ class Alarms(Replicated):
         self.times, self.heap = {}, []
 
     def set(self, name: str, seconds: float) -> None:
-        """Lets the alarm ring once after so many seconds, and not at the time that it had before."""
+        """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""
         self.cancel(name)
         seconds, fresh, moment = float(seconds), self.fresh, self.raft
         if not fresh or seconds < self.shortest:
@@ -67,7 +66,7 @@ class Alarms(Replicated):
         self.raft._alarmed.set()
 
     def cancel(self, name: str) -> None:
-        """Takes the alarm back, if it is set."""
+        """Cancels the alarm, if it is set."""
         self.fresh.pop(name, None)
         if self.times.pop(name, None) is not None:
             self._tidy()
@@ -116,8 +115,16 @@ class Alarms(Replicated):
 
 
 class Timed(Replicated):
-    """The base class of a state machine, or of a part of one, in which something ends after a while.
+    """The base class for a state machine, or a part of one, that needs timeouts or expiry.
 
+    Commands call `self.alarms.set(name, seconds)` and `self.alarms.cancel(name)`. When an alarm fires, every node
+    calls `on_alarm`.
+
+    An alarm never fires early. It can be late by up to a tenth of its duration, plus any time without a leader, plus
+    the latency of one command. Each leader change can add 10 seconds, or a tenth of the remaining time.
+
+    Example:
+        ```python
         class Guests(Timed):
             names: list[str]
 
@@ -126,16 +133,13 @@ class Timed(Replicated):
                 self.names = []
 
             @command
-            def come(self, name: str) -> None:
+            def check_in(self, name: str) -> None:
                 self.names.append(name)
                 self.alarms.set(name, 60.0)
 
             def on_alarm(self, name: str) -> None:
                 self.names.remove(name)
-
-    An alarm never rings early. It rings late by up to a tenth of its time, by the time in which the
-    cluster had no leader, and by the time that a command takes. Each change of the leader may add 10
-    seconds, or a tenth of the time that is left.
+        ```
     """
 
     alarms: Alarms
@@ -144,8 +148,7 @@ class Timed(Replicated):
         self.alarms = Alarms()
 
     def on_alarm(self, name: str) -> None:
-        """Is called on every node alike when an alarm rings. It may change the state, as a command
-        does."""
+        """Override this to handle an alarm. Like a command, it runs on every node and may change the state."""
         raise NotImplementedError(f"{type(self).__name__} sets alarms and has no on_alarm(self, name)")
 
     @internal_from(2)
