@@ -26,6 +26,7 @@ nav:
       - operations/operating.md
       - operations/recovery.md
       - operations/tls.md
+      - operations/troubleshooting.md
   - Reference:
       - Python API:
           - reference/api/node.md
