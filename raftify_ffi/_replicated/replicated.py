@@ -157,6 +157,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             added[field] = marker
         annotation = filled(annotation, given[home_of(cls, field)])
         if (part := _part(where, field, annotation)) is not None:
+            if marker is not None:
+                raise TypeError(f"{where}: a library format can add plain fields, but no parts")
             parts[field] = part
         else:
             fields[field] = look_at(where, annotation)

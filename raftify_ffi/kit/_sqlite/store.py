@@ -17,6 +17,7 @@ from ..._errors import Closed, InvalidArgument, InvalidConfig
 from ..._model.paths import expand_path
 from ..._model.store import Applied, StoreMethods
 from ..._node.raft import Raft
+from ..._replicated.formats import NEWEST_FORMAT
 from ..._util.threads import in_thread
 from .commands import Commands
 from .copies import Copy, remove_copies, restore
@@ -30,8 +31,6 @@ _OLDEST: Final = (3, 31, 0)
 
 #: The number of the store's first version. The log says what a version means from the second one on.
 _FIRST: Final = 2
-#: The newest library format that commands can be applied in. It is independent of the version of SQLite.
-_FORMAT: Final = 2
 
 
 class SqliteStore:
@@ -142,7 +141,7 @@ class SqliteStore:
             applied_index=open_file,
             versions=versions,
             activates=True,
-            format=_FORMAT,
+            format=NEWEST_FORMAT,
             query=self.query,
             apply_all=lambda commands: now().commands.run(commands),
             reached=lambda index: now().file.reached(index),
