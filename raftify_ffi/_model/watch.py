@@ -84,17 +84,11 @@ class Watch(AsyncIterator[T], Generic[T]):
     def __init__(self, ask: Ask, question: Question[T], timeout: float | None) -> None:
         self._ask = ask
         self._question = question
-        #: The deadline of the first answer.
+        #: The deadline of each attempt to get the first answer.
         self._timeout = timeout
-        self._is_patient = False
         self._known: Answer | None = None
 
     def __aiter__(self) -> Watch[T]:
-        return self
-
-    def _patient(self) -> Watch[T]:
-        """Makes the first answer wait through an outage as well, and returns this watch."""
-        self._is_patient = True
         return self
 
     async def __anext__(self) -> T:
@@ -104,8 +98,6 @@ class Watch(AsyncIterator[T], Generic[T]):
                 answer = await answer_to(self._ask, self._question, known, self._timeout if known is None else _SPAN)
             except RaftError as error:
                 if not error.retryable or isinstance(error, (Closed, Refused)):
-                    raise
-                if known is None and not self._is_patient:
                     raise
                 if known is None and pause == _SOON:  # the address may be wrong
                     text = "a watch is waiting for the cluster, and keeps retrying: %s"

@@ -217,7 +217,7 @@ def _input_of(value: Any) -> bytes:
 @_table_option
 def _show(addr: str, name: str | None, output: str | None) -> None:
     """Show how many jobs wait, are delayed, are taken and are dead in QUEUE or in each queue, and how many workers
-    wait."""
+    it has, busy or idle."""
 
     async def look(shared: Shared) -> dict[str, dict[str, int]]:
         from ..kit import Queues

@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from .. import Replicated, command, query
 from .._model.watch import Watch
-from ._common.part import Place, watch
+from ._common.part import Place
 from ._common.runner import BlockingHandle, BlockingValues
 from ._common.values import text_of
 
@@ -68,7 +68,7 @@ class Counter:
 
     def watch(self) -> Watch[int]:
         """Returns an async iterator over the number: the present one, and then each change."""
-        return watch(self._place, Counters.value, self.name)
+        return self._place.watch(Counters.value, self.name)
 
 
 class BlockingCounter(BlockingHandle[Counter]):

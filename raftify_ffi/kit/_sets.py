@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from .. import Replicated, command, query
 from .._errors import InvalidArgument
-from ._common.part import Place, Values, watch
+from ._common.part import Place, Values
 from ._common.rows import Rows
 from ._common.runner import BlockingHandle, BlockingValues
 from ._common.values import text_of, value_of, written
@@ -96,7 +96,7 @@ class Set:
 
     def watch(self) -> Values[set[Any]]:
         """Returns an async iterator over all members: the present ones, and then each change."""
-        return Values(watch(self._place, Sets.contents, self.name), _members)
+        return Values(self._place.watch(Sets.contents, self.name), _members)
 
 
 def _members(found: list[bytes]) -> set[Any]:

@@ -71,6 +71,7 @@ async def test_a_watch_that_starts_during_an_outage_waits(raft_cluster, caplog):
         shared.set("seen").watch(),
         shared.election("mailer").watch(),
         shared.group("web").watch(),
+        cluster[1].raft.at("counters").watch(kit.Counters.value, "visits"),
         shared.dict("config").changes(),
     ]
     *firsts, change = [asyncio.ensure_future(anext(watch)) for watch in watches]
@@ -78,7 +79,7 @@ async def test_a_watch_that_starts_during_an_outage_waits(raft_cluster, caplog):
         assert not any(first.done() for first in (*firsts, change))
         await asyncio.sleep(0.01)
     await cluster.start()
-    assert await asyncio.gather(*firsts) == ["blue", 0, set(), None, []]
+    assert await asyncio.gather(*firsts) == ["blue", 0, set(), None, [], 0]
     while not change.done():
         await shared.within(60).dict("config").set("colour", "red")
     assert change.result().version > version

@@ -8,7 +8,6 @@ from typing import Any, Generic, TypeVar
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Watch
 from ..._replicated.calls import ClientAt, NodeAt
-from ..._replicated.methods import P, Query, R
 
 T = TypeVar("T")
 
@@ -28,11 +27,6 @@ def bounded(place: Place, limit: Timeout) -> Place:
         )
     within = place._within
     return NodeAt(lambda timeout, session: within(limit if timeout is DEFAULT else timeout, session), place._watch)
-
-
-def watch(place: Place, query: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
-    """Watches a query of the part. It waits through outages, including one that is under way when it starts."""
-    return place.watch(query, *args, **kwargs)._patient()
 
 
 class Values(AsyncIterator[T], Generic[T]):

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar, overload
 
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout
-from .._common.part import Values, bounded, watch
+from .._common.part import Values, bounded
 from .._common.retry import patiently
 from .._common.values import Span, result_of, text_of, time_of, value_of, written
 from .calls import DictCalls, Write
@@ -146,11 +146,11 @@ class Dict:
         out, and the last one always comes."""
         if key is None:
             return Values(
-                watch(self._place, Dicts.all_data, self.name),
+                self._place.watch(Dicts.all_data, self.name),
                 lambda found: {key: value_of(data) for key, data in found.items()},
             )
         return Values(
-            watch(self._place, Dicts.data, self.name, key),
+            self._place.watch(Dicts.data, self.name, key),
             lambda data: default if data is None else value_of(data),
         )
 
@@ -224,7 +224,7 @@ class Changes(AsyncIterator[Change]):
     def __init__(self, of: Dict, since: int | None) -> None:
         self._of = of
         self._since = since
-        self._newest = watch(of._place, Dicts.newest, of.name)
+        self._newest = of._place.watch(Dicts.newest, of.name)
         self._found: deque[Change] = deque()
 
     async def __anext__(self) -> Change:

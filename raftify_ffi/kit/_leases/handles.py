@@ -16,7 +16,7 @@ from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._model.watch import Watch
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
-from .._common.part import Place, bounded, watch
+from .._common.part import Place, bounded
 from .._common.renewal import MIN_TTL_S
 from .._common.retry import log_failure
 from .._common.values import MAX_DURATION_S, Span, result_of, seconds_of
@@ -171,7 +171,7 @@ class Election(Lease):
 
     def watch(self) -> Watch[str | None]:
         """Returns an async iterator over the same: the present one, and then each change."""
-        return watch(self._keeper.leases, Leases.leader, self._terms.name)
+        return self._keeper.leases.watch(Leases.leader, self._terms.name)
 
 
 class Group:
@@ -214,7 +214,7 @@ class Group:
 
     def watch(self) -> Watch[list[str]]:
         """Returns an async iterator over the same: the present ones, and then each change."""
-        return watch(self._keeper.leases, Leases.members, self._terms.name)
+        return self._keeper.leases.watch(Leases.members, self._terms.name)
 
 
 class Barrier:
