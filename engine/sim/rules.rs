@@ -948,6 +948,9 @@ fn s24_a_member_that_is_rolled_back_after_announcing_a_format_applies_nothing_in
         let mut world = World::scripted(seed, profile);
         world.settle();
         (1..=2).for_each(|id| install_release(&mut world, id, 2));
+        // Node 3 must come back as a follower, so that the entry does not depend on it.
+        world.kill(3, false);
+        assert!(world.run_until_so(SOON, |w| w.leader().is_some_and(|leader| leader != 3)));
         world.perform(Act::Release { node: 3, format: 2, down: 10 * MILLI });
         let announced = |w: &mut World| {
             let status = w.leader().and_then(|id| w.hosts[&id].life.as_ref()?.core.status().format);

@@ -153,7 +153,7 @@ fn a_newer_format_is_told_from_damage() {
     let meta = written(&dir, 5, b"state");
     let path = dir.path(&meta);
     let mut bytes = std::fs::read(&path).unwrap();
-    bytes[8] = 4;
+    bytes[8] = 5;
     let body = u32::from_le_bytes(bytes[12..16].try_into().unwrap()) as usize;
     let crc = crc32c::crc32c(&bytes[..16 + body]);
     bytes[16 + body..20 + body].copy_from_slice(&crc.to_le_bytes());
