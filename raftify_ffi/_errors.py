@@ -237,7 +237,7 @@ class Refused(ApplyError):
     """
 
     # A subclass whose `__init__` calls no other has these.
-    #: A string for callers to compare. A subclass that does not call `super().__init__` gets these defaults.
+    #: A string for callers to compare.
     code: str | None = None
     data: Any = None
     _line = "{}"

@@ -1,4 +1,4 @@
-"""`Config`: all settings of a node, which are checked together when the object is made."""
+"""`Config`: the settings of a node, validated together on construction."""
 
 from __future__ import annotations
 
@@ -68,70 +68,55 @@ APPLY_ERROR_POLICIES: Final = ("reply", "stop")
 class Config:
     """The settings of a node.
 
-    A name that does not exist, a value of a wrong type or one that cannot work raises
-    `InvalidConfig`, which names the setting, its value and what to do. Times are in seconds and
-    sizes in bytes. `None` stands for the default.
+    Times are in seconds and sizes in bytes. `None` selects the default. An unknown name or an invalid value raises
+    `InvalidConfig`, which names the setting and says how to fix it.
 
-    Which cluster, and where:
+    Args:
+        log_dir: The parent of the node's directory, which is `<log_dir>/node-<id>`. A leading `~` is expanded.
+        cluster_id: The cluster's name. Initial members with different names reject each other.
+        initial_peers: The initial members, used if `Raft.build` gets no `peers`.
+        listen_addr: The address to listen on, if it differs from the one that others connect to.
+        tls: The node's certificates. Without them, connections are not encrypted, and anyone who can reach the
+            node's port can read and change everything.
+        raft_config: Election timing and other Raft protocol options.
+        tick_interval: The length of a tick, the unit of time in `RaftConfig`.
+        request_timeout: The default deadline of a call.
+        conf_change_request_timeout: The default deadline of membership changes and leadership transfers.
+        hung_write: How long a disk write may take before it counts as hung, and a leader steps down.
+        hung_program: How long the application may leave its node's work unprocessed before a leader transfers
+            leadership to another voter.
+        snapshot_entries: Take a snapshot after this many entries. The first of the three snapshot conditions to be
+            met triggers it, and 0 disables a condition. Members stagger their snapshots: each takes them up to half
+            an interval early, or once up to an interval late.
+        snapshot_bytes: Take a snapshot after this many bytes of entries.
+        snapshot_interval: Take a snapshot after this much time. Disabled by default.
+        trailing_entries: How many entries before a snapshot to keep for followers that lag behind.
+        log_engine: The log format for a new directory, `"segment"` or `"lmdb"`. An existing directory keeps its
+            format.
+        disk_quota: The maximum size of the log on disk.
+        max_proposal_size: The maximum size of a command. A larger one raises `ProposalTooLarge`. It must be the same
+            on every node.
+        max_pending_proposals: The maximum number of proposals and reads waiting on this node. Further calls raise
+            `Overloaded`.
+        max_pending_bytes: The maximum total size of those proposals and reads.
+        max_unapplied_entries: The maximum number of committed entries that this node has not yet applied. Further
+            proposals raise `Overloaded`.
+        max_inflight_bytes: The maximum size of the entries in flight to one peer.
+        on_apply_error: With `"reply"`, an exception from `apply` is the command's outcome. With `"stop"`, it stops
+            the node.
+        verify_results: Whether nodes also compare the results of `apply`. Set it on the nodes that bootstrap the
+            cluster.
+        terminate_on_remove: Whether the node stops when it is removed from the cluster.
+        replace_lost_voters: How long a voter may be silent before the leader removes it, and promotes an up-to-date
+            learner in its place. Use the same value on every node.
+        accept_older_copy: Lets the node take part even though its directory is an older copy. Use it for a single
+            start, when there is no majority without such members.
 
-    - `log_dir`: the parent of the node's own directory, which is `<log_dir>/node-<id>`. A leading `~`
-      is the home directory.
-    - `cluster_id`: a name for the cluster. Initial members with different names refuse each other.
-    - `initial_peers`: the initial members, if `Raft.build` is given no `peers`.
-    - `listen_addr`: the address to listen at, if it is not the one that others dial.
-    - `tls`: the certificates. Without them connections are not encrypted, and everybody who reaches
-      the node's port can read and change everything.
-    - `raft_config`: the timing of elections and other options of raft itself, see `RaftConfig`.
+    These raftify-py settings are accepted but have no effect:
 
-    Time:
-
-    - `tick_interval`: the length of a tick, in which `RaftConfig` counts.
-    - `request_timeout`, `conf_change_request_timeout`: the deadline of a call that names none. The
-      second is for changes of the members and of the leader.
-    - `hung_write`: after so long a write to the disk counts as hung, and a leader steps down.
-    - `hung_program`: after so long in which the program has taken nothing from its node, a leader
-      hands over to another voter.
-
-    Snapshots and the log:
-
-    - `snapshot_entries`, `snapshot_bytes`, `snapshot_interval`: a snapshot is taken after so many
-      entries, so many bytes of entries or so much time, whichever comes first. 0 switches a
-      condition off; time counts only if an interval is given. Each member takes its snapshots at
-      indexes of its own, so that not all do it at the same time: up to half an interval sooner, or
-      once up to an interval later.
-    - `trailing_entries`: so many entries before a snapshot are kept for followers that lag behind.
-    - `log_engine`: "segment" or "lmdb", the format of the log in a new directory. An existing
-      directory is opened in the format that it has.
-    - `disk_quota`: the size that the log may have on disk.
-
-    Limits:
-
-    - `max_proposal_size`: the size of one command. A larger one is `ProposalTooLarge`. The setting
-      has to be the same on every node.
-    - `max_pending_proposals`, `max_pending_bytes`: the proposals and reads that wait on this node,
-      in number and size. Past the limit a call ends with `Overloaded`.
-    - `max_unapplied_entries`: the entries that are committed and not yet applied on this node. Past
-      the limit proposals end with `Overloaded`.
-    - `max_inflight_bytes`: the size of the entries that are on their way to one peer.
-
-    Behaviour:
-
-    - `on_apply_error`: with "reply", an exception of `apply` is the outcome of the command. With
-      "stop", it stops the node.
-    - `verify_results`: the nodes also compare what `apply` returned. The setting counts on the
-      nodes that found the cluster.
-    - `terminate_on_remove`: the node ends when it is removed from the cluster.
-    - `replace_lost_voters`: after so many seconds without a sign of a voter, the leader removes it and
-      makes a learner that is up to date a voter in its place. The setting should be the same on every
-      node.
-    - `accept_older_copy`: the node takes part although its directory is an older copy. It is for
-      the one start in which there is no majority without such members.
-
-    These are accepted from earlier releases and have no effect, because the library decides what
-    they tuned: `save_compacted_logs`, `compacted_log_dir`, `compacted_log_size_threshold` (use
-    `trailing_entries`), `lmdb_map_size` (the map is sparse and large; use `disk_quota` for a
-    limit), `restore_wal_from` and `restore_wal_snapshot_from` (a directory with data always resumes
-    what it was).
+    - `save_compacted_logs`, `compacted_log_dir` and `compacted_log_size_threshold`. Use `trailing_entries`.
+    - `lmdb_map_size`. The map is large and sparse; use `disk_quota` to limit it.
+    - `restore_wal_from` and `restore_wal_snapshot_from`. A node always resumes from the data in its directory.
     """
 
     def __init__(
@@ -220,7 +205,7 @@ class Config:
         self.validate()
 
     def validate(self) -> None:
-        """Checks the settings as they are now. Raises `InvalidConfig` if they cannot work."""
+        """Validates the current settings, and raises `InvalidConfig` if one is invalid."""
         if self.on_apply_error not in APPLY_ERROR_POLICIES:
             raise invalid("on_apply_error", self.on_apply_error, f"is not one of {', '.join(APPLY_ERROR_POLICIES)}")
         self.to_native()
@@ -285,11 +270,13 @@ class Config:
 
     @classmethod
     def from_dict(cls, settings: Mapping[str, Any]) -> Config:
-        """Returns a `Config` from plain data, such as a parsed file.
+        """Creates a `Config` from plain data, such as a parsed file.
 
-        The keys are the names of the settings. The table `raft` (or `raft_config`) has the settings
-        of `RaftConfig`, and `tls` those of `TlsConfig`. Raises `InvalidConfig` for an unknown name
-        or a value that cannot work.
+        The keys are the names of the settings. Put `RaftConfig` settings under `raft` or `raft_config`, and
+        `TlsConfig` settings under `tls`.
+
+        Raises:
+            InvalidConfig: A name is unknown, or a value is invalid.
         """
         values = _known("", settings, Config)
         if (raft := values.pop("raft", None)) is not None:
@@ -306,12 +293,14 @@ class Config:
 
     @classmethod
     def from_toml(cls, path: str | os.PathLike[str]) -> Config:
-        """Returns a `Config` from a TOML file.
+        """Creates a `Config` from a TOML file.
 
-        The settings are at the top level, those of `RaftConfig` in the table `[raft]`, and those of
-        `TlsConfig` in `[tls]`. The table `[initial_peers]` has addresses by id: `1 = "host:port"`,
-        or `1 = {addr = "host:port", role = "learner"}`. Raises `InvalidConfig` if the file is not
-        TOML or a setting cannot work, and `OSError` if it cannot be read.
+        Settings go at the top level, except those of `RaftConfig` in `[raft]` and those of `TlsConfig` in `[tls]`.
+        `[initial_peers]` maps ids to addresses: `1 = "host:port"`, or `1 = {addr = "host:port", role = "learner"}`.
+
+        Raises:
+            InvalidConfig: The file is not valid TOML, or a setting is invalid.
+            OSError: The file cannot be read.
         """
         toml = _toml_reader(path)
         try:

@@ -24,15 +24,15 @@ from .status import Role, Status
 
 @dataclass(frozen=True)
 class Event:
-    """The base class of all events that `Raft.events` gives."""
+    """The base class of the events that `Raft.events` yields."""
 
 
 @dataclass(frozen=True)
 class PresentState(Event):
-    """The state of the node at this moment. It is the first item of every iterator.
+    """The node's current status. It is the first event of every iterator.
 
-    It also comes in place of events that were dropped because the reader was too slow. It contains
-    everything that they would have told.
+    If you consume events too slowly, the backlog is dropped and replaced by one of these, which reflects the dropped
+    events.
     """
 
     status: Status
@@ -40,8 +40,7 @@ class PresentState(Event):
 
 @dataclass(frozen=True)
 class LeaderChanged(Event):
-    """This node knows a new leader, or the same one in a new term. `leader_id` is None if it knows
-    no leader any more."""
+    """This node sees a new leader, or the same leader in a new term. `leader_id` is None if it has no leader."""
 
     term: int
     leader_id: int | None
@@ -49,7 +48,7 @@ class LeaderChanged(Event):
 
 @dataclass(frozen=True)
 class RoleChanged(Event):
-    """This node has a new role, for instance that of the leader."""
+    """This node's role changed, for example to leader."""
 
     term: int
     role: Role
@@ -57,8 +56,10 @@ class RoleChanged(Event):
 
 @dataclass(frozen=True)
 class MembersChanged(Event):
-    """The cluster has other members, or a member has another role or address. `index` is the place
-    of the change in the log, and the other fields name all members after it."""
+    """A member was added or removed, or its role or address changed.
+
+    `index` is the log index of the change. The other fields describe all members after it.
+    """
 
     index: int
     voters: tuple[int, ...]
@@ -68,8 +69,7 @@ class MembersChanged(Event):
 
 @dataclass(frozen=True)
 class SnapshotTaken(Event):
-    """This node has taken a snapshot of its store. `index` is the last entry that the snapshot
-    contains."""
+    """This node took a snapshot of its store. `index` is the last entry that it contains."""
 
     index: int
     #: The size in bytes.
@@ -78,7 +78,7 @@ class SnapshotTaken(Event):
 
 @dataclass(frozen=True)
 class SnapshotInstalled(Event):
-    """The state of the store was replaced by a snapshot of the leader."""
+    """A snapshot from the leader replaced the store's state."""
 
     index: int
     size: int
@@ -86,7 +86,7 @@ class SnapshotInstalled(Event):
 
 @dataclass(frozen=True)
 class SnapshotNotTaken(Event):
-    """A snapshot could not be taken. The node goes on running and tries again later."""
+    """A snapshot could not be taken. The node keeps running, and retries later."""
 
     index: int
     reason: str
@@ -94,24 +94,23 @@ class SnapshotNotTaken(Event):
 
 @dataclass(frozen=True)
 class SnapshotDamaged(Event):
-    """At the start, the file of the newest snapshot was damaged or missing, and an older snapshot
-    was restored.
+    """The newest snapshot was corrupt or missing at startup, so an older one was restored.
 
-    Nothing is lost, because the log still holds every entry after the older snapshot. Every
-    iterator of this run begins with this event, right after the `PresentState`.
+    No data is lost, because the log still has every entry after the older snapshot. Until the node restarts, every
+    iterator yields this event directly after its `PresentState`.
     """
 
     #: The index of the damaged snapshot.
     index: int
-    #: The index of the snapshot that was restored in its place.
+    #: The index of the snapshot that was restored instead.
     stands_in: int
-    #: The text that says what is wrong, and names the file.
+    #: What is wrong, including the name of the file.
     reason: str
 
 
 @dataclass(frozen=True)
 class SnapshotNotSent(Event):
-    """A snapshot that was being sent to a peer was given up. A newer one follows."""
+    """The transfer of a snapshot to a peer was abandoned. A newer snapshot will be sent."""
 
     peer: int
     index: int
@@ -120,7 +119,7 @@ class SnapshotNotSent(Event):
 
 @dataclass(frozen=True)
 class PeerRefused(Event):
-    """This node refuses a peer for good, or the peer refuses this node. `reason` says why."""
+    """This node permanently rejected a peer, or was rejected by it. `reason` says why."""
 
     peer: int
     reason: str
@@ -128,20 +127,19 @@ class PeerRefused(Event):
 
 @dataclass(frozen=True)
 class DiskHung(Event):
-    """The disk does not answer. Until it does, the node commits nothing and does not lead other
-    nodes."""
+    """The disk is not responding. Until it recovers, the node commits nothing and does not lead other nodes."""
 
     millis: int
 
 
 @dataclass(frozen=True)
 class DiskRecovered(Event):
-    """The disk answers again after a `DiskHung`."""
+    """The disk is responding again after a `DiskHung`."""
 
 
 @dataclass(frozen=True)
 class VersionChanged(Event):
-    """Another version of the store is in force, for all commands after this index."""
+    """A new version of the store is active for all commands after `index`."""
 
     index: int
     version: int
@@ -149,8 +147,10 @@ class VersionChanged(Event):
 
 @dataclass(frozen=True)
 class HeldBack(Event):
-    """The program of this node does not know the version of the store that is in force. The node goes
-    on storing and voting, and applies nothing more. `reason` says what to start instead."""
+    """This node's application does not support the active version of the store.
+
+    The node keeps storing entries and voting, but stops applying them. `reason` says what to run instead.
+    """
 
     version: int
     reason: str
@@ -158,8 +158,10 @@ class HeldBack(Event):
 
 @dataclass(frozen=True)
 class NodeDiverged(Event):
-    """A command had another outcome on this member than on the majority. `index` is the first such
-    command. The member stops with `StateDiverged`."""
+    """A command's outcome on member `node_id` differed from the majority's.
+
+    `index` is the first such command. That member stops with `StateDiverged`.
+    """
 
     node_id: int
     index: int
@@ -167,7 +169,7 @@ class NodeDiverged(Event):
 
 @dataclass(frozen=True)
 class UnknownEvent(Event):
-    """An event that this version of the package does not know. `facts` has its data."""
+    """An event that this version of the package does not recognize. `facts` holds its data."""
 
     facts: Mapping[str, Any]
 

@@ -12,7 +12,7 @@ from .address import checked_address, checked_node_id
 
 
 class InitialRole(enum.IntEnum):
-    """The role with which an initial member begins. `LEADER` counts as `VOTER`."""
+    """The starting role of an initial member. `LEADER` is treated as `VOTER`."""
 
     LEADER = 0
     VOTER = 1
@@ -20,8 +20,7 @@ class InitialRole(enum.IntEnum):
 
     @classmethod
     def from_str(cls, name: str) -> InitialRole:
-        """Returns the role with this name, in upper or lower case. Raises `ValueError` if there is
-        none."""
+        """Returns the role with this name, ignoring case. Raises `ValueError` for an unknown name."""
         try:
             return cls[name.upper()]
         except (KeyError, AttributeError):
@@ -39,8 +38,7 @@ def checked_role(value: object) -> InitialRole:
 
 
 class Peer(str):
-    """The address of a member, with its role. It is a `str`, so it can be used wherever an address
-    is expected."""
+    """A member's address and initial role. It is a `str`, so you can use it wherever an address is expected."""
 
     __slots__ = ("role",)
     role: InitialRole
@@ -55,12 +53,11 @@ class Peer(str):
         return str(self)
 
     def get_role(self) -> InitialRole:
-        """Returns the role with which the member begins."""
+        """Returns the member's initial role."""
         return self.role
 
     async def connect(self) -> None:
-        """Connects to the address once, and closes the connection. Raises `OSError` if nobody
-        listens there."""
+        """Opens and closes a connection to the address. Raises `OSError` if nothing is listening there."""
         host, _, port = self.rpartition(":")
         _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
         writer.close()
@@ -76,8 +73,7 @@ class Peer(str):
 
 
 class Peers(MutableMapping[int, Peer]):
-    """The members of a cluster: a mapping of node id to address. It can be made from any mapping of
-    ids to addresses. Its values are `Peer`s."""
+    """A mapping from node id to `Peer`. You can create it from any mapping of ids to addresses."""
 
     __slots__ = ("_peers",)
 

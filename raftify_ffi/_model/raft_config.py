@@ -11,7 +11,9 @@ from .native_config import NativeConfig, checked, invalid
 
 
 class ReadOnlyOption(enum.IntEnum):
-    """How reads are made linearizable. Only `SAFE` is offered: a lease without a clock bound returns stale data."""
+    """How reads are made linearizable. Only `SAFE` is supported, because lease-based reads can return stale data unless
+    clock drift is bounded.
+    """
 
     SAFE = 0
     LEASE_BASED = 1
@@ -39,56 +41,46 @@ _OPTIONS: Final = {
 
 @dataclass(frozen=True)
 class RaftConfig:
-    """The options of raft itself, for `Config(raft_config=…)`. None stands for the default.
+    """Raft protocol options, for `Config(raft_config=…)`. None selects the default.
 
-    Times are in ticks of `Config.tick_interval`. `election_timeout` and `heartbeat_interval` take
-    seconds instead.
+    Times are in ticks of `Config.tick_interval`, except that `election_timeout` and `heartbeat_interval` are in
+    seconds.
 
-    - `election_tick`, `heartbeat_tick`: the ticks without a leader before an election, and the
-      ticks between two heartbeats.
-    - `min_election_tick`, `max_election_tick`: the range from which each election timeout is drawn.
-    - `check_quorum`: a leader that does not hear from a majority steps down.
-    - `pre_vote`: a node asks whether it could win before it begins an election.
-    - `priority`: among voters with equal logs, one with a higher priority is preferred as leader.
-    - `max_size_per_msg`, `max_inflight_msgs`: the bytes of entries in one message, and the messages
-      on their way to one peer.
-    - `max_uncommitted_size`: the bytes that may be proposed and not yet committed. Past it
-      proposals end with `Overloaded`.
-    - `max_committed_size_per_ready`: the bytes that are handed to the store at a time.
-
-    `id`, `applied`, `skip_bcast_commit`, `batch_append` and `omit_heartbeat_log` are options of
-    earlier releases. They are accepted and have no effect, because the library decides what they
-    tuned.
+    The raftify-py options `id`, `applied`, `skip_bcast_commit`, `batch_append` and `omit_heartbeat_log` are accepted
+    but have no effect.
     """
 
     id: int | None = None
-    #: The ticks without a leader before an election.
+    #: How many ticks a node waits without a leader before it starts an election.
     election_tick: int | None = None
     #: The ticks between two heartbeats.
     heartbeat_tick: int | None = None
     applied: int | None = None
-    #: The bytes of entries in one message.
+    #: The maximum size of the entries in one message, in bytes.
     max_size_per_msg: int | None = None
-    #: The messages with entries that are on their way to one peer.
+    #: The maximum number of messages with entries in flight to one peer.
     max_inflight_msgs: int | None = None
+    #: Whether a leader steps down when it does not hear from a majority.
     check_quorum: bool | None = None
+    #: Whether a node checks that it could win before it starts an election.
     pre_vote: bool | None = None
-    #: The election timeout is drawn from this range of ticks. With 0 or None the range is from
-    #: `election_tick` to twice that.
+    #: The lower bound of the randomized election timeout. With 0 or None, it is `election_tick`.
     min_election_tick: int | None = None
+    #: The upper bound of the randomized election timeout. With 0 or None, it is twice `election_tick`.
     max_election_tick: int | None = None
     read_only_option: ReadOnlyOption | None = ReadOnlyOption.SAFE
     skip_bcast_commit: bool = False
     batch_append: bool = False
-    #: A node of higher priority is preferred as leader.
+    #: Among voters with equal logs, one with a higher priority is preferred as the leader.
     priority: int | None = None
-    #: The bytes that are proposed and not yet committed. Past it proposals end with `Overloaded`.
+    #: The maximum size of uncommitted proposals, in bytes. Further proposals raise `Overloaded`.
     max_uncommitted_size: int | None = None
+    #: The maximum size of one batch of entries passed to the store, in bytes.
     max_committed_size_per_ready: int | None = None
     omit_heartbeat_log: bool = True
-    #: The time without a leader before an election in seconds, in place of `election_tick`.
+    #: An alternative to `election_tick`, in seconds.
     election_timeout: float | None = None
-    #: The time between two heartbeats in seconds, in place of `heartbeat_tick`.
+    #: An alternative to `heartbeat_tick`, in seconds.
     heartbeat_interval: float | None = None
 
     def __post_init__(self) -> None:
@@ -120,5 +112,4 @@ class RaftConfig:
         return given
 
     def validate(self) -> None:
-        """Does nothing, because the options are checked when the object is made. It is kept so that
-        programs that call it still run."""
+        """Does nothing, because the options are validated on construction. Kept for compatibility with raftify-py."""

@@ -17,10 +17,10 @@ class Role(str, enum.Enum):
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
     LEARNER = "learner"
-    #: The node is not a member yet. It waits for the other initial members, or to be joined.
+    #: The node is not a member yet. It is waiting for the other initial members, or to be added.
     WAITING = "waiting"
     REMOVED = "removed"
-    #: The node was not started, or has ended.
+    #: The node has not been started, or has stopped.
     STOPPED = "stopped"
 
     def __str__(self) -> str:
@@ -29,35 +29,33 @@ class Role(str, enum.Enum):
 
 @dataclass(frozen=True)
 class PeerStatus:
-    """Another member of the cluster, as this node knows it."""
+    """This node's view of another member."""
 
     addr: str
-    #: The highest index that the leader knows to be in that member's log. None on a node that does
-    #: not lead.
+    #: The highest index known to be in the member's log. None unless this node is the leader.
     match_index: int | None = None
-    #: The number of entries that the member is behind. None on a node that does not lead.
+    #: How many entries the member is behind. None unless this node is the leader.
     lag: int | None = None
     connected: bool = False
-    #: The seconds since this node last heard from the member. None if it has not.
+    #: Seconds since this node last heard from the member, or None if it never has.
     last_seen: float | None = None
-    #: The reason why the two nodes refuse each other, and what to do. None if they are connected,
-    #: or just cannot reach each other.
+    #: Why the two nodes reject each other, and how to fix it. None if they are connected, or merely cannot reach each
+    #: other.
     refused: str | None = None
 
 
 @dataclass(frozen=True)
 class Versions:
-    """The versions of the store, as a node knows them."""
+    """A node's view of the store's versions."""
 
-    #: The version in which commands are applied now.
+    #: The active version, which applies new commands.
     in_force: int
-    #: The index of the entry since which it is in force. 0 if the cluster began with it.
+    #: The index of the entry that activated it, or 0 if the cluster started with it.
     since_index: int = 0
-    #: The versions that the program of each member knows, by its id. A member is missing if this node
-    #: has not heard from it.
+    #: The versions that each member supports, by id. A member is missing if this node has not heard from it.
     known: Mapping[int, tuple[int, ...]] = dataclasses.field(default_factory=dict)
-    #: Whether the store of this node could not go over to that version, because its `upgrade` raised.
-    #: It applies commands as before, until the version is set once more.
+    #: Whether this node's store failed to switch to the active version because its `upgrade` raised. It keeps applying
+    #: commands as before, until the version is set again.
     refused: bool = False
 
 
@@ -79,8 +77,7 @@ class LibraryFormat:
 
 @dataclass(frozen=True)
 class Status:
-    """The state of a node at one moment. Its fields are the keys that `raftify_cli debug node`
-    shows."""
+    """A node's state at one point in time. `raftify_cli debug node` shows the same fields."""
 
     node_id: int
     addr: str
@@ -88,28 +85,32 @@ class Status:
     term: int = 0
     #: The id of the leader, or None if none is known.
     leader_id: int | None = None
+    #: The index of the last entry in this node's log.
     last_index: int = 0
+    #: The highest index that this node knows to be committed.
     commit_index: int = 0
+    #: The highest index that this node has applied.
     applied_index: int = 0
+    #: The index of the last entry in this node's newest snapshot.
     snapshot_index: int = 0
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
     peers: Mapping[int, PeerStatus] = dataclasses.field(default_factory=dict)
-    #: After the end: the error that ended the node. While it runs: what keeps it from its cluster,
-    #: and what to do.
+    #: If the node has stopped, the error that stopped it. If it is running, what keeps it out of its cluster, and how
+    #: to fix that.
     error: str | None = None
-    #: The versions of the store. None in a cluster in which nobody uses versions.
+    #: The store's versions, or None if the cluster does not use versions.
     versions: Versions | None = None
-    #: The versions of Python, or the other languages, in which the members run their stores. None if
-    #: they are the same, as far as this node knows.
+    #: The versions of Python, or the other languages, that run the members' stores. None if this node knows of no
+    #: difference between them.
     languages: str | None = None
-    #: The seconds since the node was started. None if it does not run, or is of an earlier release.
+    #: Seconds since the node started. None if it is not running, or runs an older release.
     uptime: float | None = None
     #: The library format. None if no member is known to support a format above 1.
     format: LibraryFormat | None = None
 
     def to_dict(self) -> dict[str, Any]:
-        """Returns the status as plain data that `json` can write."""
+        """Returns the status as a JSON-serializable dict."""
         facts = dataclasses.asdict(self)
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
@@ -120,7 +121,7 @@ class Status:
 
     @classmethod
     def from_json(cls, text: str | bytes) -> Status:
-        """Returns the status for the JSON text that `RaftServiceClient.debug_node` returns."""
+        """Parses the JSON text that `RaftServiceClient.debug_node` returns."""
         facts = json.loads(text)
         return cls(
             node_id=facts["node_id"],
@@ -166,7 +167,7 @@ _PEER_KEYS = tuple(field.name for field in dataclasses.fields(PeerStatus))
 
 @dataclass(frozen=True)
 class SnapshotInfo:
-    """The newest snapshot of a node: the index and term of its last entry, its size and its file."""
+    """Describes a snapshot: the index and term of its last entry, its size and its file."""
 
     index: int
     term: int
@@ -176,6 +177,6 @@ class SnapshotInfo:
 
     @classmethod
     def from_json(cls, text: str | bytes) -> SnapshotInfo:
-        """Returns the facts of a snapshot from the JSON text in which the library gives them."""
+        """Parses the library's JSON description of a snapshot."""
         facts = json.loads(text)
         return cls(index=facts["index"], term=facts["term"], size=facts["size"], path=facts["path"])

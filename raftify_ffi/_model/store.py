@@ -20,25 +20,22 @@ SnapshotData = Buffer | Iterable[Buffer] | AsyncIterable[Buffer]
 
 
 class Applied(NamedTuple):
-    """The place of a command in the log. It is given to an `apply` that has a second positional
-    parameter.
+    """A command's position in the log. `apply` receives it if it has a second positional parameter."""
 
-    `index` grows with every command and is the same on every node. `term` is the leader's term.
-    `time` is when the leader took the command, in seconds since 1970. It is the same on every node,
-    so `apply` may use it where it must not look at a clock.
-    """
-
+    #: The command's log index. It increases with every command, and is the same on every node.
     index: int  # type: ignore[assignment]  # tuple.index is not needed here
+    #: The term of the leader that accepted the command.
     term: int
-    #: The leader's clock when it took the command, in seconds since 1970. It never goes back in the
-    #: log.
+    #: The leader's clock when it accepted the command, in seconds since 1970. It never goes backwards and is the same
+    #: on every node, so use it in `apply` instead of the system clock.
     time: float
 
     @property
     def version(self) -> int:
-        """The version of the store in which the command is applied. An entry of the log changes it, so
-        it is the same on every node and in a replay. It is 1 unless the store has
-        `applies_versions`."""
+        """The version of the store that applies this command. It is 1 unless the store has `applies_versions`.
+
+        A log entry changes the version, so it is the same on every node and in every replay.
+        """
         return 1
 
     @property
@@ -51,12 +48,11 @@ class Applied(NamedTuple):
 
     @property
     def replayed(self) -> bool:
-        """Whether the log of this node reached this index before the node was started, so that it
-        may have applied the command then.
+        """Whether this node's log already reached this index at startup, so the command may have been applied before.
 
-        Use it for side effects such as counting. It is no proof that the command was applied here:
-        now and then a command takes the place of one that was in the log and never committed. The
-        state must not depend on it, because it differs between the nodes.
+        Use it to avoid repeating side effects such as metrics. It does not prove that the command was applied here,
+        because a command sometimes replaces an uncommitted one at the same index. It differs between nodes, so the
+        state must not depend on it.
         """
         return False
 
@@ -82,50 +78,45 @@ def placed(version: int, replayed: bool, format: int = 1) -> type[Applied]:
 
 @runtime_checkable
 class StateMachine(Protocol):
-    """The methods that your store needs. Any object with these methods will do; it need not inherit
-    from this class, which is for type checkers.
+    """The interface of a byte-level store: `apply`, `snapshot` and `restore`.
 
-    Each method may be plain or `async`.
-
-    - `apply(command)` changes the state. It is called with the commands in the order of the log,
-      never twice at a time. It must come to the same result on every node. It may have a second
-      positional parameter, which gets an `Applied`. It returns bytes, a buffer, or None for `b""`,
-      and `propose` returns that to the caller.
-    - `snapshot()` returns the whole state, as bytes or as an iterator, plain or async, over a copy
-      of the state. If the iterator has a `close` or `aclose`, as a generator has, it is called when
-      the snapshot is complete or has failed, and before `close()` of the node returns.
-    - `restore(snapshot)` replaces the state with that of a snapshot.
-
-    If `apply` raises, that is the outcome of the command on every node, and `propose` raises it as
-    `ApplyError`. Errors that tell of this node are different: they stop the node, which applies the
-    command again when it is started again. These are an `OSError` of the operating system, which
-    has an `errno`, and errors that no command can cause, such as a `MemoryError`.
+    Any object with these methods works. This class exists for type checkers, and you need not inherit from it. Each
+    method can be synchronous or `async`.
 
     Three more methods are optional:
 
-    - `restore_chunks(iterator)` is called in place of `restore`, and gets the snapshot in pieces.
-    - `applied_index()` is for a store that keeps its state on disk by itself. It returns the index
-      of the newest command whose effect is on the disk, or 0 if there is none, and is asked once at
-      each start. The store then gets the commands after that index, and a `restore` only if the log
-      begins later. The store has to save the index, `Applied.index`, in the same transaction as the
-      effect of the command, and in its snapshots.
+    - `restore_chunks(iterator)` is called instead of `restore`, and receives the snapshot in chunks.
+    - `applied_index()` is for a store that persists its own state. It is called once at startup, and returns the
+      index of the last command whose effect is on disk, or 0. The store then receives only later commands, and
+      `restore` is called only if the log starts after that index. Save `Applied.index` in the same transaction as
+      the command's effect, and in your snapshots.
+    - `query(data)` serves queries and watches. It takes and returns bytes, and must not change the state. If it is
+      async, commands keep running while it awaits.
 
-    - `query(data)` answers the queries of clients and of those who watch. It gets bytes, returns bytes,
-      and must not change the state. If it is async, commands go on while it waits.
-
-    A store whose commands come to something else than before says in which versions it can apply
-    them, the oldest first: `applies_versions = (1, 2)`. `Applied.version` has that of a command.
-    `raft.set_version(2)` brings the next one into force, on all nodes at the same entry. With
-    `activates_versions = True` it comes into force as soon as every member knows it.
+    To change what a command does, list the versions that the store supports, oldest first:
+    `applies_versions = (1, 2)`. `Applied.version` says which one to use for a command. `raft.set_version(2)`
+    activates the next version on all nodes at the same log entry. With `activates_versions = True`, that happens
+    automatically once every member supports it.
     """
 
     @property
     def apply(self) -> Callable[[bytes], Answer] | Callable[[bytes, Applied], Answer]:
-        """Applies a command to the state and returns its result, which `propose` returns to the
-        caller. It must come to the same result on every node."""
+        """Applies a command to the state. It must be deterministic.
+
+        Commands arrive one at a time, in log order. Add a second positional parameter to receive an `Applied`.
+        Return bytes, a buffer, or None for `b""`; `propose` returns that result to the caller.
+
+        An exception is the command's outcome on every node, and `propose` raises it as `ApplyError`. Failures of
+        this node are treated differently: an `OSError` with an `errno`, or an error that no command can cause, such
+        as `MemoryError`. They stop the node, which applies the command again after a restart.
+        """
 
     def snapshot(self) -> SnapshotData | Awaitable[SnapshotData]:
-        """Returns the whole state, as bytes or as an iterator over a copy of the state."""
+        """Returns the whole state, as bytes or as a sync or async iterator over a copy of the state.
+
+        If the iterator has `close` or `aclose`, as generators do, that is called when the snapshot completes or
+        fails, and before the node's `close()` returns.
+        """
 
     def restore(self, snapshot: bytes, /) -> Awaitable[None] | None:
         """Replaces the state with that of a snapshot."""

@@ -15,9 +15,10 @@ from .peers import Peers, checked_peers
 
 @dataclass(frozen=True)
 class ClusterJoinTicket:
-    """The ticket with which a new node joins a cluster. `Raft.request_id` returns it, and
-    `Raft.join` takes it. It is plain data: it may be sent to another process as a dict (`to_dict`)
-    or as JSON (`to_json`)."""
+    """Lets a new node join a cluster. Get one from `Raft.request_id`, and pass it to `Raft.join`.
+
+    To send it to another process, use `to_dict` or `to_json`.
+    """
 
     reserved_id: int
     #: The address of the new node, or empty if none was given.
@@ -26,8 +27,7 @@ class ClusterJoinTicket:
     #: The members of the cluster when the id was reserved.
     peers: Peers = field(default_factory=Peers)
     leader_id: int = 0
-    #: The random number of the cluster, hexadecimal. By it the node refuses another cluster at the
-    #: same address.
+    #: The cluster's random id, in hexadecimal. The node uses it to reject a different cluster at the same address.
     incarnation: str = ""
 
     def __post_init__(self) -> None:
@@ -42,7 +42,7 @@ class ClusterJoinTicket:
         return self.reserved_id
 
     def to_dict(self) -> dict[str, Any]:
-        """Returns the ticket as plain data that `json` can write. `from_dict` reads it."""
+        """Returns the ticket as a JSON-serializable dict."""
         return {
             "reserved_id": self.reserved_id,
             "raft_addr": self.raft_addr,
@@ -54,8 +54,7 @@ class ClusterJoinTicket:
 
     @classmethod
     def from_dict(cls, facts: Mapping[str, Any]) -> ClusterJoinTicket:
-        """Returns the ticket that `to_dict` has written. Raises `InvalidArgument` if the data is no
-        ticket."""
+        """Creates a ticket from the result of `to_dict`. Raises `InvalidArgument` if the data is malformed."""
         try:
             return cls(
                 reserved_id=int(number) if isinstance(number := facts["reserved_id"], str) else number,
@@ -74,8 +73,7 @@ class ClusterJoinTicket:
 
     @classmethod
     def from_json(cls, text: str | bytes) -> ClusterJoinTicket:
-        """Returns the ticket that `to_json` has written. Raises `InvalidArgument` if the text is no
-        ticket."""
+        """Creates a ticket from the result of `to_json`. Raises `InvalidArgument` if the text is malformed."""
         try:
             facts = json.loads(text)
         except (TypeError, ValueError, RecursionError) as error:

@@ -14,29 +14,25 @@ from .paths import expand_path
 
 @dataclass(frozen=True)
 class TlsConfig:
-    """The certificates of a node or client, as paths of PEM files. With them every connection is
-    TLS 1.3, and both sides have to show a certificate of a CA in `ca`.
+    """The certificates of a node or client, as paths of PEM files. Enables mutual TLS 1.3 on every connection.
 
-    - `cert`: the certificate of this side, followed by those between it and the CA.
-    - `key`: its private key, not encrypted.
-    - `ca`: the certificates of the CAs that are accepted. Everybody with a certificate of such a CA
-      is trusted like a member, so keep this CA for one cluster alone.
-    - `server_name`: the name in the certificates of the nodes, if one name stands for all of them.
+    Both sides must present a certificate signed by a CA in `ca`. A node's certificate must name the host of its
+    `raft_addr`, or `server_name`, and be valid for both server and client authentication. A client's certificate can
+    have any name.
 
-    A node's certificate has to name the host of its `raft_addr` (or `server_name`), and to be valid
-    for a server and for a client. A client's certificate may have any name.
-
-    The files are read when the node or client starts; `TlsError` says what is wrong with one. They
-    are read again before a connection if they have changed, so you can replace them while the
-    program runs. If new files cannot be used, the old ones stay in use and the log has a line about
-    it.
+    The files are read at startup, and `TlsError` is raised if one cannot be used. Changed files are read again
+    before the next connection, so you can rotate certificates without a restart. If the new files cannot be used,
+    that is logged and the old ones stay in use.
     """
 
+    #: This side's certificate, followed by any intermediate certificates.
     cert: str | os.PathLike[str]
+    #: The certificate's private key, unencrypted.
     key: str | os.PathLike[str]
+    #: The trusted CA certificates. Anyone with a certificate from one of them is trusted like a member, so use a
+    #: separate CA for each cluster.
     ca: str | os.PathLike[str]
-    #: The name that the certificate of a node has to have when this side connects to it. None: the
-    #: host that is dialled.
+    #: The name to expect in every node's certificate. Defaults to the host being connected to.
     server_name: str | None = None
 
     def __post_init__(self) -> None:
@@ -52,8 +48,11 @@ class TlsConfig:
 
     @classmethod
     def from_dict(cls, settings: Mapping[str, Any]) -> TlsConfig:
-        """Returns a `TlsConfig` from plain data with the keys `cert`, `key`, `ca` and
-        `server_name`. Raises `InvalidConfig`, which names the key, if one is missing or unknown."""
+        """Creates a `TlsConfig` from a mapping with the keys `cert`, `key`, `ca` and `server_name`.
+
+        Raises:
+            InvalidConfig: A required key is missing, or a key is unknown.
+        """
         names = {"cert", "key", "ca", "server_name"}
         for name in sorted(settings.keys() - names):
             raise InvalidConfig(

@@ -33,27 +33,31 @@ def run(
     config: Config | None = None,
     main: Callable[[Raft[S]], Awaitable[object]] | None = None,
 ) -> None:
-    """Runs one node of a cluster, for a program that does little else: `run(Accounts(), nodes=NODES,
-    node_id=1)`. Returns when the node has ended.
+    """Runs a node on a new event loop, and returns when the node stops.
 
-    `nodes` has the addresses of all nodes by their ids, this one too, and is the same on each of
-    them. Without it the members come from `config.initial_peers`.
+    Use it for a process that does little else. If you already have an event loop, use `async with Raft.build(…)`.
 
-    `main` is an async function that gets the `Raft`. It is called once the node serves, that is,
-    when its store has everything that was committed before the start. The node goes on when `main`
-    returns; `await raft.close()` ends both. If `main` raises, the node ends in order, and `run`
-    raises the same.
+    Ctrl-C and SIGTERM shut the node down gracefully: `main` is cancelled, leadership is transferred, and `run`
+    returns. A second Ctrl-C exits immediately. While the node cannot serve requests, it logs what it is waiting for.
+    If you have not configured `logging`, the log goes to stderr.
 
-    Ctrl-C and SIGTERM end the node in order: `main` is cancelled, the leadership is handed over, and
-    `run` returns. A second Ctrl-C ends the process at once. If the node cannot start, or fails
-    later, `run` raises `SystemExit` with the reason: the program prints it and has the exit status
-    1.
+    Args:
+        store: The state machine.
+        nodes: The addresses of all nodes by id, including this one. Pass the same mapping to every node. Defaults to
+            `config.initial_peers`.
+        node_id: This node's id.
+        config: The node's settings.
+        main: An async function that is called with the `Raft`, once the store has applied everything that was
+            committed before startup. The node keeps running after `main` returns, until `await raft.close()`. If
+            `main` raises, the node shuts down gracefully and `run` raises the same exception.
 
-    While the node cannot serve, the log says what it waits for. A program that has not set up
-    `logging` sees the log on stderr.
+    Raises:
+        SystemExit: The node could not start, or failed later. Python prints the reason and exits with status 1.
 
-    `run` starts an event loop of its own. In a program that has one, use `async with
-    Raft.build(…)`.
+    Example:
+        ```python
+        run(Accounts(), nodes=NODES, node_id=1)
+        ```
     """
     _refuse_inside_loop()
     with shown_on_stderr(), EndSignals() as signals:

@@ -18,15 +18,14 @@ OURS: Final = "raft"
 
 
 class Moment:
-    """The facts about the command that runs, or ran last. They are the same on every node, and at
-    each replay."""
+    """The context of the current or most recent command. It is identical on every node and in every replay."""
 
     __slots__ = ("_alarmed", "_changed", "_entry", "_format", "_random", "_strict", "_term", "index", "now")
 
     def __init__(self) -> None:
-        #: The index of the command. It grows with every command.
+        #: The command's log index, which increases with every command.
         self.index = 0
-        #: The log's clock in seconds since 1970. It never goes back.
+        #: The log's clock, in seconds since 1970. It never goes backwards.
         self.now = 0.0
         #: The bytes of the command while one runs, otherwise None.
         self._entry: bytes | None = None
@@ -47,8 +46,10 @@ class Moment:
 
     @property
     def random(self) -> EntryRandom:
-        """Random numbers that are drawn from the command and its place in the log. They are no
-        secrets: who can read the log can draw the same."""
+        """A random number generator seeded from the command and its position in the log. Only commands can use it.
+
+        Do not use it for secrets: anyone who can read the log can reproduce the numbers.
+        """
         if self._entry is None or RUNNING.asks:
             raise RuntimeError(
                 "self.raft.random is there in commands alone: what is drawn elsewhere is not the same on every node"

@@ -62,12 +62,15 @@ def main() -> None:
 
 @also(args="argv")
 async def cli_main(argv: Sequence[str] | None = None) -> int:
-    """Runs `raftify_cli` from a program of your own, so that `--decode` finds the program's
-    classes: `asyncio.run(cli_main(sys.argv))`.
+    """Runs `raftify_cli` inside your own script, so that `--decode` can find the script's classes.
 
-    `argv` starts with the program's name, as `sys.argv` does, which is also the default. Returns 0
-    if the command succeeds. Otherwise raises `SystemExit` with the exit code, so that the program
-    ends as `raftify_cli` would.
+    Call it as `asyncio.run(cli_main())`. It returns 0 if the command succeeds.
+
+    Args:
+        argv: The command line, starting with the program's name. Defaults to `sys.argv`.
+
+    Raises:
+        SystemExit: The command failed. The exit code is that of `raftify_cli`.
     """
     args = list(sys.argv if argv is None else argv)[1:]
     # The commands run an event loop of their own, so they need a thread of their own.

@@ -1,9 +1,14 @@
-"""Ready parts for what programs share: locks, elections, queues, dicts and the like.
+"""Coordination primitives: distributed locks, leader election, job queues, timers, dicts, counters and rate limits.
 
-    async with kit.connect("10.0.0.1:4001", "10.0.0.2:4001") as shared:
+```python
+async with kit.connect("10.0.0.1:7001", "10.0.0.2:7001") as shared:
+    async with shared.lock("report") as token:
+        ...
+```
 
-Each part is a state machine (`kit/_leases/state.py`), with handles for its users (`kit/_leases/handles.py`). All of them
-stand in `SharedState`, and each can stand in a state machine of your own. `SqliteStore` is a store by itself.
+Each primitive is a state machine, such as `Leases`, with handles that call it, such as `Lease`. `SharedState`
+contains all of them, and you can also use each as a field of your own `Replicated` class. `SqliteStore`, the
+replicated SQLite database, is a separate store.
 """
 
 from __future__ import annotations

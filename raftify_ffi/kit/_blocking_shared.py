@@ -1,4 +1,4 @@
-"""`BlockingShared`: the way to what programs share, for threads, web workers, scripts and notebooks."""
+"""`BlockingShared`: the synchronous entry point to the kit."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from ._sets import BlockingSet
 
 
 class BlockingShared:
-    """What programs share, without an event loop. `connect_blocking` makes it; its methods are those of
-    `Shared` without `partition`, and their handles have plain methods and `with`.
+    """The kit for code without an event loop. Get one from `connect_blocking`.
 
-    Any number of threads may use it. After a fork the child uses the same object, and has no lease of its
-    parent.
+    It has the methods of `Shared`, except `partition`. Its handles have synchronous methods, and use `with` instead
+    of `async with`. It is thread-safe. A forked child can keep using the same object, but does not inherit its
+    parent's leases.
     """
 
     def __init__(self, client: BlockingClient, parts: Paths) -> None:
@@ -41,8 +41,7 @@ class BlockingShared:
         self._runner = Runner(client, partial(Shared, parts=parts))
 
     def within(self, timeout: float | None) -> BlockingShared:
-        """Returns the same with a deadline for each call, as `Shared.within` does:
-        `shared.within(0.5).dict("theme").get("colour")`."""
+        """Returns a copy whose calls have a deadline, like `Shared.within`."""
         same = copy(self)
         same._runner = self._runner.within(timeout)
         return same
@@ -50,53 +49,56 @@ class BlockingShared:
     # ---- leases ------------------------------------------------------------------------------------------------------------------------
 
     def lock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> BlockingLease[Lease]:
-        """Returns a lock that one thread of all programs has at a time, first come first served:
+        """Returns a distributed lock. One thread in the whole cluster holds it at a time, in FIFO order.
 
+        A thread cannot be cancelled, so check `held.lost`, which is true once another client may hold the lock.
+        `held.token` is the fencing token.
+
+        Example:
+            ```python
             with shared.lock("report", ttl=10) as held:
-
-        `held.token` fences, and `held.lost` says whether somebody else may have it by now.
+                write_report(held.token)
+            ```
         """
         return BlockingLease(self._runner, lambda shared: shared.lock(name, ttl=ttl, timeout=timeout))
 
     def rwlock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> BlockingReadWriteLock:
-        """Returns a lock for any number of readers, or for one writer."""
+        """Returns a read-write lock, which admits any number of readers or one writer."""
         return BlockingReadWriteLock(self._runner, lambda shared: shared.rwlock(name, ttl=ttl, timeout=timeout))
 
     def semaphore(
         self, name: str, places: int, *, ttl: Span = TTL, timeout: float | None = None
     ) -> BlockingLease[Lease]:
-        """Returns a lock that as many threads have at once as there are places."""
+        """Returns a semaphore that up to `places` threads can hold at a time."""
         return BlockingLease(self._runner, lambda shared: shared.semaphore(name, places, ttl=ttl, timeout=timeout))
 
     def election(
         self, name: str, value: str | None = None, *, ttl: Span = TTL, timeout: float | None = None
     ) -> BlockingElection:
-        """Returns an election: `with shared.election("mailer") as held:` waits until this program is
-        elected."""
+        """Returns a leader election. `with shared.election("mailer") as held:` waits until this process is elected."""
         return BlockingElection(self._runner, lambda shared: shared.election(name, value, ttl=ttl, timeout=timeout))
 
     def group(self, name: str, value: str | None = None, *, ttl: Span = TTL) -> BlockingGroup:
-        """Returns a group: this program is one of it while the body of `with` runs."""
+        """Returns a group. This process is a member while the `with` block runs."""
         return BlockingGroup(self._runner, lambda shared: shared.group(name, value, ttl=ttl))
 
     def barrier(self, name: str, parties: int, *, ttl: Span = TTL) -> BlockingBarrier:
-        """Returns a barrier: `shared.barrier("start", 3).wait()` goes on once three wait there."""
+        """Returns a barrier. `shared.barrier("start", 3).wait()` returns once three callers are waiting."""
         return BlockingBarrier(self._runner, lambda shared: shared.barrier(name, parties, ttl=ttl))
 
     def locks(self, name: str = "") -> list[Claimant]:
-        """Returns who has a lock, an election or the like at this moment, and who waits for one, as `Shared.locks`
-        does."""
+        """Returns the current holders and waiters of locks, elections and other leases, like `Shared.locks`."""
         return self._runner.run("locks()", lambda shared: shared.locks(name))
 
     # ---- queues, dicts and small things ------------------------------------------------------------------------------------------------
 
     def queue(self, name: str) -> BlockingQueue:
-        """Returns a queue of jobs: `queue.put("a letter")`, and `with queue.take() as job:`."""
+        """Returns a job queue: `queue.put("a letter")`, then `with queue.take() as job:`."""
         return BlockingQueue(self._runner, lambda shared: shared.queue(name))
 
     @property
     def timers(self) -> BlockingTimers:
-        """What is due by the clock: `shared.timers.every("cleanup", "1h", queue="jobs")`."""
+        """Timers that enqueue jobs on a schedule: `shared.timers.every("cleanup", "1h", queue="jobs")`."""
         return BlockingTimers(self._runner, lambda shared: shared.timers)
 
     def dict(self, name: str) -> BlockingDict:
@@ -112,7 +114,7 @@ class BlockingShared:
         return BlockingSet(self._runner, lambda shared: shared.set(name))
 
     def limiter(self, name: str, rate: float, burst: int = 1) -> BlockingLimiter:
-        """Returns a limit of `rate` in a second, and `burst` at once: `if limiter.allows():`."""
+        """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
         return BlockingLimiter(self._runner, lambda shared: shared.limiter(name, rate, burst))
 
     # ---- end ---------------------------------------------------------------------------------------------------------------------------
@@ -132,10 +134,14 @@ class BlockingShared:
 
 
 def connect_blocking(*addrs: str, tls: TlsConfig | None = None) -> BlockingShared:
-    """Returns what the programs of a cluster share, for those without an event loop:
+    """Connects to the kit like `connect`, for threads, web workers, scripts and notebooks.
 
-        with kit.connect_blocking("10.0.0.1:4001", "10.0.0.2:4001") as shared:
+    It connects on demand, so you can call it at module level.
 
-    It connects when a call needs it, so it may be made at the top of a module.
+    Example:
+        ```python
+        with kit.connect_blocking("10.0.0.1:7001", "10.0.0.2:7001") as shared:
+            shared.counter("visits").add(1)
+        ```
     """
     return BlockingShared(connect_client(*addrs, tls=tls), {})

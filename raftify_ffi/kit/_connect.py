@@ -1,4 +1,4 @@
-"""`Shared`: the way to what programs share, from any of them."""
+"""`Shared`: the async entry point to the kit."""
 
 from __future__ import annotations
 
@@ -37,9 +37,10 @@ Paths = dict[str, str | tuple[object, ...]]
 
 
 class Shared:
-    """What programs share. `connect` and `on` make it; its methods give a handle for each thing, by name.
+    """The entry point to the kit. Get one from `connect` or `on`.
 
-    A handle is cheap, and keeps nothing of what it names.
+    Its methods return a handle for a named lock, queue, dict and so on. Handles are cheap to create, and cache no
+    data. Durations such as `ttl` are seconds, or strings such as `"90s"` and `"1h 30m"`.
     """
 
     def __init__(self, cluster: Raft[Any] | RaftServiceClient, parts: Paths) -> None:
@@ -60,11 +61,15 @@ class Shared:
         return bounded(self._cluster.at(*self._paths.get(name, (name,))), self._limit)
 
     def within(self: S, timeout: float | None) -> S:
-        """Returns the same with a deadline for each call, in seconds, or with none:
-        `await shared.within(0.5).dict("theme").get("colour")`.
+        """Returns a copy whose calls have a deadline, in seconds or None for no limit.
 
-        That is also how long a lock, a job and the like are waited for, unless they have a `timeout`. What goes on by
-        itself has no deadline: `run`, `work`, `watch` and `changes`.
+        The deadline also limits the wait for a lock, a job and so on, unless that has its own `timeout`. It does not
+        apply to the long-running `run`, `work`, `watch` and `changes`.
+
+        Example:
+            ```python
+            await shared.within(0.5).dict("theme").get("colour")
+            ```
         """
         milliseconds(timeout)
         same = copy(self)
@@ -74,24 +79,33 @@ class Shared:
     # ---- leases ------------------------------------------------------------------------------------------------------------------------
 
     def lock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> Lease:
-        """Returns a lock that one task of all programs has at a time, first come first served:
+        """Returns a distributed lock. One task in the whole cluster holds it at a time, in FIFO order.
 
+        The lock is renewed while the block runs. Pass its fencing token to the resource that you protect, and have
+        that reject any token lower than the highest it has seen.
+
+        Args:
+            name: The lock's name.
+            ttl: How long the lock lasts without renewal, for example after this process dies.
+            timeout: How many seconds to wait for the lock before `NotAcquired` is raised. 0 does not wait.
+
+        Example:
+            ```python
             async with shared.lock("report", ttl=10) as token:
-
-        It is renewed while the body runs. If this program dies, the next one has it after `ttl`: seconds, or
-        text such as `"1m"`.
-        Give the token to whatever the body changes, so that it can refuse a lower one than it has seen.
-        Raises `NotAcquired` if the lock is not free within `timeout` seconds; with 0 it does not wait.
+                await write_report(token)
+            ```
         """
         return Lease(self._keeper, terms("lock", name, ttl, self._limit), timeout)
 
     def rwlock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> ReadWriteLock:
-        """Returns a lock for any number of readers, `async with shared.rwlock("prices").read():`, or for
-        one writer, `.write()`."""
+        """Returns a read-write lock: `async with shared.rwlock("prices").read():`, or `.write()`.
+
+        `ttl` and `timeout` work as in `lock`.
+        """
         return ReadWriteLock(self._keeper, terms("rwlock", name, ttl, self._limit), timeout)
 
     def semaphore(self, name: str, places: int, *, ttl: Span = TTL, timeout: float | None = None) -> Lease:
-        """Returns a lock that as many tasks have at once as there are places."""
+        """Returns a semaphore that up to `places` tasks can hold at a time. `ttl` and `timeout` work as in `lock`."""
         return Lease(
             self._keeper, terms("semaphore", name, ttl, self._limit, room=count("semaphore", name, places)), timeout
         )
@@ -99,40 +113,55 @@ class Shared:
     def election(
         self, name: str, value: str | None = None, *, ttl: Span = TTL, timeout: float | None = None
     ) -> Election:
-        """Returns an election: `async with shared.election("mailer") as term:` waits until this program is
-        elected. `value` tells others who it is, such as an address; without it that is `host:pid`."""
+        """Returns a leader election. `async with shared.election("mailer") as term:` waits until this process is
+        elected.
+
+        `value` identifies the candidate to others, for example by its address, and defaults to `host:pid`. `ttl` and
+        `timeout` work as in `lock`.
+        """
         return Election(self._keeper, terms("election", name, ttl, self._limit, value=value), timeout)
 
     def group(self, name: str, value: str | None = None, *, ttl: Span = TTL) -> Group:
-        """Returns a group: this program is one of it while the body of `async with` runs. `value` tells
-        others who it is, such as an address; without it that is `host:pid`."""
+        """Returns a group. This process is a member while the `async with` block runs.
+
+        `value` identifies the member to others, for example by its address, and defaults to `host:pid`.
+        """
         return Group(self._keeper, terms("group", name, ttl, self._limit, room=ANY, value=value))
 
     def barrier(self, name: str, parties: int, *, ttl: Span = TTL) -> Barrier:
-        """Returns a barrier: `await shared.barrier("start", 3).wait()` goes on once three wait there."""
+        """Returns a barrier. `await shared.barrier("start", 3).wait()` returns once three callers are waiting."""
         return Barrier(
             self._keeper, terms("barrier", name, ttl, self._limit, room=ANY, together=count("barrier", name, parties))
         )
 
     def partition(self, name: str, items: Iterable[str], *, ttl: Span = TTL) -> Partition:
-        """Returns items that are divided among the programs which run this, one program for each item:
-        `await shared.partition("shards", ["a", "b", "c"]).run(serve)`. All name the same items."""
+        """Returns a `Partition`, which assigns each item to one of the processes that run it.
+
+        Every process must list the same items.
+
+        Example:
+            ```python
+            await shared.partition("shards", ["a", "b", "c"]).run(serve)
+            ```
+        """
         return Partition(self._keeper, terms("partition", name, ttl, DEFAULT), items)
 
     async def locks(self, name: str = "") -> list[Claimant]:
-        """Returns who has a lock, an election or the like at this moment, and who waits for one, in the order in which
-        they came: the first 10,000, or those of one name, `"lock/report"` or `"report"`."""
+        """Returns the current holders and waiters of locks, elections and other leases, in order of arrival.
+
+        The list has at most 10,000 entries. To see only one lease, pass its name: `"lock/report"` or `"report"`.
+        """
         return await claimants(self._part("leases"), text_of("locks()", name))
 
     # ---- queues, dicts and small things ------------------------------------------------------------------------------------------------
 
     def queue(self, name: str) -> Queue:
-        """Returns a queue of jobs: `await queue.put("a letter")`, and `job = await queue.take()`."""
+        """Returns a job queue: `await queue.put("a letter")`, then `job = await queue.take()`."""
         return Queue(self._queues, name, self._limit)
 
     @property
     def timers(self) -> Timers:
-        """What is due by the clock: `await shared.timers.every("cleanup", "1h", queue="jobs")`."""
+        """Timers that enqueue jobs on a schedule: `await shared.timers.every("cleanup", "1h", queue="jobs")`."""
         return Timers(self._part("queues"))
 
     def dict(self, name: str) -> Dict:
@@ -148,14 +177,17 @@ class Shared:
         return Set(self._part("sets"), name)
 
     def limiter(self, name: str, rate: float, burst: int = 1) -> Limiter:
-        """Returns a limit of `rate` in a second, and `burst` at once: `if await limiter.allows():`."""
+        """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
         return Limiter(self._part("limits"), name, rate, burst, self._limit)
 
     # ---- end ---------------------------------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
-        """Ends the connection that `connect` has made. One of `on` has none. Before that it waits some seconds for
-        locks and jobs that are being given back. Those whose bodies still run lapse."""
+        """Closes the connection that `connect` opened. A node or client that you passed to `on` stays open.
+
+        It first waits a few seconds for locks and jobs that are being released. Leases whose blocks are still
+        running expire after their TTL.
+        """
         await self._releases.finish()
 
     async def __aenter__(self) -> Shared:
@@ -168,7 +200,7 @@ class Shared:
 
 
 class Connected(Shared):
-    """What `connect` returns: it has a client of its own."""
+    """A `Shared` that owns its client. `connect` returns it."""
 
     _cluster: RaftServiceClient
 
@@ -178,10 +210,16 @@ class Connected(Shared):
 
 
 def connect(*addrs: str, tls: TlsConfig | None = None) -> Shared:
-    """Returns what the programs of a cluster share, for use with `async with`:
+    """Connects to the kit of a cluster that runs `SharedState`, as `raftify_cli serve` does.
 
-        async with kit.connect("10.0.0.1:4001", "10.0.0.2:4001") as shared:
+    Args:
+        *addrs: The `host:port` of one or more members.
+        tls: The client's certificates, if the cluster uses TLS.
 
-    The cluster runs `SharedState`, as `raftify_cli serve` does. One address of a member is enough.
+    Example:
+        ```python
+        async with kit.connect("10.0.0.1:7001", "10.0.0.2:7001") as shared:
+            await shared.counter("visits").add(1)
+        ```
     """
     return Connected(RaftServiceClient.connect(*addrs, tls=tls), {})

@@ -1,4 +1,4 @@
-"""`Counters`: numbers that many programs add to."""
+"""Shared counters: their state machine and handles."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ._common.values import text_of
 
 
 class Counters(Replicated):
-    """Numbers by their names. One that is 0 is not there."""
+    """The state machine behind `Counter`. Counters with the value 0 are not stored."""
 
     #: The query whose changes the commands name.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("value",))
@@ -25,12 +25,12 @@ class Counters(Replicated):
 
     @command
     def add(self, name: str, number: int) -> int:
-        """Adds to a counter, and returns the sum."""
+        """Adds to the counter, and returns the new value."""
         return self._set(name, self.numbers.get(name, 0) + number)
 
     @command
     def set(self, name: str, number: int) -> int:
-        """Gives the counter this number, and returns the one that it had."""
+        """Sets the counter, and returns the previous value."""
         before = self.numbers.get(name, 0)
         self._set(name, number)
         return before
@@ -45,46 +45,49 @@ class Counters(Replicated):
 
     @query
     def value(self, name: str) -> int:
+        """Returns the counter's value."""
         return self.numbers.get(name, 0)
 
 
 class Counter:
-    """A whole number that programs add to."""
+    """A shared integer with atomic updates. It starts at 0."""
 
     def __init__(self, place: Place, name: str) -> None:
         self._place = place
         self.name = text_of("counter()", name)
 
     async def add(self, number: int = 1) -> int:
-        """Adds to the counter, and returns the sum."""
+        """Adds to the counter, and returns the new value."""
         return await self._place.call(Counters.add, self.name, number)
 
     async def set(self, number: int) -> int:
-        """Gives the counter this number, and returns the one that it had."""
+        """Sets the counter, and returns the previous value."""
         return await self._place.call(Counters.set, self.name, number)
 
     async def value(self) -> int:
+        """Returns the counter's value."""
         return await self._place.call(Counters.value, self.name)
 
     def watch(self) -> Watch[int]:
-        """Returns an async iterator over the number: the present one, and then each change."""
+        """Returns an async iterator that yields the current value, and then each change."""
         return self._place.watch(Counters.value, self.name)
 
 
 class BlockingCounter(BlockingHandle[Counter]):
-    """A whole number that programs add to."""
+    """A shared integer with atomic updates. It starts at 0."""
 
     def add(self, number: int = 1) -> int:
-        """Adds to the counter, and returns the sum."""
+        """Adds to the counter, and returns the new value."""
         return self._run("add()", lambda counter: counter.add(number))
 
     def set(self, number: int) -> int:
-        """Gives the counter this number, and returns the one that it had."""
+        """Sets the counter, and returns the previous value."""
         return self._run("set()", lambda counter: counter.set(number))
 
     def value(self) -> int:
+        """Returns the counter's value."""
         return self._run("value()", lambda counter: counter.value())
 
     def watch(self) -> Iterator[int]:
-        """Returns an iterator over the number: the present one, and then each change."""
+        """Returns an iterator that yields the current value, and then each change."""
         return BlockingValues(self, lambda counter: counter.watch())

@@ -1,7 +1,7 @@
-"""`Limits`: how often something may be done, by all programs together.
+"""Cluster-wide rate limits: their state machine and handles.
 
-A limit lets `burst` pass at once, and then `rate` in a second. It goes by the log's clock. If a leader's clock
-is far ahead, the limit lets one burst pass too early, and half the rate until the other clocks are there.
+A limit admits `burst` operations together, and then `rate` per second. It uses the log's clock. If a leader's clock
+is far ahead, the limit admits one burst early, and then half the rate until the other clocks catch up.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _FEW: Final = 1000
 
 
 class Limits(Replicated):
-    """Limits by their names."""
+    """The state machine behind `Limiter`."""
 
     #: There is no query, so that no command changes an answer.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset[str]()
@@ -49,8 +49,7 @@ class Limits(Replicated):
 
     @command
     def take(self, name: str, rate: Rate, burst: Count, count: Count = 1) -> float:
-        """Lets so many pass, and returns 0. If that would be too many now, lets none pass, and returns the
-        seconds until it would not be."""
+        """Admits `count` operations and returns 0, or admits none and returns the seconds until it could."""
         if count > burst:
             raise Refused(f"the limit {name[:100]!r} never lets {count} pass at once, but {burst}", code="never")
         now = round(self.raft.now * 1_000_000) * 1000
@@ -66,8 +65,7 @@ class Limits(Replicated):
 
 
 class Limiter:
-    """A limit on how often something may be done by all programs together: `rate` in a second, and up to
-    `burst` at once."""
+    """A rate limit shared by all clients: `rate` operations per second, with bursts of up to `burst`."""
 
     def __init__(self, place: Place, name: str, rate: float, burst: int, limit: Timeout) -> None:
         self._place = place
@@ -81,11 +79,15 @@ class Limiter:
         self._limit = seconds(limit, None)
 
     async def allows(self, count: int = 1) -> bool:
-        """Returns whether it may be done now. If so, it counts as done."""
+        """Returns whether `count` operations are allowed now. If so, they count against the limit."""
         return await self._take(count) == 0.0
 
     async def wait(self, count: int = 1) -> None:
-        """Returns when it may be done, which then counts as done."""
+        """Waits until `count` operations are allowed, and counts them against the limit.
+
+        Raises:
+            NotAcquired: The wait would exceed the deadline set with `within`.
+        """
         begun = time.monotonic()
         while left := await self._take(count):  # nobody tells when there is room
             if self._limit is not None and time.monotonic() + left > begun + self._limit:
@@ -100,12 +102,16 @@ class Limiter:
 
 
 class BlockingLimiter(BlockingHandle[Limiter]):
-    """A limit on how often something may be done by all programs together."""
+    """A rate limit shared by all clients: `rate` operations per second, with bursts of up to `burst`."""
 
     def allows(self, count: int = 1) -> bool:
-        """Returns whether it may be done now. If so, it counts as done."""
+        """Returns whether `count` operations are allowed now. If so, they count against the limit."""
         return self._run("allows()", lambda limiter: limiter.allows(count))
 
     def wait(self, count: int = 1) -> None:
-        """Returns when it may be done, which then counts as done."""
+        """Waits until `count` operations are allowed, and counts them against the limit.
+
+        Raises:
+            NotAcquired: The wait would exceed the deadline set with `within`.
+        """
         self._run("wait()", lambda limiter: limiter.wait(count))

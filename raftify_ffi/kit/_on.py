@@ -1,4 +1,4 @@
-"""`on`: what programs share, on a node or a client that a program has already."""
+"""`on`: the kit on an existing node or client."""
 
 from __future__ import annotations
 
@@ -18,9 +18,12 @@ def on(cluster: BlockingClient, **parts: str | tuple[object, ...]) -> BlockingSh
 def on(
     cluster: Raft[Any] | RaftServiceClient | BlockingClient, **parts: str | tuple[object, ...]
 ) -> Shared | BlockingShared:
-    """Returns what `connect` returns, on a running node or a client.
+    """Returns the kit for a running node or an existing client.
 
-    The state machine of the cluster is a `SharedState`, or has parts of one: `on(raft, leases="locks")`
-    says that its field `locks` is a `Leases`. A tuple leads to a part of a part, as in `raft.at(…)`.
+    Args:
+        cluster: A node or a client. For a `BlockingClient`, the result is a `BlockingShared`.
+        **parts: Where the kit's parts are, if the state machine is not a `SharedState`. `on(raft, leases="locks")`
+            says that its field `locks` is a `Leases`. For a nested part, give a tuple with the path, as in
+            `raft.at(…)`.
     """
     return BlockingShared(cluster, parts) if isinstance(cluster, BlockingClient) else Shared(cluster, parts)

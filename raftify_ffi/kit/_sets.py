@@ -1,4 +1,4 @@
-"""`Sets`: sets that many programs add to."""
+"""Shared sets: their state machine and handles."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Members(Rows[str, bytes, None]):
 
 
 class Sets(Replicated):
-    """Sets by their names. A set without members is not there."""
+    """The state machine behind `Set`. Empty sets are not stored."""
 
     #: The queries whose changes the commands name.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("size", "contents"))
@@ -39,7 +39,7 @@ class Sets(Replicated):
 
     @command
     def discard(self, name: str, members: list[bytes]) -> int:
-        """Takes members out, and returns how many of them were there."""
+        """Removes members, and returns how many of them were in the set."""
         self._changes(name)
         before = self.members.count(name)
         for member in members:
@@ -52,6 +52,7 @@ class Sets(Replicated):
 
     @query
     def has(self, name: str, member: bytes) -> bool:
+        """Returns whether the set contains `member`."""
         return self.members.has(name, member)
 
     @query
@@ -60,7 +61,7 @@ class Sets(Replicated):
 
     @query
     def contents(self, name: str) -> list[bytes]:
-        """Returns the members, those first that were added first."""
+        """Returns the members in insertion order."""
         return list(self.members.keys(name))
 
 
@@ -69,7 +70,7 @@ Member = str | int | bytes
 
 
 class Set:
-    """A set whose members are text, whole numbers or bytes."""
+    """A shared set of strings, integers or bytes."""
 
     def __init__(self, place: Place, name: str) -> None:
         self._place = place
@@ -80,10 +81,11 @@ class Set:
         return await self._place.call(Sets.add, self.name, [*map(_member, members)])
 
     async def discard(self, *members: Member) -> int:
-        """Takes members out, and returns how many of them were there."""
+        """Removes members, and returns how many of them were in the set."""
         return await self._place.call(Sets.discard, self.name, [*map(_member, members)])
 
     async def has(self, member: Member) -> bool:
+        """Returns whether the set contains `member`."""
         return await self._place.call(Sets.has, self.name, _member(member))
 
     async def size(self) -> int:
@@ -95,7 +97,7 @@ class Set:
         return _members(await self._place.call(Sets.contents, self.name))
 
     def watch(self) -> Values[set[Any]]:
-        """Returns an async iterator over all members: the present ones, and then each change."""
+        """Returns an async iterator that yields the current members, and then the whole set after each change."""
         return Values(self._place.watch(Sets.contents, self.name), _members)
 
 
@@ -110,17 +112,18 @@ def _member(member: object) -> bytes:
 
 
 class BlockingSet(BlockingHandle[Set]):
-    """A set whose members are text, whole numbers or bytes."""
+    """A shared set of strings, integers or bytes."""
 
     def add(self, *members: Member) -> int:
         """Adds members, and returns how many of them are new."""
         return self._run("add()", lambda one: one.add(*members))
 
     def discard(self, *members: Member) -> int:
-        """Takes members out, and returns how many of them were there."""
+        """Removes members, and returns how many of them were in the set."""
         return self._run("discard()", lambda one: one.discard(*members))
 
     def has(self, member: Member) -> bool:
+        """Returns whether the set contains `member`."""
         return self._run("has()", lambda one: one.has(member))
 
     def size(self) -> int:
@@ -132,5 +135,5 @@ class BlockingSet(BlockingHandle[Set]):
         return self._run("contents()", lambda one: one.contents())
 
     def watch(self) -> Iterator[set[Any]]:
-        """Returns an iterator over all members: the present ones, and then each change."""
+        """Returns an iterator that yields the current members, and then the whole set after each change."""
         return BlockingValues(self, lambda one: one.watch())

@@ -1,4 +1,4 @@
-"""`SharedState`: all ready parts in one state machine, which `raftify_cli serve` runs."""
+"""`SharedState`: the whole kit in one state machine."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ._sets import Sets
 
 
 class SharedState(Replicated):
-    """Everything that programs share: one field for each part."""
+    """The state machine that contains the whole kit, with one field for each part. `raftify_cli serve` runs it."""
 
     leases: Leases
     queues: Queues

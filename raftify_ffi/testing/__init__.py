@@ -1,16 +1,19 @@
-"""Helpers for the tests of programs that use this library (docs/guides/testing-your-store.md).
+"""Test clusters and determinism checks for your state machine (docs/guides/testing-your-store.md).
 
-- `_cluster.py`: clusters in one process. `_links.py`: their links, which can be cut. `_clusters.py`:
-  the value of the pytest fixture.
-- `_states.py`: states as text. `_equality.py`: the comparison of a cluster's states.
-- `_check.py`: `check`, which finds commands that do not come to the same everywhere. `_script.py`:
-  its commands and messages. `_replay.py`: the runs in its processes. `_trace.py`: the lines of a
-  command.
-- `_rehearsal.py`: `raftify_cli rehearse`. `_recording.py`: the snapshot and the commands of a
-  directory. `_session_table.py`: the commands that were sent twice. `_replay_log.py`: the run in a
-  process.
-- `_process.py`, `_worker.py`: processes with other surroundings. `_clock.py`: another clock.
-  `_alone.py`: a state machine without a node.
+`Cluster` runs several nodes in one process, and can kill them or partition the network. `check` finds commands that
+are not deterministic.
+
+Internal modules:
+
+- `_cluster.py`: in-process clusters. `_links.py`: their network links, which can be cut. `_clusters.py`: the value
+  of the pytest fixture.
+- `_states.py`: formats states as text. `_equality.py`: compares a cluster's states.
+- `_check.py`: `check`. `_script.py`: its commands and messages. `_replay.py`: the runs in its processes.
+  `_trace.py`: traces the lines that a command runs.
+- `_rehearsal.py`: `raftify_cli rehearse`. `_recording.py`: reads a directory's snapshot and commands.
+  `_session_table.py`: detects duplicate commands. `_replay_log.py`: replays them in a process.
+- `_process.py`, `_worker.py`: processes with a different environment. `_clock.py`: a shifted clock. `_alone.py`: a
+  state machine without a node.
 """
 
 from __future__ import annotations

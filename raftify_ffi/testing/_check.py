@@ -26,7 +26,7 @@ _TRIES: Final = 5
 
 
 class CheckFailed(AssertionError):
-    """A fault that `check` found. `script` holds the fewest calls that show it."""
+    """`check` found a problem. `script` is the shortest sequence of calls that reproduces it."""
 
     def __init__(self, text: str, script: Sequence[str]) -> None:
         super().__init__(text)
@@ -43,13 +43,18 @@ class _Found(NamedTuple):
 
 
 def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
-    """Runs these commands in several processes, with other hash seeds, time zones and clocks, with
-    a snapshot and a restore after each, and raises `CheckFailed` with the shortest script at which
-    something differs, or at which a command fails half done or a query changes the state.
+    """Checks that a state machine is deterministic.
 
-    `store`: the class of the state machine, or a function that makes one, at the top of a module.
-    `commands`: for a `Replicated` class calls, `call(Accounts.deposit, "ann", 5)` or
-    `(Accounts.deposit, "ann", 5)`, queries too; for another store bytes.
+    The commands run in several processes with different hash seeds, time zones and clocks, with a snapshot and a
+    restore after each command.
+
+    Args:
+        store: The state machine's class, or a function that creates one. It must be defined at module level.
+        commands: For a `Replicated` class, calls of commands and queries, written as
+            `call(Accounts.deposit, "ann", 5)` or `(Accounts.deposit, "ann", 5)`. For a byte-level store, bytes.
+
+    Raises:
+        CheckFailed: The runs differ, a command fails after changing the state, or a query changes the state.
     """
     __tracebackhide__ = True  # pytest then shows the line of the test
     setup = _where(store)

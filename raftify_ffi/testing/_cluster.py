@@ -61,8 +61,7 @@ def quick_config(log_dir: Path | str, **settings: Any) -> Config:
 class Node(Generic[S]):
     """A node of a test cluster.
 
-    It keeps its id, its address and its directory when it is started again; `raft` and `store` are
-    new then.
+    It keeps its id, address and directory across restarts. Each start creates a new `raft` and `store`.
     """
 
     def __init__(self, cluster: Cluster[S], node_id: int) -> None:
@@ -79,8 +78,7 @@ class Node(Generic[S]):
 
     @property
     def store(self) -> S:
-        """The state machine of this node, to be looked at: a change made here reaches no other
-        node."""
+        """This node's state machine, for inspection. Changes made to it directly are not replicated."""
         return self.raft.store
 
     @property
@@ -92,7 +90,7 @@ class Node(Generic[S]):
         return self.raft.status
 
     async def start(self) -> None:
-        """Starts the node with a new state machine, on the directory that it has."""
+        """Starts the node from its existing directory, with a new state machine."""
         if self.is_running:
             raise InvalidArgument(f"node {self.id} is running already; stop it first, or use restart()")
         raft = self._cluster._build(self.id)
@@ -100,10 +98,10 @@ class Node(Generic[S]):
         self._raft = raft
 
     async def kill(self) -> None:
-        """Ends the node and tells the others nothing. Its directory stays.
+        """Stops the node without notifying the others, and keeps its directory.
 
-        All that the node wrote is there at its next start, as after `kill -9`; a power loss may
-        take some.
+        This simulates `kill -9`: everything the node wrote survives. It does not simulate a power loss, which may
+        lose some writes.
         """
         self._must_run("kill()")
         links = self._cluster._links
@@ -112,7 +110,7 @@ class Node(Generic[S]):
             await links.drop(self.id)
 
     async def stop(self) -> None:
-        """Closes the node in order: a leader hands over first."""
+        """Shuts the node down gracefully. A leader transfers leadership first."""
         self._must_run("stop()")
         await self.raft.close()
 
@@ -153,11 +151,15 @@ def _needs_an_argument(store: Callable[..., Any]) -> bool:
 
 
 class Cluster(Generic[S]):
-    """A cluster of nodes that found it together.
+    """A test cluster whose nodes all run in this process.
 
-    `store` is a class or a function. It makes a new state machine for each start of a node. If it
-    needs an argument, it gets the node's id, by which a store with a state of its own finds its
-    file: `lambda node_id: Table(f"{node_id}.sqlite")`.
+    Args:
+        store: A class or function that creates a state machine each time a node starts. If it requires an argument,
+            it receives the node's id. Use that to give a persistent store its own file:
+            `lambda node_id: Table(f"{node_id}.sqlite")`.
+        directory: The parent of the nodes' directories.
+        nodes: The number of nodes, from 1 to 9.
+        **settings: `Config` settings, except `log_dir`, `listen_addr` and `initial_peers`.
     """
 
     def __init__(self, store: Callable[..., S], directory: Path | str, nodes: int = 3, **settings: Any) -> None:
@@ -200,7 +202,7 @@ class Cluster(Generic[S]):
     # ---- start and end -----------------------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Starts every node that does not run, and waits for a leader."""
+        """Starts every stopped node, and waits for a leader."""
         starting = [node.start() for node in self.nodes if not node.is_running]
         for outcome in await asyncio.gather(*starting, return_exceptions=True):
             if isinstance(outcome, BaseException):
@@ -229,7 +231,7 @@ class Cluster(Generic[S]):
             await asyncio.sleep(_LOOK)
 
     async def close(self) -> None:
-        """Ends all nodes, at once and whatever state they are in."""
+        """Stops all nodes immediately, whatever their state."""
         try:
             await asyncio.gather(*(node.raft.close(timeout=0) for node in self.nodes if node.is_running))
         finally:
@@ -289,10 +291,7 @@ class Cluster(Generic[S]):
 
     @property
     def leader(self) -> Node[S]:
-        """The leader at this moment.
-
-        While there is none, as after its death, this raises `NoLeader`; `wait_for_leader()` waits.
-        """
+        """The current leader. Raises `NoLeader` if there is none; use `wait_for_leader()` to wait for one."""
         leader = self._leader()
         if leader is None:
             raise NoLeader(
@@ -302,12 +301,12 @@ class Cluster(Generic[S]):
 
     @property
     def followers(self) -> list[Node[S]]:
-        """The running nodes beside the leader."""
+        """The running nodes other than the leader."""
         leader = self.leader
         return [node for node in self.nodes if node.is_running and node is not leader]
 
     async def wait_for_leader(self, *, timeout: float = PATIENCE) -> Node[S]:
-        """Returns the leader, once a majority has one."""
+        """Waits until a majority has a leader, and returns it."""
         deadline = time.monotonic() + timeout
         while (leader := self._leader()) is None:
             able = self._majority()
@@ -323,17 +322,16 @@ class Cluster(Generic[S]):
     # ---- calls -------------------------------------------------------------------------------------------------------------------------
 
     async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or a query of a `Replicated` class, through the leader.
+        """Calls a command or query of a `Replicated` class on the leader.
 
-        A command that was certainly not done is sent again, and so is every query. A command whose
-        outcome is unknown raises, as it does in a program.
+        Queries are retried, and so are commands that certainly had no effect. A command with an unknown outcome
+        raises, as it would in your application.
         """
         looks = isinstance(method, Query)
         return await self._through(lambda raft, left: raft.within(left).call(method, *args, **kwargs), looks)
 
     def at(self, *path: object) -> At:
-        """Names a part for calls through the leader, as `Raft.at` does:
-        `await cluster.at("queues", "mail").call(Queue.put, "a letter")`."""
+        """Selects a part for calls on the leader, like `Raft.at`."""
 
         def within(timeout: Timeout, session: bool) -> Within[Any]:
             async def call(method: Method[Any, Any, R], args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
@@ -348,7 +346,7 @@ class Cluster(Generic[S]):
         return At(within)
 
     async def propose(self, command: bytes) -> bytes:
-        """Proposes a command to a store of bytes; returns what its `apply` returned."""
+        """Proposes a command to a byte-level store, and returns the result of `apply`."""
         return await self._through(lambda raft, left: raft.propose(command, timeout=left), False)
 
     async def read(self, look: Callable[[S], T]) -> T:
@@ -376,9 +374,9 @@ class Cluster(Generic[S]):
 
     @contextlib.contextmanager
     def partition(self, *groups: Sequence[int | Node[S]]) -> Iterator[None]:
-        """Cuts the links between groups of nodes: `with cluster.partition([1], [2, 3]):`
+        """Simulates a network partition between groups of nodes: `with cluster.partition([1], [2, 3]):`.
 
-        Nodes that are not named are one more group. Clients still reach all nodes.
+        Any nodes that you do not list form one more group. Clients can still reach every node.
         """
         if self._settings.get("tls") is not None:
             raise InvalidArgument(
@@ -402,8 +400,10 @@ class Cluster(Generic[S]):
     # ---- states ------------------------------------------------------------------------------------------------------------------------
 
     async def settle(self) -> None:
-        """Waits until every running node has applied all that was committed, so that each `store`
-        can be looked at. Nodes that are cut off from the leader are left out."""
+        """Waits until every running node has applied all committed commands, so that you can inspect each `store`.
+
+        Nodes that are cut off from the leader are skipped.
+        """
         await self._settled()
 
     async def _settled(self) -> list[Node[S]]:
@@ -428,10 +428,10 @@ class Cluster(Generic[S]):
                 )
 
     def states_equal(self) -> Comparison:
-        """Compares the states of all running nodes: `assert await cluster.states_equal()`
+        """Compares the states of all running nodes: `assert await cluster.states_equal()`.
 
-        Awaited, it waits until each node has applied all that was committed. Otherwise it looks at
-        once, as after `restart_all()`, which has waited already.
+        If you await the result, it first waits until each node has applied all committed commands. Without `await`
+        it compares immediately, which is enough after `restart_all()`.
         """
         return Comparison(self._comparable, self._compared)
 

@@ -18,8 +18,7 @@ _left: list[int] = []
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns ports on which nobody listens, and that no other caller is given. They may be
-    listened on at any later time."""
+    """Returns `count` unused ports. No other caller gets the same ones, so you can bind them at any later time."""
     found: list[int] = []
     while len(found) < count:
         if not _left:

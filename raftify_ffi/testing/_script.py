@@ -17,7 +17,7 @@ from .._replicated.replicated import Interface, interface_of, signature_of
 
 
 class Call(Generic[S]):
-    """A call for `check`, made by `call(Accounts.deposit, "ann", amount=5)`."""
+    """A call for `check`. Create one with `call(Accounts.deposit, "ann", amount=5)`."""
 
     def __init__(
         self,
@@ -27,12 +27,12 @@ class Call(Generic[S]):
         path: Path | None = None,
     ) -> None:
         self.method, self.arguments, self.named = method, arguments, named
-        #: The way to the part that is called, if it is one.
+        #: The path to the part that is called, if any.
         self.path = path
 
 
 def call(method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Call[S]:
-    """A command or a query for `check(…, commands=[…])`, typed as `raft.call` is."""
+    """Describes a command or query for `check(…, commands=[…])`. It is type-checked like `raft.call`."""
     return Call(method, args, kwargs)
 
 
@@ -49,7 +49,7 @@ class At:
 
 
 def at(*path: object) -> At:
-    """Names a part, as `raft.at` does: `at("queues", "mail").call(Queue.put, "a letter")`."""
+    """Selects a part for `check`, like `raft.at`: `at("queues", "mail").call(Queue.put, "a letter")`."""
     return At(Path(path))
 
 

@@ -15,7 +15,7 @@ class LeaseLost(RaftError):
         self, message: str = "", *, lease: str | None = None, committed: bool | None = None, **facts: Any
     ) -> None:
         super().__init__(message, committed=committed, **facts)
-        #: Its name, such as `lock/report`. None for a job.
+        #: The name of the lease, such as `lock/report`, or None for a job.
         self.lease = lease
 
 

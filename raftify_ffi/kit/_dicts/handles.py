@@ -1,4 +1,4 @@
-"""Dicts that programs share, for async code."""
+"""Async handles for shared dicts."""
 
 from __future__ import annotations
 
@@ -24,8 +24,10 @@ _PAUSE: Final = 0.01
 
 
 class BeginAgain(RaftError):
-    """The changes of a dict from there on are not kept any more. Read the dict, and go on with
-    `changes(since=contents.version)`."""
+    """The requested changes of a dict are no longer retained.
+
+    Read the dict with `contents()`, and resume with `changes(since=contents.version)`.
+    """
 
 
 class Entry(NamedTuple):
@@ -48,13 +50,13 @@ class Change(NamedTuple):
 
 
 class Contents(dict[str, Any]):
-    """A whole dict at one moment. `changes(since=contents.version)` goes on from there."""
+    """A consistent copy of a whole dict. Follow later changes with `changes(since=contents.version)`."""
 
     version: int
 
 
 class Dict:
-    """A dict whose keys are text, and whose values are what JSON can say, or bytes."""
+    """A replicated key-value map. Keys are strings, and values must be JSON-serializable or bytes."""
 
     def __init__(self, calls: DictCalls, name: str, limit: Timeout) -> None:
         self._calls = calls
@@ -75,9 +77,15 @@ class Dict:
     async def set(self, key: str, value: Any, *, ttl: Span | None = None, if_version: int | None = None) -> int:
         """Sets a key, and returns its new version.
 
-        With `ttl` the key is deleted after so many seconds, unless it is set again. With `if_version` it is
-        set only if it still has that version, or with 0 if it is not there. Otherwise `Refused` is raised,
-        whose code is `changed`.
+        Args:
+            key: The key to set.
+            value: The value. It must be JSON-serializable or bytes.
+            ttl: The time after which the key expires, unless it is set again.
+            if_version: Compare-and-swap: set the key only if it still has this version. 0 means that it must not
+                exist.
+
+        Raises:
+            Refused: The key's version differs from `if_version`. The error's `code` is `changed`.
         """
         if if_version is not None:
             return await self._write({key: value}, {key: if_version}, ttl)
@@ -85,7 +93,7 @@ class Dict:
         return await self._calls.write(self._at, Write(values, {} if ttl is None else {key: time_of("ttl", ttl)}))
 
     async def delete(self, key: str, *, if_version: int | None = None) -> None:
-        """Deletes a key, if it is there. `if_version` is that of `set`."""
+        """Deletes a key if it exists. `if_version` works as in `set`."""
         transaction = Transaction(self)
         transaction.delete(key)
         if if_version is not None:
@@ -93,7 +101,7 @@ class Dict:
         await transaction._write()
 
     async def update(self, values: Mapping[str, Any], *, ttl: Span | None = None) -> int:
-        """Sets several keys in one step, and returns their new version."""
+        """Sets several keys atomically, and returns their new version."""
         return await self._write(values, {}, ttl)
 
     async def _write(
@@ -106,23 +114,26 @@ class Dict:
         return await transaction._write()
 
     async def contents(self) -> Contents:
-        """Returns the whole dict at one moment."""
+        """Returns a consistent copy of the whole dict."""
         state = await self._place.call(Dicts.contents, self.name)
         found = Contents({key: value_of(item.data) for key, item in state.items.items()})
         found.version = state.version
         return found
 
     async def transaction(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Reads and writes several keys as a whole, or not at all, and returns what `work` returns:
+        """Runs `work` as an atomic transaction over several keys, and returns its result.
 
+        Transactions are optimistic: `work` is called again if another client changes a key that it has read. If
+        `work` raises, nothing is written.
+
+        Example:
+            ```python
             async def move(money: Transaction) -> None:
                 money.set("ann", await money.get("ann") - 10)
                 money.set("bob", await money.get("bob") + 10)
 
             await accounts.transaction(move)
-
-        `work` is called again if somebody else has changed meanwhile what it has read. If it raises, nothing
-        is written.
+            ```
         """
         tries = 0
         while True:
@@ -141,9 +152,11 @@ class Dict:
     @overload
     def watch(self, key: str, default: Any = None) -> Values[Any]: ...
     def watch(self, key: str | None = None, default: Any = None) -> Values[Any]:
-        """Returns an async iterator over the values of a key, or over the contents of the dict: the present
-        one, and then another one whenever it has changed. Those that follow each other quickly may be left
-        out, and the last one always comes."""
+        """Returns an async iterator that yields a key's current value, and a new one whenever it changes.
+
+        Without a key, it yields the whole dict. Values that follow each other quickly may be skipped, but the latest
+        always arrives.
+        """
         if key is None:
             return Values(
                 self._place.watch(Dicts.all_data, self.name),
@@ -155,13 +168,16 @@ class Dict:
         )
 
     def changes(self, *, since: int | None = None) -> Changes:
-        """Returns an async iterator over every change, each once: those after the version `since`, or from now
-        on. Raises `BeginAgain` if some of them are not kept any more."""
+        """Returns an async iterator that yields every change exactly once, after version `since` or from now on.
+
+        Raises:
+            BeginAgain: Some of the changes are no longer retained.
+        """
         return Changes(self, since)
 
 
 class Transaction:
-    """What a transaction has read, and what it is going to write."""
+    """The reads and pending writes of one attempt at a `Dict.transaction`."""
 
     def __init__(self, of: Dict) -> None:
         self._of = of
@@ -184,14 +200,14 @@ class Transaction:
         return default if item is None else value_of(item.data)
 
     def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
-        """Sets a key at the end of the transaction, as `Dict.set` does."""
+        """Sets a key when the transaction commits. `ttl` works as in `Dict.set`."""
         self._values[text_of("a key", key)] = written(repr(key), value)
         self._ttls.pop(key, None)
         if ttl is not None:
             self._ttls[key] = time_of("ttl", ttl)
 
     def delete(self, key: str) -> None:
-        """Deletes a key at the end of the transaction."""
+        """Deletes a key when the transaction commits."""
         self._values[key] = None
 
     async def _write(self) -> int:
@@ -219,7 +235,7 @@ class Transaction:
 
 
 class Changes(AsyncIterator[Change]):
-    """Every change of a dict, in order. While no leader is there, it waits."""
+    """Yields every change of a dict, in order. It waits while there is no leader."""
 
     def __init__(self, of: Dict, since: int | None) -> None:
         self._of = of

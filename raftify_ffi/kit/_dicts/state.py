@@ -69,7 +69,7 @@ class Items(Rows[str, str, Item]):
 
 
 class Dicts(Timed):
-    """Dicts by their names. A dict without keys is not there."""
+    """The state machine behind `Dict`. Empty dicts are not stored."""
 
     #: The queries whose changes the commands name.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("data", "all_data", "newest"))

@@ -1,4 +1,4 @@
-"""What a program has for a while: locks, semaphores, elections, groups and barriers, for async code."""
+"""Async handles for locks, semaphores, elections, groups and barriers."""
 
 from __future__ import annotations
 
@@ -77,10 +77,9 @@ async def claimants(leases: Place, name: str) -> list[Claimant]:
 
 
 class Lease:
-    """Something that a program has while the body of an `async with` runs. The value is its token.
+    """A lock or semaphore, held while an `async with` block runs. The block gets the fencing token.
 
-    If it is lost, the body is cancelled, and `LeaseLost` is raised. Any number of tasks may use the same
-    object.
+    If the lease is lost, the block is cancelled and `LeaseLost` is raised. Several tasks can use the same object.
     """
 
     def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None, *, is_patient: bool = False) -> None:
@@ -123,13 +122,12 @@ class Lease:
         return places[-1] if places else -1
 
     async def holders(self) -> list[Holder]:
-        """Returns who has it at this moment: the value and the token of each, in the order in which they got
-        it."""
+        """Returns the value and fencing token of each current holder, in order of acquisition."""
         return await bounded(self._keeper.leases, self._terms.limit).call(Leases.holders, self._terms.name)
 
 
 class ReadWriteLock:
-    """A lock that any number of readers have at once, or one writer alone."""
+    """A lock that admits any number of readers, or one writer."""
 
     def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None) -> None:
         self._keeper = keeper
@@ -137,20 +135,22 @@ class ReadWriteLock:
         self._timeout = timeout
 
     def read(self) -> Lease:
-        """Returns the read lock, for `async with`. A task that holds it can take it again."""
+        """Returns the read lock, for `async with`. It is reentrant."""
         return Lease(self._keeper, replace(self._terms, room=ANY, is_reentrant=True), self._timeout)
 
     def write(self) -> Lease:
-        """Returns the lock of a writer, for `async with`. Readers who come later wait for it."""
+        """Returns the write lock, for `async with`. Readers that arrive after a writer wait for it."""
         return Lease(self._keeper, self._terms, self._timeout)
 
 
 class Election(Lease):
-    """An office that one program has at a time: `async with shared.election("mailer") as term:`."""
+    """A leader election: at most one candidate leads at a time. Use `run`, or `async with election as term:`."""
 
     async def run(self, work: Callable[[int], Awaitable[T]]) -> T:
-        """Calls `work(term)` when this program is elected, and again at its next term if the office was lost
-        meanwhile. Returns what `work` returns."""
+        """Calls `work(term)` once this process is elected, and returns its result.
+
+        If leadership is lost, `work` is cancelled, and called again in this process's next term.
+        """
         was_elected = False
         while True:
             try:
@@ -166,18 +166,18 @@ class Election(Lease):
         return Election(self._keeper, replace(self._terms, limit=DEFAULT), self._timeout, is_patient=was_elected)
 
     async def leader(self) -> str | None:
-        """Returns the value of the program that is elected, or None."""
+        """Returns the current leader's value, or None if there is no leader."""
         return await bounded(self._keeper.leases, self._terms.limit).call(Leases.leader, self._terms.name)
 
     def watch(self) -> Watch[str | None]:
-        """Returns an async iterator over the same: the present one, and then each change."""
+        """Returns an async iterator that yields the result of `leader()`, and then each change."""
         return self._keeper.leases.watch(Leases.leader, self._terms.name)
 
 
 class Group:
-    """Those who are here: `async with shared.group("web", "10.0.0.5:8000"):`.
+    """Tracks which processes are alive: `async with shared.group("web", "10.0.0.5:8000"):`.
 
-    The body goes on if the cluster is away. Who was taken for gone joins again by itself.
+    The block keeps running while the cluster is unavailable. A member whose lease has expired rejoins automatically.
     """
 
     def __init__(self, keeper: Keeper, terms: Terms) -> None:
@@ -209,24 +209,27 @@ class Group:
             log_failure(error)  # the node or the client has ended
 
     async def members(self) -> list[str]:
-        """Returns the values of those who are here, in the order in which they came."""
+        """Returns the values of the current members, in the order in which they joined."""
         return await bounded(self._keeper.leases, self._terms.limit).call(Leases.members, self._terms.name)
 
     def watch(self) -> Watch[list[str]]:
-        """Returns an async iterator over the same: the present ones, and then each change."""
+        """Returns an async iterator that yields the current members, and then each change."""
         return self._keeper.leases.watch(Leases.members, self._terms.name)
 
 
 class Barrier:
-    """A place where programs wait until there are enough of them."""
+    """Blocks callers until a given number of them are waiting."""
 
     def __init__(self, keeper: Keeper, terms: Terms) -> None:
         self._keeper = keeper
         self._terms = terms
 
     async def wait(self, *, timeout: float | None = None) -> int:
-        """Returns when all are here. The number is the same for all that went on together. Raises
-        `NotAcquired` after `timeout` seconds; the others then wait for one more."""
+        """Waits for the other parties. Returns a number that is the same for all callers that pass together.
+
+        Raises:
+            NotAcquired: `timeout` seconds have passed. This caller no longer counts, so the others need one more.
+        """
         claimed = await self._keeper.claim(self._terms, seconds(timeout, None))
         await self._keeper.release(claimed)
         return claimed.token

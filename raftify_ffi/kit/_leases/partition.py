@@ -1,4 +1,4 @@
-"""Items that programs divide among themselves, for async code."""
+"""The async handle that distributes items among processes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _SHOWN: Final = 100
 
 
 class Partition:
-    """Items that are divided among the programs that are here, such as shards or customers."""
+    """Distributes items, such as shards or customers, among the running processes."""
 
     def __init__(self, keeper: Keeper, terms: Terms, items: Iterable[str]) -> None:
         name = terms.name.partition("/")[2]
@@ -36,11 +36,11 @@ class Partition:
         self._items = sorted({text_of(f"partition({name!r})", item) for item in items})
 
     async def run(self, work: Work) -> None:
-        """Calls `await work(item, token)` for each item that falls to this program, again and again until this
-        call is cancelled. Raises what `work` raises.
+        """Calls `await work(item, token)` repeatedly for each item assigned to this process, until cancelled.
 
-        When programs come or go, the items are divided anew, and `work` is cancelled for those that pass on.
-        Each item has a lock, so the next program begins when this one has ended.
+        When processes join or leave, the items are rebalanced, and `work` is cancelled for those that move. Each
+        item has a lock, so the new owner starts only after the old one has stopped. An exception from `work` ends
+        the call and propagates.
         """
         me = f"{self._terms.value} {secrets.token_hex(12)}"
         group = Group(self._keeper, replace(self._terms, room=ANY, value=me))

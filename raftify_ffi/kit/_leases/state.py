@@ -85,7 +85,10 @@ class Rooms(Rows[str, int, int]):
 
 
 class Leases(Timed):
-    """Names that somebody has for a while. An owner is a name of its own, made anew for each claim."""
+    """The state machine behind locks, semaphores, elections, groups and barriers.
+
+    A lease's name includes its kind, as in `lock/report`. Each attempt to acquire one has a new, unique owner id.
+    """
 
     #: The queries whose changes the commands name.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("token", "head", "holders", "leader", "members"))
@@ -222,7 +225,7 @@ class Leases(Timed):
 
     @query
     def holders(self, name: str) -> list[Holder]:
-        """Returns those who hold the name, in the order in which they came."""
+        """Returns the holders of a lease, in order of arrival."""
         claims = (self.claims[owner] for owner in self.holding.keys(name))
         return [Holder(claim.value, claim.token) for claim in claims]
 
@@ -245,15 +248,15 @@ class Leases(Timed):
 
     @query
     def leader(self, name: str) -> str | None:
-        """Returns the value of the first one who holds the name, or None."""
+        """Returns the value of the lease's first holder, or None."""
         return next(iter(self.members(name)), None)
 
     @query
     def members(self, name: str) -> list[str]:
-        """Returns the values of those who hold the name."""
+        """Returns the values of the lease's holders."""
         return [holder.value for holder in self.holders(name)]
 
     @query
     def has(self, name: str, token: int) -> bool:
-        """Returns whether this token is that of somebody who holds the name."""
+        """Returns whether a current holder of the lease has this fencing token."""
         return any(self.claims[owner].token == token for owner in self.holding.keys(name))

@@ -1,4 +1,4 @@
-"""Queues of jobs, for async code."""
+"""Async handles for job queues."""
 
 from __future__ import annotations
 
@@ -42,17 +42,28 @@ class Event(Protocol):
 
 
 class Letter(NamedTuple):
-    """A dead letter: a job that no worker takes any more."""
+    """A dead letter: a job that has used up its attempts, and is no longer given to workers."""
 
     number: int
     value: Any
-    #: How often it was taken, and why the last worker has not finished it.
+    #: How many times the job was taken.
     attempts: int
+    #: Why the last attempt failed.
     reason: str
 
 
 class Queue:
-    """A queue of jobs. Each is done at least once, and by one worker at a time."""
+    """A job queue with at-least-once delivery. One worker at a time has each job.
+
+    A job may run twice, so make your handler idempotent, or check the job's fencing token.
+
+    Example:
+        ```python
+        mail = shared.queue("mail")
+        await mail.put({"to": "ann"})
+        await mail.work(send)
+        ```
+    """
 
     def __init__(self, calls: QueueCalls, name: str, limit: Timeout) -> None:
         self._calls = calls
@@ -61,20 +72,29 @@ class Queue:
         self.name = text_of("queue()", name)
 
     async def put(self, value: Any, *, priority: int = 0, delay: Span = 0.0, attempts: int = 5) -> int:
-        """Puts a job into the queue, and returns its number. The value is what JSON can say, or bytes.
+        """Adds a job to the queue, and returns its number.
 
-        Jobs of a higher priority come first. With a `delay` no worker gets the job earlier. After so many
-        `attempts` that failed it becomes a dead letter.
+        Args:
+            value: The job's payload. It must be JSON-serializable or bytes.
+            priority: Jobs with a higher priority are taken first.
+            delay: The minimum time before a worker gets the job.
+            attempts: How many times the job may fail before it becomes a dead letter.
         """
         data = written("put()", value)
         job = New(data, priority, time_of("delay", delay, may_be_0=True), attempts)
         return await self._calls.put(self.name, job, self._limit)
 
     async def take(self, *, lease: Span = LEASE, timeout: float | None = None) -> Job:
-        """Waits for a job and takes it. Workers are served in the order in which they came.
+        """Waits for a job and takes it. Workers are served in the order in which they arrived.
 
-        The job is leased for `lease` seconds, and `async with job:` renews the lease. After `timeout` seconds
-        without a job it raises `QueueEmpty`, or `NoLeader` if the cluster does not answer. With 0 it does not wait.
+        Args:
+            lease: How long this worker has the job, also known as the visibility timeout. `async with job:` renews
+                it.
+            timeout: How many seconds to wait for a job. 0 does not wait.
+
+        Raises:
+            QueueEmpty: No job arrived within `timeout`.
+            NoLeader: The cluster did not reply within `timeout`.
         """
         worker, length, limit = secrets.token_hex(12), lease_of(lease), seconds(timeout, None)
         waits, scope = limit != 0, CancelScope()
@@ -159,12 +179,16 @@ class Queue:
     async def work(
         self, do: Callable[[Any], Awaitable[object]], *, lease: Span = LEASE, until: Event | None = None
     ) -> None:
-        """Does one job after the other with `await do(value)`, until this call is cancelled. Once `until` is set,
-        it ends the job that it does, and returns.
+        """Processes jobs one at a time, until the call is cancelled or `until` is set.
 
-        Each lease is renewed meanwhile. A job for which `do` raises is tried again later, as `Job.fail`
-        says. If a lease is lost, `do` is cancelled. Run this several times at once to do several jobs at
-        once.
+        Each job's lease is renewed while it runs. For concurrency, run this in several tasks.
+
+        Args:
+            do: The handler, called as `await do(value)`. If it raises, the job is retried with backoff, as in
+                `Job.fail`. If the lease is lost, the handler is cancelled.
+            lease: The length of each job's lease, as in `take`.
+            until: An `asyncio.Event` or `threading.Event`. Once it is set, the worker finishes its current job and
+                returns.
         """
         while not has_ended(until) and (job := await self._next(lease, until)) is not None:
             try:
@@ -176,22 +200,24 @@ class Queue:
                 warn(job, error)
 
     async def counts(self) -> Counts:
-        """Returns how many jobs are `waiting`, `delayed`, `taken` and `dead`, and how many `workers` there
-        are. Raises `Refused` for a queue that was never used."""
+        """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.
+
+        Raises:
+            Refused: The queue has never been used.
+        """
         return await self._place.call(Queues.counts, self.name)
 
     async def dead_letters(self) -> list[Letter]:
-        """Returns the jobs that no worker takes any more, the first 1,000 of them."""
+        """Returns the first 1,000 dead letters."""
         found = await self._place.call(Queues.dead_letters, self.name)
         return [Letter(one.number, value_of(one.data), one.taken, one.reason) for one in found]
 
     async def revive(self, number: int) -> bool:
-        """Lets workers take a dead letter again, as if it were new. Returns False if there is none with this
-        number."""
+        """Returns a dead letter to the queue as if it were new. Returns False if no dead letter has this number."""
         return await self._place.call(Queues.revive, self.name, number)
 
     async def remove(self, number: int) -> bool:
-        """Deletes a job, also if a worker has it. Returns False if there is none with this number."""
+        """Deletes a job, even if a worker has it. Returns False if no job has this number."""
         return await self._place.call(Queues.remove, self.name, number)
 
     async def delete(self) -> None:

@@ -131,7 +131,7 @@ class Busy(Rows[str, str, int]):
 
 
 class Queues(Timers):
-    """Queues by their names. A queue begins with its first job, worker or timer."""
+    """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
 
     #: The queries whose changes the commands name.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head"))
@@ -158,7 +158,10 @@ class Queues(Timers):
 
     @command
     def put(self, queue: str, data: bytes, priority: int = 0, delay: Delay = 0.0, attempts: Attempts = 5) -> int:
-        """Puts a job into a queue and returns its number. Jobs of a higher priority come first."""
+        """Adds a job to a queue, and returns its number. `data` is the value encoded as MessagePack.
+
+        Call this from your own command to enqueue a job atomically with its other changes.
+        """
         return self._put(queue, New(data, priority, delay, attempts))
 
     @command

@@ -16,11 +16,10 @@ from .timers import DAY_S, MIN_INTERVAL_S, Timer
 
 
 class Timers:
-    """What is due by the clock. Each timer puts a job into a queue whenever it fires.
+    """Scheduled jobs. Each time a timer fires, it puts a job into a queue.
 
-    The value of the job is the name of the timer, unless another one is given. Setting a timer in the same
-    way again changes nothing, so every program may do that when it starts. The calls return whether they
-    have changed something. `priority` and `attempts` are those of `Queue.put`.
+    The job's value defaults to the timer's name. `priority` and `attempts` work as in `Queue.put`. Setting a timer
+    is idempotent, so every process can do it at startup. Each call returns whether it changed anything.
     """
 
     def __init__(self, place: Place) -> None:
@@ -58,7 +57,7 @@ class Timers:
     async def cron(
         self, name: str, text: str, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
     ) -> bool:
-        """Fires at the times of cron, in UTC: `"30 3 * * mon"` is each Monday at 3:30."""
+        """Fires on a cron schedule, in UTC: `"30 3 * * mon"` is every Monday at 03:30."""
         return await self._place.call(Queues.cron, name, times_of(text), queue, _data(name, value), priority, attempts)
 
     async def cancel(self, name: str) -> bool:
@@ -66,7 +65,7 @@ class Timers:
         return await self._place.call(Queues.cancel_timer, name)
 
     async def all(self) -> dict[str, str]:
-        """Returns the timers that will fire, by name, each with a text that says when and where."""
+        """Returns the pending timers by name, each with a description of its schedule and queue."""
         timers = await self._place.call(Queues.all_timers)
         return {name: _shown(timer) for name, timer in timers.items() if timer.seconds or timer.times or not timer.job}
 

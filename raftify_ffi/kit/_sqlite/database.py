@@ -30,10 +30,10 @@ _WATCHED: Final = 30.0
 
 
 class Database:
-    """The database of a cluster. `SqliteStore.on(raft)` and `SqliteStore.on(client)` return it.
+    """An async handle to a cluster's database. Get one from `SqliteStore.on(raft)` or `SqliteStore.on(client)`.
 
-    Wrong SQL, a violated constraint and what differs between nodes raise `Refused`. Its `code` is the name of
-    the exception that `sqlite3` has for it, such as `sqlite3.IntegrityError`. Nothing was changed then.
+    Invalid SQL, a constraint violation or a non-deterministic statement raises `Refused`, and changes nothing. The
+    error's `code` names the matching `sqlite3` exception, such as `sqlite3.IntegrityError`.
     """
 
     def __init__(self, cluster: Raft[Any] | RaftServiceClient) -> None:
@@ -41,8 +41,10 @@ class Database:
         self._calls = calls_of(cluster)
 
     async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement on every node, in a transaction of its own. Returns the rows that it returns, and
-        how many it has changed. It is applied once, although it is sent again if the leader is lost."""
+        """Runs a statement on every node, in its own transaction. Returns its rows and its `rowcount`.
+
+        If the leader is lost, the statement is retried, and still applied at most once.
+        """
         data = write_statement(sql, parameters)
         (rows,) = await self._calls.run(self._cluster, (sql,), data, timeout)
         return rows
@@ -53,23 +55,25 @@ class Database:
         return found
 
     async def transaction(self, statements: Iterable[Statement], *, timeout: Timeout = DEFAULT) -> list[Rows]:
-        """Runs several statements in one transaction: all of them, or none if one fails. Each is SQL, or a
-        tuple of SQL and parameters. Returns what each of them returned."""
+        """Runs several statements in one transaction, and returns the result of each.
+
+        Each statement is a SQL string, or a tuple of SQL and parameters. If one fails, all are rolled back.
+        """
         taken = [_with_parameters(one) for one in _listed(statements)]
         return list(await self._calls.run(self._cluster, [sql for sql, _ in taken], write_command(taken), timeout))
 
     async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
-        """Runs the statements of an SQL script, such as the file of a schema, as `transaction` does."""
+        """Runs a SQL script, such as a schema file, in one transaction."""
         return await self.transaction(statements_of(script), timeout=timeout)
 
     async def query(
         self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
     ) -> Rows:
-        """Returns the rows of a statement that changes nothing.
+        """Runs a read-only statement, and returns its rows.
 
-        They have everything that was acknowledged before on any node. With `level="stale"` they are what one
-        node has at this moment, without a question to the others: on a node its own state, on a client that of a
-        member that hears a leader.
+        By default the read is linearizable: it reflects every write that any node acknowledged before the call. With
+        `level="stale"`, one node replies without contacting the others, so the rows may be out of date. A node then
+        reads its own state, and a client asks a member that is in contact with a leader.
         """
         limit = seconds(timeout, default_timeout(self._cluster))
         asked = write_query(sql, parameters, limit)
@@ -100,8 +104,10 @@ class Database:
         return await node.bridge.at_home(ask(), limit)
 
     def watch(self, sql: str, parameters: Parameters = ()) -> AsyncIterator[Rows]:
-        """Returns an async iterator over the rows of a query: the present ones, and then others whenever they
-        have changed, as `Raft.watch` does: `async for rows in db.watch("SELECT …"):`."""
+        """Returns an async iterator that yields a query's current rows, and new ones whenever they change.
+
+        It behaves like `Raft.watch`: `async for rows in db.watch("SELECT …"):`.
+        """
         return self._cluster._watch(RowsOf(write_query(sql, parameters, _WATCHED)))
 
 
@@ -128,8 +134,7 @@ def _with_parameters(statement: Statement) -> tuple[str, list[Parameters]]:
 
 
 class BlockingDatabase:
-    """The same calls for programs without an event loop. `SqliteStore.on(client)` returns it for a client of
-    `connect_blocking`."""
+    """The synchronous version of `Database`. `SqliteStore.on(client)` returns it for a `BlockingClient`."""
 
     def __init__(self, client: BlockingClient) -> None:
         self._client = client
@@ -138,7 +143,7 @@ class BlockingDatabase:
         return self._client._run(what, lambda client: work(Database(client)))
 
     def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement on every node, in a transaction of its own."""
+        """Runs a statement on every node, in its own transaction."""
         return self._run("execute()", lambda db: db.execute(sql, parameters, timeout=timeout))  # type: ignore[no-any-return]
 
     def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
@@ -147,22 +152,21 @@ class BlockingDatabase:
         return self._run("executemany()", lambda db: db.executemany(sql, taken, timeout=timeout))  # type: ignore[no-any-return]
 
     def transaction(self, statements: Iterable[Statement], *, timeout: Timeout = DEFAULT) -> list[Rows]:
-        """Runs several statements in one transaction: all of them, or none if one fails."""
+        """Runs several statements in one transaction. If one fails, all are rolled back."""
         taken = list(_listed(statements))
         return self._run("transaction()", lambda db: db.transaction(taken, timeout=timeout))  # type: ignore[no-any-return]
 
     def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
-        """Runs the statements of an SQL script, as `transaction` does."""
+        """Runs a SQL script, such as a schema file, in one transaction."""
         return self._run("executescript()", lambda db: db.executescript(script, timeout=timeout))  # type: ignore[no-any-return]
 
     def query(
         self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
     ) -> Rows:
-        """Returns the rows of a statement that changes nothing."""
+        """Runs a read-only statement, and returns its rows."""
         return self._run("query()", lambda db: db.query(sql, parameters, level=level, timeout=timeout))  # type: ignore[no-any-return]
 
     def watch(self, sql: str, parameters: Parameters = ()) -> Iterator[Rows]:
-        """Returns an iterator over the rows of a query: the present ones, and then others whenever they have
-        changed."""
+        """Returns an iterator that yields a query's current rows, and new ones whenever they change."""
         question = RowsOf(write_query(sql, parameters, _WATCHED))
         return BlockingWatch(self._client._run, lambda client: client._watch(question))

@@ -34,17 +34,23 @@ _FIRST: Final = 2
 
 
 class SqliteStore:
-    """An SQLite database that is the same on every node of a cluster.
+    """A replicated SQLite database, for use as a node's store.
 
+    Each node has its own copy of the file. Other processes can read it at any time, but only the node may write to
+    it. All nodes need the same version of SQLite.
+
+    Args:
+        path: This node's database file.
+        versions: For upgrading SQLite: every version that has applied the cluster's commands, oldest first, followed
+            by the new one, as in `["3.40.1", "3.46.1"]`. The new version is activated once every member has it.
+
+    Example:
+        ```python
         async with Raft.build(1, "127.0.0.1:7001", SqliteStore("data.db")) as raft:
             db = SqliteStore.on(raft)
+            await db.execute("CREATE TABLE IF NOT EXISTS stock (item TEXT, count INTEGER)")
             await db.execute("INSERT INTO stock VALUES (?, ?)", ["chair", 4])
-
-    Each node has a file of its own. Other programs may read it at any time; only the node writes to it.
-
-    All nodes need the same version of SQLite. To change it, name the versions in which the cluster's commands
-    were applied, the oldest first and the new one last: `versions=["3.40.1", "3.46.1"]`. The new one comes
-    into force once every member has it.
+        ```
     """
 
     def __init__(self, path: str | os.PathLike[str], *, versions: Sequence[str] | None = None) -> None:
@@ -84,8 +90,7 @@ class SqliteStore:
     def on(cluster: BlockingClient) -> BlockingDatabase: ...
     @staticmethod
     def on(cluster: Any) -> Any:
-        """Returns the database of a cluster, whose nodes have an `SqliteStore`, on a running node or a
-        client."""
+        """Returns a handle to the cluster's database, given a running node or a client."""
         if isinstance(cluster, BlockingClient):
             return BlockingDatabase(cluster)
         if isinstance(cluster, Raft) and not isinstance(cluster.store, SqliteStore):
@@ -96,12 +101,14 @@ class SqliteStore:
 
     @staticmethod
     def decode(command: bytes) -> list[list[Any]]:
-        """Returns the statements of a command in a log, each as its SQL and then the parameters of each time
-        that it runs. `raftify_cli debug persisted --decode raftify_ffi.kit:SqliteStore` shows them."""
+        """Decodes a logged command into its statements: the SQL of each, followed by the parameters of each run.
+
+        `raftify_cli debug persisted --decode raftify_ffi.kit:SqliteStore` uses this.
+        """
         return read_command(command)
 
     def query(self, data: bytes) -> bytes | Awaitable[bytes]:
-        """Answers a query as `Database` writes it, with what this node has now."""
+        """Answers a query encoded by `Database`, from this node's current state."""
         if self._opened is None:
             raise Closed(f"{self!r} is not open: its node does not run")
         return self._opened.answer(data)
