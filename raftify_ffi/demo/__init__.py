@@ -1,16 +1,18 @@
-"""`raftify_cli demo`: a cluster of real processes on this machine, and a page that shows it while
-its nodes are killed, paused, cut off and replaced.
+"""`raftify_cli demo`: runs a cluster of local processes, and a web page where you can kill, pause,
+isolate and replace its nodes.
 
-It is a program like any other that uses this package. Copy what you need:
+The demo is an ordinary application of this package, so you can copy from it:
 
-- `_node.py`: the state machine, and the program of one node.
-- `_writer.py`: a client that writes all the time.
-- `_process.py`: a node as the program sees it that has started it. `_cluster.py`: all of them, and what
-  can be done to them. `_chaos.py` does that at random.
-- `_web.py`: the page's web server. `_view.py`: what it tells the page.
+- `_node.py`: the state machine, and the entry point of a node process.
+- `_writer.py`: a client that writes continuously.
+- `_process.py`: starts, stops and monitors one node process.
+- `_cluster.py`: tracks all nodes and implements the page's buttons.
+- `_chaos.py`: injects random faults.
+- `_web.py`: the web server.
+- `_view.py`: builds the JSON frames that the page renders.
 - `page.html`, `page.css`, `page.js`, `drawings.js`: the page.
 
-Its names are no interface: they change with the demo.
+Nothing here is public API. Names can change in any release.
 """
 
 from __future__ import annotations

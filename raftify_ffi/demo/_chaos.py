@@ -1,4 +1,4 @@
-"""The chaos switch: it breaks a node every few seconds, and mends it again."""
+"""The "Random faults" switch: injects or repairs a fault every few seconds."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Final
 from ._cluster import Cluster
 from ._process import NodeProcess
 
-#: The seconds between two steps: the least and the most.
+#: The minimum and maximum delay between steps, in seconds.
 PAUSE: Final = (2.0, 4.0)
 
 
 class Chaos:
-    """Kills, pauses and cuts off nodes at random. A majority always stays whole."""
+    """Kills, pauses and isolates nodes at random, but always leaves a majority available."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -22,14 +22,14 @@ class Chaos:
         self.is_on = False
 
     def switch(self, on: bool) -> None:
-        self._cluster.tell("chaos begins" if on else "chaos ends")
+        self._cluster.tell("random faults are on" if on else "random faults are off")
         self.is_on = on
         if not on:
             for node in self._cluster.nodes:
                 self._mend(node)
 
     def look(self) -> None:
-        """Does the next step when its time has come. The program calls this all the time."""
+        """Injects or repairs one fault if a step is due. The main loop polls this method."""
         cluster = self._cluster
         if not self.is_on or time.monotonic() < self._next or any(node.state == "starting" for node in cluster.nodes):
             return
@@ -37,7 +37,7 @@ class Chaos:
         whole = [node for node in cluster.nodes if cluster.is_whole(node)]
         broken = [node for node in cluster.nodes if node not in whole]
         if whole and len(broken) < (len(cluster.nodes) - 1) // 2:
-            # Every other time it is the leader, which is the most interesting.
+            # Pick the leader at least half of the time, because that triggers an election.
             node = random.choice([random.choice(whole), cluster.leader or whole[0]])
             random.choice([cluster.kill, cluster.pause, cluster.cut])(node)
         elif broken:

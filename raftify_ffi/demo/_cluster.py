@@ -1,4 +1,4 @@
-"""All nodes of the demo, and what can be done to them."""
+"""Tracks the demo's nodes and implements the page's buttons."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from ._process import NodeProcess
 
 FOUNDERS: Final = (1, 2, 3)
 MOST_NODES: Final = 7
-#: The seconds that a change of the members or of the leader may take.
+#: The timeout for a membership change or a leadership transfer, in seconds.
 PATIENCE: Final = 30.0
 
 
 class CannotDo(Exception):
-    """A button asks for something that is not possible now. The text says why."""
+    """The requested action is not possible right now. The message gives the reason."""
 
 
 class Told(NamedTuple):
-    """Something that has happened, and the time of day."""
+    """An entry in the event list, with its time of day."""
 
     clock: str
     text: str
 
 
 class Reign(NamedTuple):
-    """A change of the leader. `leader` is 0 from the moment when there was none."""
+    """A leader change. `leader` is 0 if a period without a leader starts at `time`."""
 
     time: float
     leader: int
@@ -43,33 +43,33 @@ class Reign(NamedTuple):
 
 
 class Cluster:
-    """The nodes, in the order in which they are shown.
+    """The node processes, in display order.
 
-    Their members are those that the cluster names: a member that is added on the command line gets a
-    process too, and one that is removed loses it.
+    The list follows the Raft membership. If you add a member with the CLI, the demo starts a process for
+    it. If you remove a member, the demo kills its process and deletes its data.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        # The nodes dial each other through relays, so that their links can be cut.
+        # The nodes connect through proxies, so that the demo can simulate a network partition.
         ports = dict(zip(FOUNDERS, free_ports(len(FOUNDERS))))
         self._links = Links(ports)
         addrs = dict(self._links.addrs)
         founders = [f"{node_id}={addr}" for node_id, addr in addrs.items()]
-        #: Several threads look at this list, so it is never changed, but replaced by another one.
+        #: Several threads read this list. Replace it instead of mutating it.
         self.nodes = [
             NodeProcess(node_id, addrs[node_id], port, directory, founders) for node_id, port in ports.items()
         ]
-        #: The node that is added next. Its address is known before it is a member.
+        #: The next node to add. It is created early so that the page can show its address in commands.
         self.spare = self._new(len(addrs) + 1)
         self.client = connect_blocking(*addrs.values())
         self.news: list[Told] = []
         self.reigns: deque[Reign] = deque([Reign(time.monotonic(), 0, 0, 0)], maxlen=50)
-        #: The nodes whose end was told.
+        #: The nodes whose exit is already in the event list.
         self._ended: set[int] = set()
-        #: The nodes whose links are cut, each with what makes them whole again.
+        #: The isolated nodes. Closing a node's stack reconnects it.
         self._cuts: dict[int, ExitStack] = {}
-        #: The commit index at which each node was seen to be a member.
+        #: The commit index at which each node was first seen as a member.
         self._member_since = dict.fromkeys(FOUNDERS, 0)
 
     def _new(self, node_id: int) -> NodeProcess:
@@ -77,12 +77,12 @@ class Cluster:
         return NodeProcess(node_id, self._links.add(node_id, port), port, self._directory, [])
 
     def start(self) -> None:
-        self.tell("three nodes start")
+        self.tell("starting three nodes")
         for node in self.nodes:
             node.start()
 
     def close(self) -> None:
-        """Ends all processes."""
+        """Kills all node processes, and closes the client and the proxies."""
         for node in [*self.nodes, self.spare]:
             node.kill()
         self.client.close()
@@ -91,7 +91,7 @@ class Cluster:
     def tell(self, text: str) -> None:
         self.news.append(Told(time.strftime("%H:%M:%S"), text))
 
-    # ---- who is there ------------------------------------------------------------------------------------------------------------------
+    # ---- monitoring --------------------------------------------------------------------------------------------------------------------
 
     def __getitem__(self, node_id: str) -> NodeProcess:
         for node in self.nodes:
@@ -107,12 +107,11 @@ class Cluster:
 
     @property
     def leader(self) -> NodeProcess | None:
-        """The node that leads in the highest term. One that was cut off may believe for a moment that it
-        still leads."""
+        """The leader with the highest term. An isolated node can briefly still report itself as the leader."""
         return max((node for node in self.nodes if node.leads), key=lambda node: int(node.status["term"]), default=None)
 
     def look(self) -> None:
-        """Notes what has changed, whoever has done it. The program calls this all the time."""
+        """Polls for exits, leader changes and membership changes, including those caused outside the demo."""
         self._note_ends()
         self._note_leader()
         self._follow_members()
@@ -121,7 +120,7 @@ class Cluster:
         ended = {node.id: node for node in self.nodes if node.state == "ended"}
         for node_id in ended.keys() - self._ended:
             reason = ended[node_id].reason()
-            self.tell(f"node {node_id} {'is killed' if reason == 'SIGKILL' else f'has ended: {reason}'}")
+            self.tell(f"node {node_id} {'was killed' if reason == 'SIGKILL' else f'exited: {reason}'}")
         self._ended = set(ended)
 
     def _note_leader(self) -> None:
@@ -133,7 +132,7 @@ class Cluster:
         term = int(leader.status["term"])
         if (leader.id, term) != (last.leader, last.term):
             self.reigns.append(Reign(time.monotonic(), leader.id, term, leader.first_of_term))
-            self.tell(f"node {leader.id} leads in term {term}")
+            self.tell(f"node {leader.id} became the leader in term {term}")
 
     def _follow_members(self) -> None:
         newest = max(
@@ -142,7 +141,7 @@ class Cluster:
         if newest is None or not newest["voters"]:
             return
         members = {*newest["voters"], *newest["learners"]}
-        # Another node may report later what it has applied earlier, when a new member was none yet.
+        # A report can be stale and predate a new member. That must not count as a removal.
         applied = newest["applied_index"]
         gone = [node for node in self.nodes if node.id not in members and applied > self._member_since[node.id]]
         nodes = list(self.nodes)
@@ -150,70 +149,70 @@ class Cluster:
             joins, self.spare = self.spare, self._new(self.spare.id + 1)
             self._member_since[joins.id] = newest["commit_index"]
             joins.start()
-            self.tell(f"node {joins.id} joins")
-            # It is shown in the place of the one that it replaces.
+            self.tell(f"node {joins.id} is joining")
+            # Show a replacement in the position of the node that it replaces.
             nodes.insert(nodes.index(gone[0]) if gone else len(nodes), joins)
         for node in gone:
             nodes.remove(node)
-            self.tell(f"node {node.id} is removed")
+            self.tell(f"node {node.id} was removed")
         self.nodes = nodes
         for node in gone:
             node.wipe()
             self.mend(node)
 
-    # ---- what can be done --------------------------------------------------------------------------------------------------------------
+    # ---- actions -----------------------------------------------------------------------------------------------------------------------
 
     def kill(self, node: NodeProcess) -> None:
         node.kill()
 
     def start_again(self, node: NodeProcess) -> None:
-        self.tell(f"node {node.id} starts again")
+        self.tell(f"node {node.id} is restarting")
         node.start()
 
     def pause(self, node: NodeProcess) -> None:
-        self.tell(f"node {node.id} is paused")
+        self.tell(f"node {node.id} was paused")
         node.pause()
 
     def resume(self, node: NodeProcess) -> None:
-        self.tell(f"node {node.id} goes on")
+        self.tell(f"node {node.id} was resumed")
         node.resume()
 
     def cut(self, node: NodeProcess) -> None:
-        """Cuts the links between this node and all others. Clients still reach it."""
+        """Partitions this node from all other nodes. Clients can still reach it."""
         if node.id not in self._cuts:
-            self.tell(f"node {node.id} is cut off from the others")
+            self.tell(f"node {node.id} was isolated from the other nodes")
             self._cuts[node.id] = ExitStack()
             self._cuts[node.id].enter_context(self._links.cut([[node.id]]))
 
     def mend(self, node: NodeProcess) -> None:
         if cut := self._cuts.pop(node.id, None):
-            self.tell(f"the links of node {node.id} are whole again")
+            self.tell(f"node {node.id} was reconnected")
             cut.close()
 
     def lead(self, node: NodeProcess) -> None:
-        """Hands the leadership to this node, or away from it if it leads."""
+        """Transfers leadership to this node, or to another node if this one is the leader."""
         self.client.transfer_leader(None if node.leads else node.id, timeout=PATIENCE)
 
     def add(self) -> None:
-        """Adds a node. Its process is started once the cluster names it as a member."""
+        """Adds a node. Its process starts once it appears in the membership."""
         if len(self.nodes) >= MOST_NODES:
-            raise CannotDo(f"{MOST_NODES} nodes are enough for one machine")
+            raise CannotDo(f"cannot add a node: the demo is limited to {MOST_NODES} nodes")
         with self._catching_up():
             self.client.members.add(self.spare.id, self.spare.addr, timeout=PATIENCE)
 
     def replace(self, node: NodeProcess) -> None:
-        """Takes a node's data away, and adds a new node in its place."""
+        """Deletes a node's data and replaces the node with a new member."""
         others = [one for one in self.nodes if one is not node and self.is_whole(one)]
         if len(others) <= len(self.nodes) // 2:
-            raise CannotDo(f"the data of node {node.id} are needed: without it there is no majority")
-        self.tell(f"the data of node {node.id} are wiped")
+            raise CannotDo(f"cannot wipe node {node.id}: a majority must be available without it")
+        self.tell(f"wiping the data of node {node.id}")
         node.wipe()
         with self._catching_up():
             self.client.members.replace(node.id, self.spare.id, self.spare.addr, timeout=PATIENCE)
 
     @contextmanager
     def _catching_up(self) -> Iterator[None]:
-        """A new member that has not caught up by the deadline is no failure: it does so later."""
+        """Ignores a timeout if the membership change was committed. The new member catches up later."""
         try:
             yield
         except RaftTimeout as error:

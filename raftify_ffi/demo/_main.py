@@ -1,4 +1,4 @@
-"""The program behind `raftify_cli demo`: it starts the cluster and the page, and ends both."""
+"""The entry point of `raftify_cli demo`: starts and stops the cluster and the web server."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from ._view import View
 from ._web import WebServer
 from ._writer import Writer
 
-#: The port of the page, if it is free and no other was asked for.
+#: The web server's default port. If it is in use, the demo picks a free one.
 PORT: Final = 8070
-#: The seconds between two looks at the cluster.
+#: The interval between polls of the cluster, in seconds.
 LOOK: Final = 0.1
 
 
 def run(port: int | None, open_browser: bool) -> None:
-    """Runs the demo until Ctrl-C, SIGTERM or the end of the terminal. Raises `CannotDo` if the page
-    cannot have its port."""
+    """Runs the demo until Ctrl-C, SIGTERM or SIGHUP. Raises `CannotDo` if the web server cannot
+    listen on `port`."""
     with (
         tempfile.TemporaryDirectory(prefix="raftify-demo-", ignore_cleanup_errors=True) as directory,
-        EndSignals(signal.SIGHUP) as signals,  # this one comes when the terminal is closed
+        EndSignals(signal.SIGHUP) as signals,  # sent when the terminal is closed
     ):
         cluster = Cluster(Path(directory))
         try:
@@ -59,7 +59,7 @@ def _page(port: int | None, cluster: Cluster, chaos: Chaos, view: View) -> WebSe
     try:
         return WebServer(port or PORT, cluster, chaos, view)
     except OSError as error:
-        if port is None:  # a second demo beside the first one
+        if port is None:  # another demo may be using the default port
             return WebServer(0, cluster, chaos, view)
         raise CannotDo(
             f"the page cannot have port {port}: {error.strerror}; give another --port, or leave it out to get a free one"

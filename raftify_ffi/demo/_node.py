@@ -1,9 +1,9 @@
-"""One node of the demo, a process of its own:
+"""Runs one node of the demo in its own process:
 
     python -m raftify_ffi.demo._node 1 127.0.0.1:7001 127.0.0.1:8001 1=127.0.0.1:7001 2=127.0.0.1:7002 …
 
-The arguments are its id, the address at which others reach it, the address on which it listens, and
-the nodes that found the cluster. A node that is added later gets none of those. The data are in the
+The arguments are the node's id, its advertised address, its listen address, and the members that
+bootstrap the cluster. Omit the members for a node that joins later. The node stores its data under the
 working directory.
 """
 
@@ -20,21 +20,21 @@ from msgspec import Meta
 
 from raftify_ffi import Config, Raft, RaftConfig, Replicated, command
 
-#: The seconds without a leader after which a follower stands for election, at the earliest.
+#: A follower waits at least this many seconds for the leader before it starts an election.
 ELECTION_TIMEOUT: Final = 0.5
-#: The seconds between two reports of a node.
+#: The interval between status reports, in seconds.
 REPORTS: Final = 0.1
 
 
 class Board(Replicated):
-    """The data that every node keeps: the number of writes, and a text of the visitor."""
+    """The replicated state: a write counter, and a message that the user can set."""
 
     writes: int
     text: str
 
     def __init__(self) -> None:
         self.writes = 0
-        self.text = "Every node keeps this text."
+        self.text = "Every node stores this message."
 
     @command
     def write(self) -> int:
@@ -47,16 +47,16 @@ class Board(Replicated):
 
 
 async def serve(node_id: int, addr: str, listen_addr: str, founders: dict[int, str]) -> None:
-    """Runs the node, and writes its status and its text to stdout, a line of JSON each time. The node ends when
-    nobody reads that any more: so it does not outlive the program that has started it."""
+    """Runs the node, and reports its status and message on stdout as JSON lines. The node shuts down when
+    that pipe closes, so it does not outlive the demo."""
     config = Config(
         log_dir=".",
         listen_addr=listen_addr,
-        # Quicker elections than by default. They need a network within one building, or one machine.
+        # Faster elections than the default. These timeouts only suit a LAN or a single machine.
         tick_interval=0.05,
         raft_config=RaftConfig(election_timeout=ELECTION_TIMEOUT, heartbeat_interval=0.1),
         hung_write=5.0,
-        # A short log. Nodes that come back late get a snapshot.
+        # Keep the log short. A node that falls far behind catches up from a snapshot.
         snapshot_entries=2000,
         trailing_entries=1000,
     )
@@ -68,11 +68,11 @@ async def serve(node_id: int, addr: str, listen_addr: str, founders: dict[int, s
             except BrokenPipeError:
                 return
             await asyncio.sleep(REPORTS)
-        await raft.wait()  # raises what has ended the node
+        await raft.wait()  # raises the error that stopped the node
 
 
 def main(node_id: str, addr: str, listen_addr: str, *founders: str) -> None:
-    # Ctrl-C in the terminal is for the program that has started this one.
+    # Leave the terminal's process group, so that Ctrl-C only reaches the parent process.
     os.setpgrp()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     members = dict(founder.split("=") for founder in founders)

@@ -1,4 +1,4 @@
-"""A node as the program sees it that has started it: its process, and its last report."""
+"""Starts, stops and monitors one node process."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from typing import IO, Any, Final
 from raftify_ffi import RaftError
 from raftify_ffi._ffi.log_inspection import inspect
 
-#: The seconds without a report after which a node counts as silent, as one that is paused.
+#: A node that sends no report for this many seconds is "silent". The page shows it as paused.
 SILENT: Final = 1.5
 
 
 class Pause:
-    """A process that stands still. A program of its own lets it go on, also if this one is killed: a node that stood
-    still for ever could not see that nobody reads its reports."""
+    """Pauses a process with SIGSTOP. A helper shell resumes it, even if the demo is killed. Otherwise a paused node
+    would never notice that the demo has exited, and would be left behind."""
 
     def __init__(self, pid: int) -> None:
-        # The pipe ends with this process, whatever ends it. In a session of its own, no key of the terminal ends the
-        # program.
+        # The shell's stdin closes when the demo exits for any reason. The shell runs in its own session, so Ctrl-C
+        # does not reach it.
         self._holder = subprocess.Popen(
             ["sh", "-c", f"kill -STOP {pid}; echo; read -r _; kill -CONT {pid}"],
             stdin=subprocess.PIPE,
@@ -42,7 +42,7 @@ class Pause:
 
 
 class NodeProcess:
-    """One node. It keeps its id, its addresses and its directory when its process is started again."""
+    """One node. Its id, addresses and data directory stay the same across restarts."""
 
     def __init__(self, node_id: int, addr: str, port: int, parent: Path, founders: list[str]) -> None:
         self.id = node_id
@@ -52,17 +52,17 @@ class NodeProcess:
         self._arguments = [str(node_id), addr, f"127.0.0.1:{port}", *founders]
         self._process: subprocess.Popen[bytes] | None = None
         self._heard = 0.0
-        #: What holds the process, while it is paused.
+        #: Set while the demo has paused the process.
         self._pause: Pause | None = None
-        #: The last report, which stays when the process has ended.
+        #: The latest reported status. It is kept after the process exits.
         self.status: dict[str, Any] = {}
         self.text = ""
-        #: The id of the node that this one has voted for in its term, or 0.
+        #: The id of the node that this node voted for in its current term, or 0.
         self.vote = 0
-        #: The index of its first entry as the leader that it is, or was last.
+        #: The index of the first entry of this node's latest term as leader.
         self.first_of_term = 0
 
-    # ---- what it does ------------------------------------------------------------------------------------------------------------------
+    # ---- state -------------------------------------------------------------------------------------------------------------------------
 
     @property
     def pid(self) -> int:
@@ -82,21 +82,21 @@ class NodeProcess:
         return self.state == "running" and self.status["role"] == "leader"
 
     def reason(self) -> str:
-        """Returns why the process has ended: a signal, or the last line of the node's log."""
+        """Returns why the process exited: a signal name, or the last line of the node's log."""
         code = self._process.poll() if self._process is not None else None
         if code is not None and code < 0:
             return signal.Signals(-code).name
         lines = self._log.read_text(errors="replace").strip().splitlines()
         return lines[-1] if lines else ""
 
-    # ---- what can be done to it --------------------------------------------------------------------------------------------------------
+    # ---- actions -----------------------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         if self.state != "ended":
             return
         self.resume()
         self._heard = 0.0
-        # In its directory, no folder of the visitor is taken for a package.
+        # Run in the demo's directory, so that a folder in the user's working directory cannot shadow a package.
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "raftify_ffi.demo._node", *self._arguments],
@@ -108,7 +108,7 @@ class NodeProcess:
         threading.Thread(target=self._read, args=(self._process.stdout,), daemon=True).start()
 
     def kill(self) -> None:
-        """Ends the process as `kill -9` does, whatever state it is in."""
+        """Kills the process with SIGKILL, even if it is paused."""
         if self._process is not None:
             self._process.kill()
             self.resume()
@@ -123,22 +123,22 @@ class NodeProcess:
         if pause is not None:
             pause.end()
         if self._process is not None:
-            # It may have been paused from a terminal, with the command that the page shows.
+            # The user may have paused it from a terminal, with the command that the page shows.
             self._process.send_signal(signal.SIGCONT)
         self._heard = time.monotonic()
 
     def wipe(self) -> None:
-        """Ends the process, and removes its data."""
+        """Kills the process and deletes its data."""
         self.kill()
         shutil.rmtree(self._directory, ignore_errors=True)
 
-    # ---- what it says ------------------------------------------------------------------------------------------------------------------
+    # ---- reports -----------------------------------------------------------------------------------------------------------------------
 
     def _read(self, reports: IO[bytes]) -> None:
         with reports:
             for line in reports:
                 if not line.endswith(b"\n"):
-                    return  # the node was killed in the middle of it
+                    return  # the node was killed while writing this line
                 report = json.loads(line)
                 status, before = report["status"], self.status
                 self.status, self.text = status, report["text"]
@@ -152,7 +152,7 @@ class NodeProcess:
                     self.vote = self._voted(status["term"])
 
     def _voted(self, term: int) -> int:
-        """Reads the vote where the node has it, too: on its disk."""
+        """Reads the node's vote in `term` from its data directory. Returns 0 if the vote is unknown."""
         with suppress(RaftError):
             hard_state = inspect(self._directory, limit=0)["hard_state"]
             if hard_state["term"] == term:

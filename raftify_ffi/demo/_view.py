@@ -1,4 +1,4 @@
-"""What the page is told: everything that it shows, as plain data."""
+"""Builds frames: JSON-serializable copies of the state that the page renders."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ._node import ELECTION_TIMEOUT
 from ._process import NodeProcess
 from ._writer import GAP, SHOWN, Writer
 
-#: The lines of news that the page gets.
+#: The number of recent events in a frame.
 LINES: Final = 12
 
 
@@ -27,7 +27,7 @@ class View:
         self._command_line = command_line()
 
     def frame(self, since: float) -> dict[str, Any]:
-        """Returns all that is to be shown now, with the writes that were answered after `since`.
+        """Returns the current state, and the writes acknowledged after `since`.
 
         Times are in seconds since the start of the demo.
         """
@@ -83,8 +83,8 @@ class View:
 
 
 def command_line() -> str:
-    """Returns how to call `raftify_cli` from a terminal in this directory. One without this environment
-    does not find it by its name."""
+    """Returns the command that runs `raftify_cli` from the current directory: its name if it is on `PATH`,
+    otherwise its path in this Python environment."""
     beside = Path(sys.executable).with_name("raftify_cli")
     if shutil.which("raftify_cli") is not None or not beside.exists():
         return "raftify_cli"

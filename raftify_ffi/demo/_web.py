@@ -1,7 +1,7 @@
-"""The page's web server. It listens on this machine alone.
+"""The demo's web server. It listens only on the loopback interface.
 
-Any page that is open in a browser here can send requests to it. So it takes only those that were sent
-to its own address (`Host`), and by its own page or by no page at all (`Origin`).
+Any website open in a local browser can send requests to it. To prevent DNS rebinding and cross-site
+request forgery, it requires a local `Host` header, and an `Origin` header that is absent or matches it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ FILES: Final = {
     "/page.js": ("page.js", "text/javascript"),
     "/drawings.js": ("drawings.js", "text/javascript"),
 }
-#: What a button asks for, by the last part of its path: `POST /nodes/2/kill`.
+#: The action for each node button, keyed by the last segment of its path: `POST /nodes/2/kill`.
 ACTIONS: Final[dict[str, Callable[[Cluster, NodeProcess], None]]] = {
     "kill": Cluster.kill,
     "start": Cluster.start_again,
@@ -41,7 +41,7 @@ ACTIONS: Final[dict[str, Callable[[Cluster, NodeProcess], None]]] = {
     "lead": Cluster.lead,
     "replace": Cluster.replace,
 }
-#: The bytes that a request may have. A text has 200 characters at most.
+#: The maximum size of a request body. The longest valid body is a message of 200 characters.
 MOST_BYTES: Final = 4096
 
 
@@ -55,7 +55,7 @@ class WebServer(ThreadingHTTPServer):
         self.view = view
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Leaves out a page that was closed in the middle of an answer, which is no error."""
+        """Ignores connection errors, which are expected when a page is closed during a response."""
         if not isinstance(sys.exc_info()[1], ConnectionError):
             super().handle_error(request, client_address)
 
@@ -65,7 +65,7 @@ class Requests(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def log_message(self, format: str, *args: Any) -> None:
-        """Nothing is logged for each request."""
+        """Disables the access log."""
 
     def do_GET(self) -> None:
         if not self._is_for_us():
@@ -96,7 +96,7 @@ class Requests(BaseHTTPRequestHandler):
             self._answer(*((HTTPStatus.OK, b"done\n") if known else (HTTPStatus.NOT_FOUND, b"no button does this\n")))
 
     def _do(self, path: list[str], text: str) -> bool:
-        """Does what a button says. Returns False if there is none for this path."""
+        """Runs the action for `path`. Returns False if the path is unknown."""
         cluster = self.server.cluster
         match path:
             case ["nodes"]:
@@ -112,9 +112,9 @@ class Requests(BaseHTTPRequestHandler):
         return True
 
     def _is_for_us(self) -> bool:
-        """Refuses a request that another page has sent, or that was sent to another name."""
+        """Checks `Host` and `Origin`. If either is foreign, responds with 403 and returns False."""
         host = self.headers.get("Host", "")
-        # The port may be another one: that of a tunnel from the visitor's machine to this one.
+        # Any port is accepted, because the user may connect through a tunnel.
         ours = host.partition(":")[0] in ("127.0.0.1", "localhost")
         if ours and self.headers.get("Origin", f"http://{host}") == f"http://{host}":
             return True
@@ -130,7 +130,7 @@ class Requests(BaseHTTPRequestHandler):
         for name, value in (
             ("Content-Type", f"{kind}; charset=utf-8"),
             ("Cache-Control", "no-store"),
-            # The page takes nothing from elsewhere, and no other page shows it within itself.
+            # The page cannot load external resources, and other pages cannot embed it.
             ("Content-Security-Policy", "default-src 'self'; img-src data:; frame-ancestors 'none'"),
             *others,
         ):
@@ -138,7 +138,7 @@ class Requests(BaseHTTPRequestHandler):
         self.end_headers()
 
     def _send_frames(self) -> None:
-        """Sends what is to be shown, as server-sent events, until the page is closed."""
+        """Streams frames as server-sent events until the page is closed."""
         self.close_connection = True
         self.send_response(HTTPStatus.OK)
         self._end_headers("text/event-stream", ("Connection", "close"))

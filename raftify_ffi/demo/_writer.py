@@ -1,4 +1,4 @@
-"""A client that writes all the time, so that everybody sees when the cluster does not answer."""
+"""A client that writes continuously, so that the page can show when the cluster is unavailable."""
 
 from __future__ import annotations
 
@@ -12,31 +12,31 @@ from raftify_ffi import Closed
 from ._cluster import Cluster
 from ._node import Board
 
-#: The seconds from one write to the next.
+#: The minimum interval between writes, in seconds.
 PACE: Final = 0.05
-#: A write that takes longer than so many seconds is shown as a gap.
+#: The chart shows an outage if a write takes longer than this many seconds during a leader change.
 GAP: Final = 0.3
-#: The seconds for which answers are kept for the page.
+#: The length of the latency history, in seconds.
 SHOWN: Final = 60.0
 
 
 class Answer(NamedTuple):
-    #: The moment of the answer, by `time.monotonic`.
+    #: When the write was acknowledged, from `time.monotonic`.
     time: float
-    #: The seconds that the write took.
+    #: The write's latency, in seconds.
     took: float
 
 
 class Writer:
-    """Sends one command after the other, and compares what the cluster has counted with what it has
-    acknowledged."""
+    """Sends one write at a time. Detects lost writes by comparing the replicated counter with the number
+    of acknowledged writes."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.answers: deque[Answer] = deque(maxlen=int(SHOWN / PACE))
         self.answered = 0
         self.lost = 0
-        #: When the write began that waits for its answer now.
+        #: When the write in flight started.
         self.since = time.monotonic()
 
     def start(self) -> None:
@@ -46,13 +46,13 @@ class Writer:
         while True:
             begun = self.since = time.monotonic()
             try:
-                # It waits as long as it takes. The client sends the command again if a leader is lost,
-                # and the cluster applies it once.
+                # There is no deadline. If the leader fails, the client retries the command, and the
+                # cluster applies it only once.
                 counted = self._cluster.client.within(None).call(Board.write)
             except Closed:
                 return
             now = time.monotonic()
-            if self.answered:  # the first one has waited for the cluster to be founded
+            if self.answered:  # skip the first write, whose latency includes the cluster's bootstrap
                 self.answers.append(Answer(now, now - begun))
             self.answered += 1
             self.lost = max(0, self.answered - counted)

@@ -1,18 +1,20 @@
-// The two drawings of the page: the line of the writes, and the log of a node.
+// Draws the latency chart and each node's log strip.
 
-// Of a log, the page shows the last entries, in rows.
-const COLUMNS = 32, ROWS = 3, CELLS = COLUMNS * ROWS;
-// Between the newest entry and the oldest ones there are some empty cells, so that the eye finds the end.
-const SPACE = 4;
-// The writes that are shown took between half a millisecond and one second.
+// The width of one entry in a log strip.
+const CELL_PX = 10;
+// Every tenth entry is drawn taller, so that you can see the strip scroll.
+const TICK_ENTRIES = 10;
+// The number of `--term-N` colours in page.css.
+const TERM_COLOURS = 4;
+// The range of the chart's logarithmic latency axis, in seconds.
 const LEAST = 0.0005, MOST = 1;
 
 const style = getComputedStyle(document.documentElement);
 const colour = name => style.getPropertyValue(`--${name}`);
-export const termColour = term => `var(--term-${term % 6})`;
-const inTerm = term => colour(`term-${term % 6}`);
+export const termColour = term => `var(--term-${term % TERM_COLOURS})`;
+const inTerm = term => colour(`term-${term % TERM_COLOURS}`);
 
-// Returns the canvas's context, cleared and in pixels of the page, with its width and height.
+// Clears the canvas. Returns its context, scaled to CSS pixels, and its width and height.
 function cleared(canvas) {
   const { clientWidth: width, clientHeight: height } = canvas, sharp = devicePixelRatio;
   if (canvas.width !== Math.round(width * sharp) || canvas.height !== Math.round(height * sharp)) {
@@ -27,7 +29,7 @@ function cleared(canvas) {
   return [to, width, height];
 }
 
-// The time that each write took, until `now`. Where it waited for a leader, the line has a gap. Below it: who led.
+// Plots write latency up to `now`, and shades the periods when a write waited for a leader. A bar below shows the leader.
 export function drawLine(canvas, frame, answers, now) {
   const [to, width, height] = cleared(canvas);
   const seconds = width < 600 ? 10 : 20, left = 52, lane = 22, top = 22, bottom = height - lane - 8;
@@ -41,7 +43,9 @@ export function drawLine(canvas, frame, answers, now) {
     to.fillText(text, 0, y(took));
   }
 
-  // The last of the writes is not answered yet.
+  to.fillText("latency", 0, 7);
+
+  // The last write is still in flight.
   const writes = [...answers.map(([time, took]) => [time - took, time]), [frame.waitsSince, now]];
   to.strokeStyle = colour("term-0");
   to.lineWidth = 2;
@@ -66,7 +70,10 @@ export function drawLine(canvas, frame, answers, now) {
     to.globalAlpha = 1;
     to.textAlign = "center";
     to.font = "bold 15px system-ui, sans-serif";
-    to.fillText(`${(until - begun).toFixed(1)} s`, Math.min((x(begun) + x(until)) / 2, width - 20), top - 11);
+    to.fillText(`${(until - begun).toFixed(1)} s`, Math.max(left + 20, Math.min((x(begun) + x(until)) / 2, width - 20)), top - 11);
+    to.font = "12px system-ui, sans-serif";
+    to.fillStyle = colour("text");
+    if (x(until) - x(begun) > to.measureText("no leader").width) to.fillText("no leader", (x(begun) + x(until)) / 2, top + 10);
   }
 
   to.textAlign = "left";
@@ -85,21 +92,23 @@ export function drawLine(canvas, frame, answers, now) {
   });
 }
 
-// The entries that a node has in its log, each in the colour of its term. `top` is the last entry of any node.
-export function drawLog(canvas, frame, node, top) {
+// Draws the end of a node's log from left to right, coloured by term. The node lacks `behind` entries,
+// which are drawn as dots. They fill at most half the strip, so the node's own entries stay visible.
+export function drawLog(canvas, frame, node, behind) {
   const [to, width, height] = cleared(canvas);
-  const wide = width / COLUMNS, high = height / ROWS;
+  const cells = Math.floor(width / CELL_PX), step = width / cells;
+  const last = node.last + Math.min(behind, Math.floor(cells / 2)), first = Math.max(1, last - cells + 1);
   to.lineWidth = 1.5;
-  for (let index = Math.max(1, top - CELLS + 1 + SPACE); index <= top; index++) {
-    const left = index % COLUMNS * wide + 1, above = Math.floor(index % CELLS / COLUMNS) * high + 1;
+  for (let index = first; index <= last; index++) {
+    const left = (index - first) * step, top = index % TICK_ENTRIES ? 5 : 0;
     if (index > node.last) {
-      to.fillStyle = colour("faint");
-      to.fillRect(left, above, wide - 2, high - 2);
+      to.fillStyle = colour("dim");
+      to.fillRect(left + step / 2 - 2.5, height / 2 + 1, 3, 3);
       continue;
     }
     const reign = frame.reigns.findLast(one => one.first <= index && one.term <= node.term);
     to.fillStyle = to.strokeStyle = inTerm(reign ? reign.term : node.term);
-    if (index <= node.committed) to.fillRect(left, above, wide - 2, high - 2);
-    else to.strokeRect(left + 1, above + 1, wide - 4, high - 4);
+    if (index <= node.committed) to.fillRect(left, top, step - 2, height - top);
+    else to.strokeRect(left + 0.75, top + 0.75, step - 3.5, height - top - 1.5);
   }
 }

@@ -1,9 +1,11 @@
-"""`raftify_cli demo`, used as by a visitor: its page's buttons, real kills, and its end."""
+"""Tests `raftify_cli demo` as a user would: the page and its buttons, real process kills, and shutdown."""
 
 from __future__ import annotations
 
 import asyncio
+import html
 import http.client
+import inspect
 import json
 import os
 import re
@@ -24,6 +26,7 @@ from skips import need
 import raftify_ffi.demo as demo_package
 from raftify_ffi.demo._chaos import Chaos
 from raftify_ffi.demo._cluster import Cluster
+from raftify_ffi.demo._node import Board
 from raftify_ffi.demo._view import View
 from raftify_ffi.demo._web import WebServer
 from raftify_ffi.demo._writer import Writer
@@ -35,7 +38,7 @@ Frame = dict[str, Any]
 
 
 class Requests:
-    """The requests of the page."""
+    """Sends HTTP requests to the demo's web server."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -62,7 +65,7 @@ class Demo(Requests):
         assert self.ask("POST", path, body) == (200, "done\n"), path
 
     def wait(self, what: str, shown: Callable[[Frame], Any], timeout: float = TIMEOUT) -> Frame:
-        """Reads what the page is told, until `shown` is true. The limit is for a demo that is broken."""
+        """Reads frames until `shown` is true for one. The timeout only stops a broken demo from hanging the test."""
         deadline = time.monotonic() + timeout
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)
         try:
@@ -87,7 +90,7 @@ def node_of(frame: Frame, node_id: int) -> dict[str, Any]:
 
 
 def runs(pid: int) -> bool:
-    """Returns whether the process runs. One that only waits to be collected does not."""
+    """Returns whether the process is alive. A zombie is not."""
     try:
         os.kill(pid, 0)
         state = Path(f"/proc/{pid}/stat")
@@ -106,7 +109,7 @@ def demo(tmp_path: Path) -> Iterator[Demo]:
 
 @pytest.fixture
 def idle(tmp_path: Path) -> Iterator[Requests]:
-    """A page whose nodes were not started, in this process."""
+    """An in-process web server whose nodes are not started."""
     cluster = Cluster(tmp_path)
     chaos = Chaos(cluster)
     with WebServer(0, cluster, chaos, View(cluster, Writer(cluster), chaos)) as page:
@@ -175,13 +178,13 @@ def test_every_button_does_what_it_says(demo: Demo) -> None:
     demo.wait("the leadership is handed over", lambda frame: frame["leader"] == follower)
 
     demo.press(f"/nodes/{follower}/cut")
-    demo.wait("one that is cut off leads no more", lambda frame: frame["leader"] not in (0, follower))
+    demo.wait("the isolated leader is replaced", lambda frame: frame["leader"] not in (0, follower))
     demo.press(f"/nodes/{follower}/mend")
     demo.wait("it follows again", lambda frame: node_of(frame, follower)["leader"] == frame["leader"] != 0)
 
     leader = demo.wait_for_leader()["leader"]
     demo.press(f"/nodes/{leader}/pause")
-    demo.wait("one that stands still leads no more", lambda frame: frame["leader"] not in (0, leader))
+    demo.wait("the paused leader is replaced", lambda frame: frame["leader"] not in (0, leader))
     demo.press(f"/nodes/{leader}/resume")
     demo.wait("it goes on", lambda frame: node_of(frame, leader)["leader"] == frame["leader"] != 0)
 
@@ -191,10 +194,10 @@ def test_every_button_does_what_it_says(demo: Demo) -> None:
     )
     demo.press("/chaos/off")
     whole = demo.wait(
-        "it is mended", lambda frame: all(node["leader"] == frame["leader"] != 0 for node in frame["nodes"])
+        "it is repaired", lambda frame: all(node["leader"] == frame["leader"] != 0 for node in frame["nodes"])
     )
 
-    # Each button stands beside the command that does the same.
+    # The CLI command that the page shows beside a button has the same effect.
     spare = whole["spare"]
     added = [*CLI[:-1], "member", "add", whole["nodes"][0]["addr"], str(spare["id"]), spare["addr"], "--timeout", "60"]
     assert run_command(added, demo.data, timeout=2 * TIMEOUT).returncode == 0
@@ -217,7 +220,7 @@ def test_no_paused_node_stays_behind_when_the_demo_itself_is_killed(demo: Demo) 
         time.sleep(0.05)
 
 
-def test_a_port_in_use_is_told_in_one_line(tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported_in_one_line(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         done = run_command([*CLI, "--port", str(port)], tmp_path)
@@ -242,20 +245,28 @@ def test_every_text_of_the_page_can_be_read_in_light_and_dark() -> None:
     ]
     assert len(schemes) == 2
     for colours in schemes:
-        pairs = [(text, ground) for text in ("text", "dim") for ground in ("page", "card")]
-        pairs += [("on-bad", "bad"), ("bad", "card"), *(("on-term", f"term-{number}") for number in range(6))]
+        pairs = [(text, ground) for text in ("text", "dim") for ground in ("page", "card", "faint")]
+        pairs += [("on-bad", "bad"), ("bad", "card"), ("warn", "card"), ("focus", "card"), ("focus", "page")]
+        pairs += [("on-term", name) for name in colours if name.startswith("term-")]
         for text, ground in pairs:
             dark, light = sorted((luminance(colours[text]), luminance(colours[ground])))
             assert (light + 0.05) / (dark + 0.05) >= 4.5, (text, ground)
 
 
-def test_the_page_needs_nothing_from_elsewhere() -> None:
+def test_the_code_on_the_page_is_an_excerpt_of_the_state_machine() -> None:
+    (sample,) = re.findall(r"<pre>(.*?)</pre>", (PAGE / "page.html").read_text(), re.DOTALL)
+    *shown, call = html.unescape(re.sub(r" *<i>.*?</i>|</?b>", "", sample)).splitlines()
+    assert set(shown) <= set(inspect.getsource(Board).splitlines())
+    assert call == "client.call(Board.write)"
+
+
+def test_the_page_loads_no_external_resources() -> None:
     for name in ("page.html", "page.css", "page.js", "drawings.js"):
         assert not re.search(r"https?:|//\w+\.\w+|@import|url\(", (PAGE / name).read_text()), name
 
 
 class Browser:
-    """One page in headless Chromium, driven through its own protocol."""
+    """One page in headless Chromium, driven through the DevTools protocol."""
 
     def __init__(self, page: aiohttp.ClientWebSocketResponse) -> None:
         self._page = page
@@ -316,7 +327,13 @@ async def use_the_page(browser: Browser, url: str) -> None:
     await browser.wait_for(f"{answered} !== '{then}'")
     assert await browser.wait_for("document.querySelector('#lost').textContent") == "0"
     assert await browser.wait_for(texts) == ",".join(["<b>kept</b>"] * 3)
+    await browser.wait_for("document.querySelector('article.down .badge')?.textContent === 'Killed'")
+    boxes = (
+        "[...document.querySelectorAll('#legend, article h2, article canvas')].map(one => one.getBoundingClientRect())"
+    )
     for width in (390, 800, 1400):
-        size = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": False}
+        size = {"width": width, "height": 660, "deviceScaleFactor": 1, "mobile": False}
         await browser.call("Emulation.setDeviceMetricsOverride", **size)
         await browser.wait_for(f"innerWidth === {width} && document.documentElement.scrollWidth <= {width}")
+        # The legend and all three nodes are visible without scrolling.
+        await browser.wait_for(f"{boxes}.every(box => box.top >= 0 && box.bottom <= innerHeight)")
