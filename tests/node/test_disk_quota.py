@@ -14,6 +14,25 @@ QUOTA = 8 << 20
 TIMEOUT_S = 120.0
 
 
+@pytest.mark.parametrize("size", [20_000, 600_000])
+async def test_a_follower_catches_up_with_a_log_larger_than_its_quota(
+    tmp_path: Path, log_engine: str, size: int
+) -> None:
+    one_addr, two_addr = free_addrs(2)
+    config = quick_config(tmp_path, disk_quota=QUOTA, log_engine=log_engine)
+    async with Raft.build(1, one_addr, KeyValue(), quick_config(tmp_path)) as leader:
+        async with Raft.build(2, two_addr, KeyValue(), config, {1: one_addr}) as follower:
+            await leader.members.add(2, two_addr, learner=True)
+            await follower.wait_for(ready=True, timeout=TIMEOUT_S)
+        snapshot_index = leader.status.snapshot_index
+        commands = [b"key=%d" % number + b"x" * size for number in range(3 * QUOTA // size)]
+        await leader.propose_many(commands, timeout=TIMEOUT_S)
+        async with Raft.build(2, two_addr, KeyValue(), config, {1: one_addr}) as follower:
+            await follower.wait_for(applied=leader.status.applied_index, timeout=TIMEOUT_S)
+            assert follower.store.snapshot() == leader.store.snapshot()
+        assert leader.status.snapshot_index == snapshot_index, "the follower was sent entries, not a snapshot"
+
+
 async def test_a_node_that_stopped_at_its_quota_starts_with_a_higher_one(tmp_path: Path, log_engine: str) -> None:
     (addr,) = free_addrs(1)
     settings = {"snapshot_entries": 0, "snapshot_bytes": 0, "log_engine": log_engine}

@@ -64,6 +64,8 @@ pub(crate) struct Snapshots {
     bytes_at_making: u64,
     /// Bytes of the entries received in this turn, which the log cache does not have yet.
     admitted_bytes: u64,
+    /// Whether entries were held off for lack of room. The next snapshot then keeps no trailing entries.
+    out_of_room: bool,
     byte_stagger: ByteStagger,
     /// Whether a snapshot was due and had to wait only because of the last one's size (S19 snapshot
     /// pace).
@@ -93,6 +95,7 @@ impl Snapshots {
             bytes_since: log_bytes,
             bytes_at_making: 0,
             admitted_bytes: 0,
+            out_of_room: false,
             byte_stagger: ByteStagger::started(),
             put_off: false,
             taken_at: now,
@@ -256,6 +259,7 @@ impl Core {
         };
         let mut cluster = cluster;
         cluster.time_us = self.time_us;
+        cluster.resume_index = 0;
         if known_bugs::on(Bug::SnapshotForgetsIds) {
             cluster.next_id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
             cluster.removed.clear();
@@ -326,7 +330,7 @@ impl Core {
         }
         let meta = Arc::new(meta);
         self.snapshots.bytes_since = self.snapshots.bytes_since.saturating_sub(self.snapshots.bytes_at_making);
-        let trailing = self.config.trailing_entries;
+        let trailing = if std::mem::take(&mut self.snapshots.out_of_room) { 0 } else { self.config.trailing_entries };
         let by_bytes = self.raw.store().index_before_bytes(self.trailing_bytes());
         let mut compact_to = meta.index.saturating_sub(trailing).max(by_bytes).min(meta.index);
         if let Some(oldest) = self.snapshots.sending.values().min() {

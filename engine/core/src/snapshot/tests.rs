@@ -682,11 +682,12 @@ fn a_follower_accepts_only_the_entries_that_fit_its_quota_and_gets_them_all_in_t
     (core.config.disk_quota, core.config.snapshot_entries) = (Some(16 << 20), 0);
     settle(&mut core);
     follow(&mut core, 20);
-    for _ in 0..40 {
+    for _ in 0..80 {
         // The leader sends all that is missing in one burst.
         for index in core.raw.store().last() + 1..=60 {
             append_megabyte(&mut core, index);
         }
+        assert!(core.raw.raft.raft_log.last_index() <= core.raw.store().last() + 1, "one write would exceed a segment");
         let mut asked = asked_for_snapshot(&settle(&mut core));
         let held = core.raw.store().last() - core.snapshot_index().max(20);
         assert!(held <= 6, "{held} MiB");
