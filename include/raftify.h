@@ -2060,7 +2060,7 @@ raftify_status raftify_client_free(struct raftify_client *client);
  * "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
  *
  * "kind" is "command" for the program's own entries, otherwise "founding", "record_directory",
- * "reserve_id", "open_session", "close_session", "roll_call", "recovered", "membership", "empty" or "unknown".
+ * "reserve_id", "open_session", "close_session", "roll_call", "membership", "empty" or "unknown".
  * "time_us" and "proposer" are null where raft itself appended the entry. "session" is null where
  * no client sent the entry in a session.
  *

@@ -238,3 +238,40 @@ def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
     for node_id in peers:
         with closing(sqlite3.connect(tmp_path / f"{node_id}.db")) as file:
             assert file.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
+def test_fencing_tokens_rise_when_both_releases_restore_and_run_the_same_data(tmp_path: Path) -> None:
+    older, current = older_environment("5ebaf16"), environment()
+    (addr,) = free_addrs(1)
+    cli, peers = [sys.executable, "-m", "raftify_ffi.cli"], ["--peers", f"1={addr}"]
+    tokens: list[int] = []
+
+    def run(release: dict[str, str], *args: str) -> str:
+        done = run_command([*cli, *args], tmp_path, release)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def serve(release: dict[str, str], log_dir: str) -> Process:
+        return Process([*cli, "serve", *peers, "--log-dir", log_dir], tmp_path, release)
+
+    def take_lock(release: dict[str, str], log_dir: str) -> None:
+        with serve(release, log_dir) as node:
+            node.wait_for_line("serves at", PATIENCE)
+            if not tokens:
+                run(release, "snapshot", "save", addr, "backup")
+            tokens.append(int(run(release, "lock", addr, f"lock-{len(tokens)}", "--", "printenv", "RAFTIFY_TOKEN")))
+
+    take_lock(older, "first")
+    run(older, "snapshot", "restore", "backup", *peers, "--into", "restored")
+    take_lock(older, "restored")
+
+    run(current, "recover", "restored/node-1", *peers, "--into", "recovered", "--yes")
+    with serve(older, "recovered") as rejected:
+        rejected.wait_for_line("by a newer version", PATIENCE)
+        assert rejected.wait(PATIENCE) != 0
+    take_lock(current, "recovered")
+
+    run(current, "snapshot", "restore", "backup", *peers, "--into", "again")
+    take_lock(older, "again")
+    take_lock(current, "again")
+    assert tokens == sorted(set(tokens))

@@ -160,7 +160,6 @@ fn entry_json(entry: &Entry) -> Json {
         (_, Some(EntryKind::SetVersion)) => "set_version",
         (_, Some(EntryKind::SetFormat)) => "set_format",
         (_, Some(EntryKind::RollCall)) => "roll_call",
-        (_, Some(EntryKind::Recovered)) => "recovered",
         // These two kinds are only sent to the leader and never reach a log.
         (_, Some(EntryKind::ChangeMembers)) => "change_members",
         (_, Some(EntryKind::TransferLeader)) => "transfer_leader",

@@ -22,7 +22,8 @@ pub(crate) const FORMAT: u8 = 1;
 /// versions). It is laid out like the first one. An older release would leave the versions out, so
 /// it has to refuse the record.
 const WITH_VERSIONS: u8 = 2;
-/// The same for a cluster whose library format is above 1 (S24, library format).
+/// The same for a cluster whose library format is above 1 (S24, library format), or whose log still
+/// has to jump after a recovery (S23, rebuilt clusters).
 const WITH_FORMATS: u8 = 3;
 
 const PREFIX_META: u8 = 1;
@@ -239,7 +240,7 @@ fn seal(key: &[u8], body: &impl prost::Message) -> Vec<u8> {
 /// Encodes a small record that has this state of the cluster.
 fn seal_cluster(key: &[u8], body: &impl prost::Message, cluster: &ClusterState) -> Vec<u8> {
     let format = match cluster.machine_versions() {
-        _ if cluster.format().number > 1 => WITH_FORMATS,
+        _ if cluster.format().number > 1 || cluster.resume_index != 0 => WITH_FORMATS,
         [] => FORMAT,
         _ => WITH_VERSIONS,
     };

@@ -67,7 +67,8 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
     }
     let number = number(&token, &source, &options.members);
     let mut cluster = source.snapshot.cluster.rebuilt(&source.known, &options.members, number);
-    cluster.resume_index = source.start.index;
+    // A backup's snapshot is renumbered here. A recovered log has to be replayed first.
+    cluster.resume_index = if source.lost.is_some() { source.start.index } else { 0 };
     if let Some(lost) = source.lost {
         cluster.note_lost_cluster(lost);
     }

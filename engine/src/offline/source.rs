@@ -6,7 +6,7 @@ use std::path::Path;
 use super::check::{damage, last_term, must_be_backup, spare};
 use super::numbering::Numbering;
 use crate::cluster::{ClusterState, Uid};
-use crate::core::{is_too_new, noted_applied, Context, EntryKind, Origin};
+use crate::core::{is_too_new, noted_applied, Context, EntryKind};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::without_remedy;
@@ -144,7 +144,7 @@ impl Source {
         Ok(())
     }
 
-    /// The index of the new log's last entry. A recovered log gets one more entry, which marks its end.
+    /// The index of the new log's last entry. A recovered log ends with an empty entry of the new term.
     pub fn new_last(&self) -> u64 {
         self.last.saturating_add(u64::from(self.log.is_some()))
     }
@@ -154,9 +154,7 @@ impl Source {
         let new_last = self.new_last();
         let Some(log) = self.log.as_mut().filter(|_| from <= new_last) else { return Ok(Vec::new()) };
         if from == new_last {
-            let origin = Origin { node: 0, start: 0, sequence: 0 };
-            let context = Context { kind: EntryKind::Recovered, time_us: 0, origin }.encode();
-            return Ok(vec![Entry { index: from, term: self.start.term, context, ..Entry::default() }]);
+            return Ok(vec![Entry { index: from, term: self.start.term, ..Entry::default() }]);
         }
         let entries = log.entries(from, self.last.saturating_add(1).min(from.saturating_add(PART)))?;
         if entries.first().is_none_or(|entry| entry.index != from) {

@@ -52,9 +52,6 @@ pub enum EntryKind {
     /// The roll call: the members' newest starts, as the leader notes them (S21 older copies).
     /// Data: [`crate::types::roll_call::RollCall`].
     RollCall,
-    /// Ends the log that a cluster was recovered from. It has no data and no effect, but it stops
-    /// releases that would ignore `ClusterState::resume_index` (S23 rebuilt clusters).
-    Recovered,
 }
 
 impl EntryKind {
@@ -71,7 +68,6 @@ impl EntryKind {
             EntryKind::CloseSession => 8,
             EntryKind::SetVersion => 9,
             EntryKind::SetFormat => 10,
-            EntryKind::Recovered => 20,
             EntryKind::RollCall => 128,
         }
     }
@@ -89,7 +85,6 @@ impl EntryKind {
             8 => EntryKind::CloseSession,
             9 => EntryKind::SetVersion,
             10 => EntryKind::SetFormat,
-            20 => EntryKind::Recovered,
             128 => EntryKind::RollCall,
             _ => return None,
         })

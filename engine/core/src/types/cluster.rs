@@ -140,8 +140,7 @@ pub struct ClusterState {
     /// The `cluster_id` that the initial members were started with; empty if it is not known.
     #[prost(string, tag = "20")]
     pub cluster_id: String,
-    /// The index at which a rebuilt cluster's own history starts; 0 if it was never rebuilt (S23, rebuilt
-    /// clusters).
+    /// The index that the log of a recovered cluster still has to jump to, or 0 (S23, rebuilt clusters).
     #[prost(uint64, tag = "30")]
     pub resume_index: u64,
 }
