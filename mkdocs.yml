@@ -27,6 +27,7 @@ nav:
       - operations/recovery.md
       - operations/tls.md
       - operations/troubleshooting.md
+      - operations/troubleshooting.md
   - Reference:
       - Python API:
           - reference/api/node.md
@@ -95,7 +96,9 @@ markdown_extensions:
       slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } }
 
 plugins:
-  - search
+  - search:
+      # Punctuation separates words, so that a search for "propose" finds `raft.propose(…)`.
+      separator: '[\s\-,.:;()\[\]"`/=]+'
   - mkdocstrings:
       handlers:
         python:
@@ -106,9 +109,11 @@ plugins:
             docstring_style: google
             docstring_section_style: list
             filters: ["!^_"]
-            line_length: 88
+            line_length: 76
             members_order: source
             separate_signature: true
+            show_attribute_values: false
+            show_if_no_docstring: true
             show_root_full_path: false
             show_root_heading: true
             show_signature_annotations: true

@@ -236,8 +236,7 @@ class Refused(ApplyError):
         ```
     """
 
-    # A subclass whose `__init__` calls no other has these.
-    #: A string for callers to compare.
+    # Defaults for a subclass that does not call `super().__init__`.
     code: str | None = None
     data: Any = None
     _line = "{}"

@@ -6,7 +6,7 @@ import click
 
 from raftify_ffi.cli._app import app
 
-HELP_WIDTH = 88
+HELP_WIDTH = 78
 
 
 def print_command(command: click.Command, name: str, parent: click.Context | None = None) -> None:

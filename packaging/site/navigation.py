@@ -1,4 +1,4 @@
-"""MkDocs hook: adds each page that `nav` in mkdocs.yml does not list to the end of its folder's section."""
+"""MkDocs hook: orders pages in the navigation and in search results."""
 
 from __future__ import annotations
 
@@ -8,6 +8,10 @@ from posixpath import dirname
 from typing import Any
 
 from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.pages import Page
+
+#: The weight of a folder's pages in search results, so that guides come first. The default is 1.
+SEARCH_BOOSTS = {"guides": 2, "kit": 2, "reference": 0.5, "reference/api": 0.1, "internals": 0.2}
 
 
 def listed_pages(section: list[Any]) -> Iterator[tuple[str, list[Any]]]:
@@ -21,9 +25,14 @@ def listed_pages(section: list[Any]) -> Iterator[tuple[str, list[Any]]]:
 
 
 def on_config(config: MkDocsConfig) -> None:
+    """Adds each page that `nav` in mkdocs.yml does not list to the end of its folder's section."""
     listed = dict(listed_pages(config.nav))
     sections = {dirname(page): section for page, section in listed.items()}
     for path in sorted(Path(config.docs_dir).rglob("*.md")):
         page = path.relative_to(config.docs_dir).as_posix()
         if page not in listed:
             sections.get(dirname(page), config.nav).append(page)
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> None:
+    page.meta.setdefault("search", {"boost": SEARCH_BOOSTS.get(dirname(page.file.src_uri), 1)})

@@ -9,20 +9,15 @@ from pathlib import Path
 
 import griffe
 from mkdocs.config.defaults import MkDocsConfig
-from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parents[2]
 PUBLIC_MODULES = ("raftify_ffi", "raftify_ffi.kit", "raftify_ffi.testing", "raftify_ffi.compat")
 CLI_MARKER = "<!-- generated: commands -->"
-#: Ranks generated pages below the guides in search results.
-GENERATED_PAGE_BOOST = 0.1
 
 log = logging.getLogger("mkdocs.hooks.reference")
 
 
-def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    if CLI_MARKER in markdown or "\n::: " in markdown:
-        page.meta["search"] = {"boost": GENERATED_PAGE_BOOST}
+def on_page_markdown(markdown: str, **_: object) -> str:
     if CLI_MARKER not in markdown:
         return markdown
     # The environment of MkDocs does not have the package.

@@ -240,20 +240,18 @@ class BlockingAt:
         return self._run_there("call()", lambda part: part.call(method, *args, **kwargs))  # type: ignore[no-any-return]
 
     def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
-        """Returns an iterator over the answers to a query of the part, as `client.watch` does for the whole
-        state."""
+        """Watches a query of the part, like `BlockingClient.watch`."""
         question_of(what, args, kwargs, path=Path(self._path))  # raises if an argument is wrong
         return BlockingWatch(self._run, lambda client: client.at(*self._path).watch(what, *args, **kwargs))
 
     def within(self, timeout: float | None) -> BlockingWithin:
-        """Gives calls a deadline in seconds, or none, as `client.within` does."""
+        """Sets the deadline for a call, like `BlockingClient.within`."""
         milliseconds(timeout)
         return BlockingWithin(self._run_there, timeout)
 
 
 class BlockingWatch(Iterator[R_co]):
-    """The answers to a query. An exception does not end it, nor does Ctrl-C: the next step goes on behind the
-    last answer."""
+    """Yields the results of a query. After an exception or Ctrl-C, it resumes after the last result."""
 
     __slots__ = ("_begin", "_client", "_run", "_watch")
 
@@ -274,7 +272,7 @@ class BlockingWatch(Iterator[R_co]):
 
 
 class BlockingMembers:
-    """Changes of the members of a cluster. Each call makes one, and returns when it is made."""
+    """Changes a cluster's membership. Each call makes one change, and returns when it has been applied."""
 
     __slots__ = ("_run",)
 
@@ -298,7 +296,7 @@ class BlockingMembers:
         self._change(lambda members: members.demote(node_id, timeout=timeout))
 
     def remove(self, node_id: int, *, timeout: Timeout = DEFAULT) -> None:
-        """Removes a member for good. Its id cannot be used again."""
+        """Permanently removes a member. Its id cannot be reused."""
         self._change(lambda members: members.remove(node_id, timeout=timeout))
 
     def replace(self, old_id: int, node_id: int, addr: str, *, timeout: Timeout = DEFAULT) -> None:

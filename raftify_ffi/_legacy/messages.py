@@ -47,7 +47,7 @@ class _FromInt(enum.IntEnum):
 
 
 class ConfChangeType(_FromInt):
-    """The kind of a change of the members. `AddNode` adds a voter."""
+    """The kind of a membership change. `AddNode` adds a voter."""
 
     AddNode = 0
     RemoveNode = 1
@@ -55,8 +55,9 @@ class ConfChangeType(_FromInt):
 
 
 class ConfChangeTransition(_FromInt):
-    """The way in which a change of several members leaves joint consensus. It has no effect here,
-    because the library always leaves it by itself."""
+    """How a membership change leaves joint consensus. It has no effect, because the library always does so
+    automatically.
+    """
 
     Auto = 0
     Implicit = 1
@@ -98,7 +99,7 @@ class MessageType(_FromInt):
 @_accessors
 @dataclass
 class ConfChangeSingle(_Message):
-    """One change of the members, as a message of earlier releases. New programs use `raft.members`."""
+    """One membership change, as a raftify-py message. New code should use `raft.members`."""
 
     node_id: int = 0
     change_type: ConfChangeType = ConfChangeType.AddNode
@@ -111,16 +112,21 @@ class ConfChangeSingle(_Message):
 @_accessors
 @dataclass
 class ConfChangeV2(_Message):
-    """Several changes of the members in one step, as a message of earlier releases. `context` has
-    the addresses of the added nodes, in order and separated by commas."""
+    """Several membership changes in one step, as a raftify-py message.
+
+    `context` lists the addresses of the added nodes, in order and separated by commas.
+    """
 
     changes: list[ConfChangeSingle] = field(default_factory=list)
     transition: ConfChangeTransition = ConfChangeTransition.Auto
     context: bytes = b""
 
     def enter_joint(self) -> bool | None:
-        """Returns whether a change through joint consensus leaves it by itself, or None if the
-        change needs no joint consensus. (This library leaves it by itself in any case.)"""
+        """Returns whether the change asks to leave joint consensus automatically, or None if it needs no joint
+        consensus.
+
+        This library always leaves it automatically.
+        """
         if self.transition == ConfChangeTransition.Auto and len(self.changes) <= 1:
             return None
         return self.transition != ConfChangeTransition.Explicit

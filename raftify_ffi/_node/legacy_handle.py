@@ -20,9 +20,10 @@ from .raft import Raft
 
 
 class RaftNode:
-    """The handle of earlier releases for a node; new programs call `Raft` itself. Each
-    `raft.get_raft_node()` returns a new one, so the prepared arguments of different callers never
-    mix."""
+    """The node handle of raftify-py. New code should call `Raft` directly.
+
+    Each `raft.get_raft_node()` returns a new handle, so different callers do not share prepared arguments.
+    """
 
     def __init__(self, raft: Raft[Any]) -> None:
         self._raft = raft
@@ -42,17 +43,16 @@ class RaftNode:
 
     @also(proposal="data")
     def prepare_proposal(self, data: Buffer) -> None:
-        """Keeps a command for the next `propose()` without an argument on this handle."""
+        """Stores a command for this handle's next `propose()` call that has no argument."""
         self._prepared["propose"] = data
 
     @also(proposal="data")
     async def propose(self, data: Buffer | None = None, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Replicates a command to the cluster and returns what `apply` returned for it on this
-        node, as `Raft.propose` does."""
+        """Replicates a command, and returns the result of `apply` on this node, like `Raft.propose`."""
         return await self._raft.propose(self._take("propose", "prepare_proposal", data), timeout=timeout)
 
     def prepare_message(self, message: Message) -> None:
-        """Keeps a raft message for the next `send_message()` without an argument on this handle."""
+        """Stores a Raft message for this handle's next `send_message()` call that has no argument."""
         self._prepared["send_message"] = message
 
     #: Another name for the same method: the type stubs of the first release had `prepare_message`,
@@ -60,10 +60,9 @@ class RaftNode:
     prepare_send_message = prepare_message
 
     async def send_message(self, message: Message | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Hands a raft message to this node as if it had come over the network. The message is
-        checked like any other, and dropped if it is not valid.
+        """Delivers a Raft message to this node as if it had arrived over the network. An invalid message is dropped.
 
-        It is kept for programs of earlier releases; new programs should not need it.
+        Kept for compatibility with raftify-py. New code should not need it.
         """
         await self._raft._send_message(self._take("send_message", "prepare_message", message), timeout)
 
@@ -71,17 +70,18 @@ class RaftNode:
 
     @also(conf_change="change")
     def prepare_change_config(self, change: ConfChangeV2) -> None:
-        """Keeps a change of the members for the next `change_config()` without an argument on this
-        handle."""
+        """Stores a membership change for this handle's next `change_config()` call that has no argument."""
         self._prepared["change_config"] = change
 
     @also(conf_change="change")
     async def change_config(
         self, change: ConfChangeV2 | ConfChangeRequest | None = None, *, timeout: Timeout = DEFAULT
     ) -> None:
-        """Changes the members of the cluster, given as a message of earlier releases.
-        `Raft.members` does the same with plain arguments. Raises `MembershipError` if the change
-        cannot be made."""
+        """Changes the cluster's membership from a raftify-py message. New code should use `Raft.members`.
+
+        Raises:
+            MembershipError: The change is not possible.
+        """
         refuse_inside_store("change_config()")
         request = self._take("change_config", "prepare_change_config", change)
         _, timeout = await self._raft._opened(timeout, self._raft._change_timeout)
@@ -91,7 +91,7 @@ class RaftNode:
 
     @also(id="node_id")
     def prepare_add_peer(self, node_id: int, addr: str, role: int = InitialRole.VOTER) -> None:
-        """Keeps a new member for the next `add_peer()` without arguments on this handle."""
+        """Stores a new member for this handle's next `add_peer()` call that has no arguments."""
         self._prepared["add_peer"] = (node_id, addr, role)
 
     @also(id="node_id")
@@ -127,17 +127,16 @@ class RaftNode:
             await changes
 
     async def leave(self, *, timeout: Timeout = DEFAULT) -> None:
-        """Removes this node from its cluster for good, as `Raft.leave` does."""
+        """Permanently removes this node from its cluster, like `Raft.leave`."""
         await self._raft.leave(timeout=timeout)
 
     async def quit(self, *, timeout: Timeout = DEFAULT) -> None:
-        """Ends this node, as `Raft.close` does. It stays a member of its cluster."""
+        """Stops this node, like `Raft.close`. It remains a member of its cluster."""
         await self._raft.close(timeout=timeout)
 
     @also(leader_id="node_id")
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Hands the leadership to the member with this id, or without an id to the voter whose log
-        is most up to date, as `Raft.transfer_leader` does."""
+        """Transfers leadership, like `Raft.transfer_leader`."""
         await self._raft.transfer_leader(node_id, timeout=timeout)
 
     async def demote(self, term: int = 0, leader_id: int = 0, *, timeout: Timeout = DEFAULT) -> None:
@@ -146,8 +145,7 @@ class RaftNode:
         await self._raft.step_down(timeout=timeout)
 
     async def leave_joint(self) -> None:
-        """Does nothing, because a change of several members leaves its joint configuration by
-        itself. It is kept so that programs that call it still run."""
+        """Does nothing, because the cluster leaves a joint configuration automatically. Kept for compatibility."""
 
     # ---- what it is --------------------------------------------------------------------------------------------------------------------
 
@@ -192,6 +190,5 @@ class RaftNode:
         return self._raft.store
 
     async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
-        """Takes a snapshot of this node's store now, and returns what is known of it, as
-        `Raft.snapshot` does."""
+        """Takes a snapshot of this node's store, and returns its details, like `Raft.snapshot`."""
         return await self._raft.snapshot(timeout=timeout)

@@ -141,8 +141,9 @@ class Raft(_node.Raft[S]):
         return cls.build(node_id, raft_addr, fsm, config, initial_peers, logger=logger)
 
     def run(self, *, timeout: float | None = None) -> Call[None]:
-        """Starts the node at once. Awaiting the result waits until the node has ended. `timeout`
-        limits the start alone."""
+        """Starts the node immediately, and returns an awaitable that waits until it stops. `timeout` limits only
+        startup.
+        """
         self._begin(timeout)
         return _Run(asyncio.ensure_future(super().run()))
 
@@ -168,8 +169,7 @@ class Raft(_node.Raft[S]):
 
     @staticmethod
     async def member_bootstrap_ready(*_: object) -> None:
-        """Does nothing, because initial members find each other. It is kept so that programs that
-        call it still run."""
+        """Does nothing, because initial members find each other. Kept for compatibility."""
 
 
 class _Run(Call[None]):

@@ -13,8 +13,7 @@ T = TypeVar("T")
 
 
 class BlockingDict(BlockingHandle[Dict]):
-    """A dict whose keys are text, and whose values are what JSON can say, or bytes. The calls are those of
-    `Dict`."""
+    """The synchronous version of `Dict`. Keys are strings, and values must be JSON-serializable or bytes."""
 
     def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
@@ -29,20 +28,22 @@ class BlockingDict(BlockingHandle[Dict]):
         return self._run("set()", lambda one: one.set(key, value, ttl=ttl, if_version=if_version))
 
     def delete(self, key: str, *, if_version: int | None = None) -> None:
-        """Deletes a key, if it is there."""
+        """Deletes a key if it exists."""
         self._run("delete()", lambda one: one.delete(key, if_version=if_version))
 
     def update(self, values: Mapping[str, Any], *, ttl: Span | None = None) -> int:
-        """Sets several keys in one step, and returns their new version."""
+        """Sets several keys atomically, and returns their new version."""
         return self._run("update()", lambda one: one.update(values, ttl=ttl))
 
     def contents(self) -> Contents:
-        """Returns the whole dict at one moment."""
+        """Returns a consistent copy of the whole dict."""
         return self._run("contents()", lambda one: one.contents())
 
     def transaction(self, work: Callable[[BlockingTransaction], T]) -> T:
-        """Reads and writes several keys as a whole, or not at all, and returns what `work` returns. It is
-        called again if somebody else has changed meanwhile what it has read."""
+        """Runs `work` as an atomic transaction over several keys, and returns its result.
+
+        `work` is called again if another client changes a key that it has read.
+        """
 
         async def begin(one: Dict) -> Transaction:
             return Transaction(one)
@@ -64,8 +65,10 @@ class BlockingDict(BlockingHandle[Dict]):
         return self._run("transaction()", lambda _: transaction._ends(failure, tries))
 
     def watch(self, key: str | None = None, default: Any = None) -> Iterator[Any]:
-        """Returns an iterator over the values of a key, or over the contents of the dict: the present one, and
-        then another one whenever it has changed."""
+        """Returns an iterator that yields a key's current value, and a new one whenever it changes.
+
+        Without a key, it yields the whole dict.
+        """
         return BlockingValues(self, lambda one: one.watch() if key is None else one.watch(key, default))
 
     def changes(self, *, since: int | None = None) -> Iterator[Change]:
@@ -74,7 +77,7 @@ class BlockingDict(BlockingHandle[Dict]):
 
 
 class BlockingTransaction:
-    """What a transaction has read, and what it is going to write."""
+    """The reads and pending writes of one attempt at a `BlockingDict.transaction`."""
 
     def __init__(self, of: BlockingDict, transaction: Transaction) -> None:
         self._of = of
@@ -85,9 +88,9 @@ class BlockingTransaction:
         return self._of._run("get()", lambda _: self._transaction.get(key, default))
 
     def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
-        """Sets a key at the end of the transaction, as `Dict.set` does."""
+        """Sets a key when the transaction commits. `ttl` works as in `Dict.set`."""
         self._transaction.set(key, value, ttl=ttl)
 
     def delete(self, key: str) -> None:
-        """Deletes a key at the end of the transaction."""
+        """Deletes a key when the transaction commits."""
         self._transaction.delete(key)

@@ -24,7 +24,7 @@ L = TypeVar("L", bound=Lease)
 
 
 class Held:
-    """A lock, an election or the like that a thread has: `with shared.lock("report") as held:`."""
+    """A lock or other lease that a thread holds: `with shared.lock("report") as held:`."""
 
     __slots__ = ("_claimed", "_pid")
 
@@ -34,13 +34,15 @@ class Held:
 
     @property
     def token(self) -> int:
-        """The fencing token. Whoever has it later gets a higher one."""
+        """The fencing token. Later holders get a higher one."""
         return self._claimed.token
 
     @property
     def lost(self) -> bool:
-        """Whether somebody else may have it by now. Nothing interrupts a thread, so look here before each
-        step that must not be done twice."""
+        """Whether another client may hold the lease by now.
+
+        A thread cannot be cancelled, so check this before each step that must not run twice.
+        """
         return self._pid != os.getpid() or self._claimed.lost
 
 
@@ -130,12 +132,12 @@ class BlockingLease(BlockingHandle[L]):
             raise claimed.error()
 
     def holders(self) -> list[Holder]:
-        """Returns who has it at this moment: the value and the token of each."""
+        """Returns the value and fencing token of each current holder."""
         return self._run("holders()", lambda lease: lease.holders())
 
 
 class BlockingReadWriteLock:
-    """A lock that any number of readers have at once, or one writer alone."""
+    """A lock that admits any number of readers, or one writer."""
 
     def __init__(self, runner: Runner, make: Callable[[Shared], ReadWriteLock]) -> None:
         make(runner.checker)  # raises if an argument is wrong
@@ -143,19 +145,19 @@ class BlockingReadWriteLock:
         self._make = make
 
     def read(self) -> BlockingLease[Lease]:
-        """Returns the lock of a reader, for `with`."""
+        """Returns the read lock, for `with`."""
         return BlockingLease(self._runner, lambda shared: self._make(shared).read())
 
     def write(self) -> BlockingLease[Lease]:
-        """Returns the lock of a writer, for `with`."""
+        """Returns the write lock, for `with`."""
         return BlockingLease(self._runner, lambda shared: self._make(shared).write())
 
 
 class BlockingElection(BlockingLease[Election]):
-    """An office that one program has at a time: `with shared.election("mailer") as held:`."""
+    """A leader election: at most one candidate leads at a time. Use `run`, or `with election as held:`."""
 
     def leader(self) -> str | None:
-        """Returns the value of the program that is elected, or None."""
+        """Returns the current leader's value, or None if there is no leader."""
         return self._run("leader()", lambda election: election.leader())
 
     def watch(self) -> Iterator[str | None]:
@@ -186,7 +188,7 @@ class BlockingElection(BlockingLease[Election]):
 
 
 class BlockingGroup(BlockingHandle[Group]):
-    """Those who are here: `with shared.group("web", "10.0.0.5:8000"):`."""
+    """Tracks which processes are alive: `with shared.group("web", "10.0.0.5:8000"):`."""
 
     def __init__(self, runner: Runner, make: Callable[[Shared], Group]) -> None:
         super().__init__(runner, make)
@@ -206,7 +208,7 @@ class BlockingGroup(BlockingHandle[Group]):
                 self._run("a group", lambda _: group.__aexit__())
 
     def members(self) -> list[str]:
-        """Returns the values of those who are here, in the order in which they came."""
+        """Returns the values of the current members, in the order in which they joined."""
         return self._run("members()", lambda group: group.members())
 
     def watch(self) -> Iterator[list[str]]:
@@ -215,8 +217,8 @@ class BlockingGroup(BlockingHandle[Group]):
 
 
 class BlockingBarrier(BlockingHandle[Barrier]):
-    """A place where programs wait until there are enough of them."""
+    """Blocks callers until a given number of them are waiting."""
 
     def wait(self, *, timeout: float | None = None) -> int:
-        """Returns when all are here, as `Barrier.wait` does."""
+        """Waits for the other parties, like `Barrier.wait`."""
         return self._run("wait()", lambda barrier: barrier.wait(timeout=timeout))

@@ -48,7 +48,7 @@ class Claim:
 
 @dataclass(frozen=True)
 class Holder:
-    """One who holds a name."""
+    """A holder of a lease."""
 
     value: str
     token: int
@@ -56,13 +56,13 @@ class Holder:
 
 @dataclass(frozen=True)
 class Claimant:
-    """One who holds a name, or waits for it."""
+    """A holder of a lease, or a waiter for it."""
 
     name: str
     value: str
-    #: 0 for one who waits.
+    #: The fencing token, or 0 for a waiter.
     token: int
-    #: About the seconds until the claim lapses if its program is gone.
+    #: The approximate number of seconds until the claim expires if its owner has died.
     left: float
 
 

@@ -18,10 +18,10 @@ from .timer_handles import Timers
 
 
 class BlockingJob:
-    """A job that this thread has taken from a queue. It is this thread's until its lease has ended.
+    """A job that this thread has taken. No other worker gets it until its lease expires.
 
-    `with job:` renews the lease, and ends with `done()`, or with `fail()` if the body raises. Raises
-    `LeaseLost` at the end if the lease was lost meanwhile.
+    `with job:` renews the lease, and ends with `done()`, or with `fail()` if the block raises. If the lease was
+    lost, the end of the block raises `LeaseLost`. `number`, `value`, `token` and `attempt` are as in `Job`.
     """
 
     def __init__(self, queue: BlockingQueue, job: Job) -> None:
@@ -37,19 +37,19 @@ class BlockingJob:
         return self._pid != os.getpid() or self._job.lost
 
     def done(self) -> bool:
-        """Deletes the job, which is done. Returns False if its lease had ended."""
+        """Deletes the finished job. Returns False if its lease had expired."""
         return self._queue._run("done()", lambda _: self._job.done())
 
     def fail(self, reason: str = "", *, retry_in: Span | None = None) -> bool:
-        """Gives the job back, for another try as in `Job.fail`."""
+        """Records a failed attempt, so that the job is retried as in `Job.fail`."""
         return self._queue._run("fail()", lambda _: self._job.fail(reason, retry_in=retry_in))
 
     def renew(self, lease: Span | None = None) -> bool:
-        """Begins the lease anew. Returns False if it had ended."""
+        """Restarts the lease. Returns False if it had expired."""
         return self._queue._run("renew()", lambda _: self._job.renew(lease))
 
     def release(self) -> None:
-        """Gives the job back as if it had not been taken."""
+        """Returns the job to the queue without counting the attempt."""
         self._queue._run("release()", lambda _: self._job.release())
 
     def __enter__(self) -> BlockingJob:
@@ -69,10 +69,10 @@ class BlockingJob:
 
 
 class BlockingQueue(BlockingHandle[Queue]):
-    """A queue of jobs. Each is done at least once, and by one worker at a time."""
+    """The synchronous version of `Queue`: a job queue with at-least-once delivery."""
 
     def put(self, value: Any, *, priority: int = 0, delay: Span = 0.0, attempts: int = 5) -> int:
-        """Puts a job into the queue, as `Queue.put` does, and returns its number."""
+        """Adds a job to the queue like `Queue.put`, and returns its number."""
         return self._run("put()", lambda queue: queue.put(value, priority=priority, delay=delay, attempts=attempts))
 
     def take(self, *, lease: Span = LEASE, timeout: float | None = None) -> BlockingJob:
@@ -83,8 +83,10 @@ class BlockingQueue(BlockingHandle[Queue]):
         return BlockingJob(self, job)
 
     def work(self, do: Callable[[Any], object], *, lease: Span = LEASE, until: Event | None = None) -> None:
-        """Does one job after the other with `do(value)`, as `Queue.work` does, for ever or until `until` is set. Run
-        it in several threads to do several jobs at once."""
+        """Calls `do(value)` for one job at a time like `Queue.work`, forever or until `until` is set.
+
+        For concurrency, run this in several threads.
+        """
         refuse_async("work()", do)
         while not has_ended(until):
             taken = self._begin("work()", lambda queue: queue._next(lease, until), _give_back)
@@ -97,19 +99,19 @@ class BlockingQueue(BlockingHandle[Queue]):
                 warn(taken, error)
 
     def counts(self) -> Counts:
-        """Returns how many jobs are `waiting`, `delayed`, `taken` and `dead`, and how many `workers` there are."""
+        """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`."""
         return self._run("counts()", lambda queue: queue.counts())
 
     def dead_letters(self) -> list[Letter]:
-        """Returns the jobs that no worker takes any more, the first 1,000 of them."""
+        """Returns the first 1,000 dead letters."""
         return self._run("dead_letters()", lambda queue: queue.dead_letters())
 
     def revive(self, number: int) -> bool:
-        """Lets workers take a dead letter again, as if it were new."""
+        """Returns a dead letter to the queue as if it were new."""
         return self._run("revive()", lambda queue: queue.revive(number))
 
     def remove(self, number: int) -> bool:
-        """Deletes a job, also if a worker has it."""
+        """Deletes a job, even if a worker has it."""
         return self._run("remove()", lambda queue: queue.remove(number))
 
     def delete(self) -> None:
@@ -123,12 +125,12 @@ async def _give_back(_: Queue, job: Job | None) -> None:
 
 
 class BlockingTimers(BlockingHandle[Timers]):
-    """What is due by the clock, as in `Timers`. Each timer puts a job into a queue whenever it fires."""
+    """The synchronous version of `Timers`. Each time a timer fires, it puts a job into a queue."""
 
     def every(
         self, name: str, span: Span, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
     ) -> bool:
-        """Fires again and again, first after one `span`: seconds, or text such as `"1h"`."""
+        """Fires periodically, first after one `span`: seconds, or a string such as `"1h"`."""
         return self._run(
             "every()",
             lambda timers: timers.every(name, span, queue=queue, value=value, priority=priority, attempts=attempts),
@@ -145,7 +147,7 @@ class BlockingTimers(BlockingHandle[Timers]):
     def cron(
         self, name: str, text: str, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
     ) -> bool:
-        """Fires at the times of cron, in UTC."""
+        """Fires on a cron schedule, in UTC."""
         return self._run(
             "cron()",
             lambda timers: timers.cron(name, text, queue=queue, value=value, priority=priority, attempts=attempts),
@@ -156,5 +158,5 @@ class BlockingTimers(BlockingHandle[Timers]):
         return self._run("cancel()", lambda timers: timers.cancel(name))
 
     def all(self) -> dict[str, str]:
-        """Returns the timers that will fire, by name, each with a text that says when and where."""
+        """Returns the pending timers by name, each with a description of its schedule and queue."""
         return self._run("all()", lambda timers: timers.all())
