@@ -165,10 +165,6 @@ async def check_leases(client: RaftServiceClient, shared: kit.Shared, prefix: st
 
 async def check_kit(log_dir: Path, peers: dict[int, str], answers: Path) -> None:
     marks, expected = load(answers)
-    for prefix in marks:
-        # The release left the worker that holds a job out of `Counts.workers`, the last field.
-        counts = expected[prefix].index(typed((4, 1, 1, 1, 0)))
-        expected[prefix][counts] = typed((4, 1, 1, 1, 1))
     # The first start reads the release's snapshots and log. The second reads the snapshots of this version.
     for is_first in (True, False):
         with serving(log_dir, peers):

@@ -9,7 +9,7 @@ from raftify_ffi._replicated.description import description_of_part
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi._replicated.snapshot import head_of
-from raftify_ffi.kit import Dicts, SharedState
+from raftify_ffi.kit import Dicts, Queues, SharedState
 
 
 class Replica:
@@ -140,3 +140,12 @@ def test_a_batch_of_writes_has_the_effect_of_the_same_writes_one_by_one():
         return versions, dicts.write("d", {"e": b"4"}, {}, {}), dicts.contents("d"), dicts.changes, dicts.alarms.fresh
 
     assert outcome(Dicts()) == outcome(Overriding())
+
+
+def test_only_jobs_that_were_taken_in_format_2_count_their_worker():
+    queues = Queues()
+    for format, workers in ((1, 0), (2, 1)):
+        queues.raft._format = format
+        queues.put("mail", b"")
+        queues.take("mail", f"worker {format}", 30.0)
+        assert queues.counts("mail").workers == workers

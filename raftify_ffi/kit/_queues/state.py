@@ -18,6 +18,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 from msgspec import Meta
 
 from ... import Refused, command, query
+from ..._replicated.formats import Added
 from .._common.rows import Rows, pair, unpair
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
@@ -147,12 +148,15 @@ class Queues(Timers):
     #: Workers that wait. There are none while jobs wait in the same queue.
     idle: Idle
     busy: Busy
+    #: The index of the first `take` in library format 2, or 0. `counts` includes the busy workers from then on.
+    _counts_busy_since: Annotated[int, Added(2, int)]
 
     def __init__(self) -> None:
         super().__init__()
         self.priorities, self.last, self.last_place = {}, 0, 0
         self.jobs, self.waiting, self.dead = Jobs(), Lines(), Numbers()
         self.idle, self.busy = Idle(), Busy()
+        self._counts_busy_since = 0
 
     # ---- for those who have work -------------------------------------------------------------------------
 
@@ -198,6 +202,8 @@ class Queues(Timers):
 
     def _take(self, queue: str, taker: Taker) -> Taken | None:
         worker, lease, wait = taker
+        if not self._counts_busy_since and self.raft._format >= 2:
+            self._counts_busy_since = self.raft.index
         self.alarms.cancel(_WORKER + pair(queue, worker))
         number = self.busy.get(queue, worker)
         if number is None:
@@ -330,7 +336,13 @@ class Queues(Timers):
         waiting = sum(self.waiting.count((queue, priority)) for priority in self.priorities.get(queue, ()))
         taken, dead = self.busy.count(queue), self.dead.count(queue)
         delayed = self.jobs.count(queue) - waiting - taken - dead
-        return Counts(waiting, delayed, taken, dead, taken + self.idle.count(queue))
+        return Counts(waiting, delayed, taken, dead, self.idle.count(queue) + self._busy_workers(queue))
+
+    def _busy_workers(self, queue: str) -> int:
+        """Leaves out jobs that were taken in library format 1, so that members on all releases give the same count."""
+        since = self._counts_busy_since
+        jobs = (self._job(queue, self.busy.get(queue, worker) or 0) for worker in self.busy.keys(queue))
+        return sum(not 0 < job.token < since for job in jobs) if since else 0
 
     @query
     def dead_letters(self, queue: str, most: Annotated[int, Meta(ge=1)] = 1000) -> list[Dead]:
