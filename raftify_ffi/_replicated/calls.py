@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from .._model.watch import Watch
     from .machine import Machine
 
-#: Watches a query of a part: the method, and its arguments by place and by name.
+#: Watches a query of a part. Takes the method and its positional and keyword arguments.
 WatchPart = Callable[[Query[Any, Any, Any], tuple[Any, ...], dict[str, Any]], "Watch[Any]"]
 
-#: The characters of a path that a message repeats.
+#: The maximum number of characters of a path to quote in a message.
 _SHOWN: Final = 200
 
 
@@ -39,7 +39,7 @@ class Path:
         if not path:
             raise InvalidArgument('at(): it has the name of a part, as in at("locks"), and a key where there are many')
         try:
-            #: The path as it stands in the log, behind the arguments.
+            #: The encoded path, which follows the arguments in a log entry.
             self.data = msgpack.encode(path)
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             raise InvalidArgument(f"{self._text}: {error}") from None
@@ -48,8 +48,9 @@ class Path:
         return self._text
 
     def look_up(self, interface: Interface, method: Method[Any, Any, Any]) -> tuple[Place, str, Signature | None]:
-        """Returns the part, the name that the method has there, and its signature if it is there in that
-        version of the whole."""
+        """Returns the part, the method's name on that part, and its signature, or None if this version of the root
+        class lacks the method.
+        """
         owner = owner_of(method)
         try:
             place = Place(interface, self.data)
@@ -65,8 +66,7 @@ class Path:
         return place, method.__name__, signature_of(mine) if isinstance(mine, Query) else None
 
     def method_on(self, machine: Machine, method: Method[Any, Any, Any]) -> tuple[PartMethod, bytes | None]:
-        """Returns the method of the part in the version in force, and the first bytes of its calls (None
-        for a query)."""
+        """Returns the part's method in the active version, and the prefix of its encoded calls (None for a query)."""
         known: tuple[PartMethod, bytes | None] | None = machine.part_methods.get((self.data, method))
         if known is not None:
             return known
@@ -98,7 +98,7 @@ def owner_of(method: object) -> type[Any]:
 
 @functools.cache
 def beginning_of(kind: str, version: int, command: str) -> bytes:
-    """Returns the first bytes of a part's call: those of an array of five, up to the arguments."""
+    """Returns the prefix of an encoded call to a part: a five-element array, up to the arguments."""
     return b"\x95" + b"".join(map(msgpack.encode, (kind, version, command)))
 
 
@@ -149,7 +149,7 @@ class NodeAt(At):
 
 
 class ClientWithin:
-    """Calls of a client with a deadline: `client.within(2.0).call(…)`."""
+    """Makes client calls with a deadline: `client.within(2.0).call(…)`."""
 
     __slots__ = ("_call",)
 
@@ -176,16 +176,15 @@ class ClientAt:
         self._watch = watch
 
     def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
-        """Returns an async iterator over the answers to a query of the part, as `client.watch` does for the
-        whole state."""
+        """Watches a query of the part, like `client.watch`. Returns an async iterator over the results."""
         return self._watch(what, args, kwargs)
 
     async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or a query of the part, as `client.call` does it for the whole state."""
+        """Calls a command or query of the part, like `client.call`."""
         return await self._call(method, args, kwargs, DEFAULT)  # type: ignore[no-any-return]
 
     def within(self, timeout: float | None) -> ClientWithin:
-        """Gives calls a deadline in seconds, or none, as `client.within` does."""
+        """Sets the deadline for a call in seconds, like `client.within`. None means no deadline."""
         milliseconds(timeout)
         return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))
 
@@ -201,8 +200,9 @@ def check_method(method: object, of: str) -> None:
 
 
 def with_active_version(error: InvalidArgument, interface: Interface, newest: int) -> InvalidArgument:
-    """Returns the error for wrong arguments. It names the version in force if the program has a newer one,
-    which may take them."""
+    """Adds the active version to an argument error if the application has a newer version, which may accept the
+    arguments.
+    """
     if interface.version == newest:
         return error
     return InvalidArgument(

@@ -1,4 +1,4 @@
-"""`self.raft`: the facts that a command may use beside the state and its arguments."""
+"""`self.raft`: the context that a command may use in addition to the state and its arguments."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .._errors import InvalidArgument
 from .formats import NEWEST_FORMAT
 from .random import EntryRandom
 
-#: The library's name in a user's class; everything of ours stands under it.
+#: The only attribute name that the library reserves in a user's class.
 OURS: Final = "raft"
 
 
@@ -27,21 +27,20 @@ class Moment:
         self.index = 0
         #: The log's clock, in seconds since 1970. It never goes backwards.
         self.now = 0.0
-        #: The bytes of the command while one runs, otherwise None.
+        #: The encoded command while one is running, otherwise None.
         self._entry: bytes | None = None
-        #: The generator of random numbers of the last command that used one, with the index of that
-        #: command.
+        #: The index and the random number generator of the last command that used one.
         self._random: tuple[int, EntryRandom] | None = None
-        #: The leader's term in which the command that runs was written.
+        #: The term in which the running command was appended to the log.
         self._term = 0
         #: The library format of the command (`formats.py`).
         self._format = NEWEST_FORMAT
         #: Whether the class version rejects values that would lose data (`Versions.strict`).
         self._strict = True
-        #: Set on this node when a command sets an alarm, or a state comes that may have some (`timed.py`).
+        #: Set on this node when a command sets an alarm, or when a new state may contain alarms (`timed.py`).
         self._alarmed = asyncio.Event()
-        #: The queries that the command has named as changed, each with its arguments. None on a node where nobody
-        #: watches (`watch_index.py`).
+        #: The queries that the command has reported as changed, with their arguments. None if this node has no watches
+        #: (`watch_index.py`).
         self._changed: set[tuple[Any, ...]] | None = None
 
     @property
@@ -59,17 +58,17 @@ class Moment:
         return self._random[1]
 
     def _changes(self, query: str, *arguments: object) -> None:
-        """Notes that the command changes what this query of its part reads."""
+        """Reports that the command changes the result of this query of its part."""
         if self._changed is not None:
             self._changed.add((query, *arguments))
 
     def _changes_all(self) -> None:
-        """Notes that the command may change what any query reads."""
+        """Reports that the command may change the result of any query."""
         if self._changed is not None:
             self._changed.add(())
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Moment:
-        """A part that a command copies belongs to the same command."""
+        """Returns the running command's context if there is one, so that a part copied by a command shares it."""
         if RUNNING.moment is not None:
             return RUNNING.moment
         twin = type(self)()
@@ -77,8 +76,7 @@ class Moment:
         return twin
 
     def _bound(self, function: Callable[..., Any], state: object) -> Callable[..., Any]:
-        """Returns a command as a method of `state`. Called within another command, it is a part of
-        that one."""
+        """Binds a command to `state`. It can only be called from another command, and runs as part of that command."""
         if self._entry is not None and not RUNNING.asks:
             return function.__get__(state)  # type: ignore[no-any-return]
 
@@ -94,11 +92,12 @@ class Moment:
 
 
 class _Running(threading.local):
-    """The moment of the command that this thread runs. Objects that the command makes get it, because
-    they may become parts of the state."""
+    """The context of the command running on this thread. Objects that the command creates inherit it, because they may
+    become parts of the state.
+    """
 
     moment: Moment | None = None
-    #: Whether this thread runs a query. A command may run on another one, if the query was given up.
+    #: Whether this thread is running a query. If the query was abandoned, a command may be running on another thread.
     asks: bool = False
 
 
@@ -106,7 +105,7 @@ RUNNING: Final = _Running()
 
 
 def share(moment: Moment, state: object) -> None:
-    """Gives all parts of a state the same moment, so that they belong to one command."""
+    """Makes all parts of a state share one context, so that they see the same command."""
     for value in vars(state).values():
         for part in value.values() if type(value) is dict else (value,):
             theirs = getattr(part, OURS, None)
@@ -119,8 +118,9 @@ def share(moment: Moment, state: object) -> None:
 
 
 class MomentAlone(Moment):
-    """The facts for an object without a cluster. Each command that is called from outside counts as
-    one more, at the time of this computer's clock."""
+    """The context of an object that is used without a cluster. Each outermost command call increments the index and
+    reads the time from the local clock.
+    """
 
     __slots__ = ()
 

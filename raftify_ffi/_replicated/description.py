@@ -1,4 +1,4 @@
-"""The commands and queries of a class as plain data, for programs that do not have the class."""
+"""Describes the commands and queries of a class as plain data, for clients that do not have the class."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ class ParameterDescription(msgspec.Struct, omit_defaults=True):
     """A parameter of a method."""
 
     name: str
-    #: The type as text, which `_type_text.type_of` reads.
+    #: The type as text, which `codec.type_text.type_of` parses.
     type: str
-    #: The value that a caller sends who leaves the argument out.
+    #: The value to send if the caller omits the argument.
     default: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
-    #: Whether the argument has to be given by its name.
+    #: Whether the parameter is keyword-only.
     by_name: bool = False
 
 
@@ -49,18 +49,18 @@ class Description(msgspec.Struct, omit_defaults=True):
     cls: str = msgspec.field(name="class")
     version: int
     methods: list[MethodDescription]
-    #: The names of the classes that it derives from.
+    #: The names of its base classes.
     bases: list[str] = []
 
 
 def base_names(cls: type[Any]) -> list[str]:
-    """Returns the names in the log of the `Replicated` classes that this one derives from."""
+    """Returns the log names of the `Replicated` base classes of `cls`."""
     return [vars(base)["__raftify__"].name for base in cls.__mro__[1:] if "__raftify__" in vars(base)]
 
 
 @functools.cache
 def queries_of(interface: Interface) -> dict[str, Signature]:
-    """Returns the signatures of the queries that the class of this version has."""
+    """Returns the query signatures of this version's class."""
     return _queries_in(interface.cls)
 
 
@@ -70,8 +70,7 @@ def _queries_in(cls: type[Any]) -> dict[str, Signature]:
 
 
 def description_of(interface: Interface) -> Description:
-    """Returns the description of one version. It is also what a node answers to whoever asks it for the
-    interface of its class."""
+    """Describes one version. A node also sends this in reply to the `interface` query."""
     commands = _public_commands(interface.layout, interface)
     return Description(
         interface.name, interface.version, _methods(commands, queries_of(interface)), base_names(interface.cls)
@@ -79,7 +78,7 @@ def description_of(interface: Interface) -> Description:
 
 
 def description_of_part(interface: Interface, part: Part) -> Description:
-    """Returns the description of a part. It has the version of the whole."""
+    """Describes a part, which has the version of the root class."""
     commands = _public_commands(part.layout, interface)
     return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls)), base_names(part.cls))
 

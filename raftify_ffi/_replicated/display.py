@@ -1,4 +1,4 @@
-"""Log entries as people read them: a call by its name, without the class that has the command."""
+"""Renders log entries in a human-readable form. It does not need the class that defines the command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .snapshot_chunks import ROW
 
 
 def shown(entry: bytes) -> dict[str, Any] | None:
-    """Returns a readable form of an entry, or None if it is not one of a `Replicated` class."""
+    """Returns a readable form of an entry, or None if the entry does not belong to a `Replicated` class."""
     try:
         if entry.startswith(ROW):
             head = head_of(entry)

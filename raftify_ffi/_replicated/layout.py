@@ -1,8 +1,8 @@
-"""The fields of a `Replicated` class as a state has them: its own, and those of its parts.
+"""The layout of a `Replicated` class's state: its own fields and those of its parts.
 
-A part is a field whose value is an object of another `Replicated` class, or a dict of such objects. The
-fields of all parts are rows of the state beside those of the class itself, so that large ones are
-written in pieces. A dot in a name leads into a part: `locks.owner`.
+A part is a field that holds an instance of another `Replicated` class, or a dict of such instances. The fields of parts
+are stored as rows alongside those of the root class, so that large ones can be written in pieces. A dot in a name
+refers to a field of a part: `locks.owner`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Layout:
-    """The facts about a class itself, whatever its versions are."""
+    """The fields and commands of a class, independent of its versions."""
 
     __slots__ = ("added", "attributes", "commands", "fields", "formats", "parts", "since")
 
@@ -39,11 +39,11 @@ class Layout:
         added: dict[str, Added],
         formats: dict[str, range],
     ) -> None:
-        #: The fields that are plain values, and those that are parts.
+        #: The fields that hold plain values, and the fields that hold parts.
         self.fields, self.parts = fields, parts
         #: The signatures of the commands, by their names in the log.
         self.commands = commands
-        #: The versions that brought commands, for those that were not there from the beginning.
+        #: The version that added each command. Commands that have always existed are omitted.
         self.since = since
         #: The fields and the commands that exist only in some library formats.
         self.added, self.formats = added, formats
@@ -68,29 +68,29 @@ class Part:
     __slots__ = ("_key", "attribute", "begins", "cls", "key", "kind", "layout", "name", "text", "where")
 
     def __init__(self, where: str, attribute: str, cls: type[Any], layout: Layout, key: Kind | None) -> None:
-        #: The field in messages, and in the whole state: `locks`, or `shops.locks`.
+        #: The field's name in messages, and its name within the state: `locks` or `shops.locks`.
         self.where, self.name = where, attribute
         self.attribute = attribute
         self.cls = cls
         #: The name of the class in the log.
         self.kind: str = cls.__raftify__.name
         self.layout = layout
-        #: The type of the keys. None if the field is one object.
+        #: The type of the keys, or None if the field holds a single object.
         self.key = key
         self._key = None if key is None else msgspec.msgpack.Decoder(key.annotation).decode
         self.text = self.kind if key is None else f"dict[{key.text}, {self.kind}]"
-        #: Whether a part is made when its key is first called, and let go when it is false.
+        #: Whether a part is created by the first call to its key, and deleted when it becomes falsy.
         self.begins = key is not None and _needs_nothing(cls)
 
     def within(self, whole: str, above: str) -> Part:
-        """Returns the same part as one of a whole state."""
+        """Returns a copy of this part, named by its position in the root class's state."""
         mine = copy.copy(self)
         mine.name = f"{above}{self.attribute}"
         mine.where = f"{whole}.{mine.name}"
         return mine
 
     def read_key(self, data: msgspec.Raw) -> Any:
-        """Raises `ValueError` if the data are no key of this field."""
+        """Decodes a key. Raises `ValueError` if it is not a valid key for this field."""
         assert self._key is not None and self.key is not None
         try:
             key = self._key(data)
@@ -114,7 +114,7 @@ class Part:
         return value
 
     def checked(self, one: Any) -> Any:
-        """Returns the object if it is one of this part's class."""
+        """Returns the object, or raises `TypeError` if it is not exactly of this part's class."""
         if type(one) is not self.cls:
             other = type(one).__name__
             what = f"another {other}" if other == self.cls.__name__ else other
@@ -122,13 +122,13 @@ class Part:
         return one
 
     def blank(self, moment: Moment) -> Any:
-        """Returns a part whose fields are set by the caller."""
+        """Creates a part without calling `__init__`. The caller sets its fields."""
         one = object.__new__(self.cls)
         one.__dict__[OURS] = moment
         return one
 
     def first(self, moment: Moment) -> Any:
-        """Returns a part as `__init__` makes it."""
+        """Creates a part by calling `__init__`."""
         before, RUNNING.moment = RUNNING.moment, moment
         try:
             one = self.cls()
@@ -139,8 +139,9 @@ class Part:
         return one
 
     def keeps_data(self, one: Any, moment: Moment) -> bool:
-        """Returns whether a part that is false must stay. `__bool__` is an explicit request to delete it. A
-        `__len__` of 0 is not, so the part stays unless it equals a new one."""
+        """Returns whether a falsy part must be kept. A false `__bool__` is an explicit request to delete it. A
+        `__len__` of 0 is not, so the part is kept unless it equals a new one.
+        """
         return not hasattr(self.cls, "__bool__") and self._contents(one) != self._contents(self.first(moment))
 
     def _contents(self, one: Any) -> list[Any]:
@@ -152,8 +153,7 @@ class Part:
         return contents
 
     def renewed(self, value: Any, moment: Moment) -> Any:
-        """Returns the part, or the dict of parts, as objects of this class. The value is one of another
-        class with the same fields."""
+        """Converts a part, or a dict of parts, to this class from another class with the same fields."""
         if self.key is not None:
             return {key: self._renewed(one, moment) for key, one in value.items()}
         return self._renewed(value, moment)
@@ -170,7 +170,7 @@ class Part:
 
 
 def _needs_nothing(cls: type[Any]) -> bool:
-    """Returns whether `cls()` makes an object."""
+    """Returns whether the class can be instantiated without arguments."""
     if cls.__init__ is object.__init__:
         return True
     _, *parameters = signature(cls.__init__).parameters.values()
@@ -178,18 +178,19 @@ def _needs_nothing(cls: type[Any]) -> bool:
 
 
 class Field:
-    """A row of a state: the value of a field. If the field is one of parts that stand in a dict, the
-    row has the values of all of them, by their keys."""
+    """A row of the state, which holds the value of one field. For parts stored in a dict, the row holds that field's
+    value for every part, by key.
+    """
 
     __slots__ = ("above", "attribute", "codec", "depth", "fixed_parts", "kind", "name", "own")
 
     def __init__(self, name: str, kind: Kind, above: tuple[Part, ...] = ()) -> None:
         self.name = name
         self.attribute = name.rpartition(".")[2]
-        #: The parts that lead to the field, and the number of keys on the way.
+        #: The parts that lead to the field, and how many of them need a key.
         self.above = above
         self.depth = sum(part.key is not None for part in above)
-        #: The type of the field itself, and that of the row.
+        #: The type of the field itself, and the type of the row.
         self.own = self.kind = kind
         if self.depth:
             annotation = kind.annotation
@@ -202,8 +203,7 @@ class Field:
 
 
 def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:
-    """Yields all fields of a state in that library format, and all its parts. `whole` is the name of its class in
-    the log."""
+    """Yields all fields and parts of a state in that library format. `whole` is the log name of the root class."""
     prefix = f"{above[-1].name}." if above else ""
     for name, kind in layout.fields.items():
         if name not in layout.added or layout.added[name].format <= format:

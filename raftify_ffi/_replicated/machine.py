@@ -1,13 +1,12 @@
-"""The store of a node whose state machine is a class. It stands on the bytes interface, like any other
-store.
+"""The store for a state machine written as a class. Like any other store, it implements the bytes interface.
 
-The log begins with a state, which the first leader writes (`_node/initial_state.py`). The first one counts,
-whoever wrote it, and later ones are passed over. So the state that `__init__` made is the same on
-all nodes, whatever program each of them runs.
+The log begins with an initial state, which the first leader proposes (`_node/initial_state.py`). The first one in the
+log wins, whichever node wrote it, and later ones are ignored. All nodes therefore start from the same result of
+`__init__`, whatever code each of them runs.
 
-The library says from which entry on another version of the class is in force, and asks no program
-that does not know it (S22, versions). The state is made anew there (`upgrade`). Its head names the
-version that it has, which is the older one if that failed.
+The engine decides at which entry another class version becomes active, and never asks an application to run a version
+that it does not support (S22, versions). `upgrade` builds the new state at that entry. The state's head records its
+actual version, which is still the old one if the upgrade failed.
 """
 
 from __future__ import annotations
@@ -43,28 +42,29 @@ from .upgrades import has_upgrade
 from .versions import Versions
 from .watch_index import Watched
 
-#: The number of seconds that this side of the program may take before others have a turn.
+#: How many seconds snapshot work may run before it yields to the event loop.
 _TURN: Final = 0.004
-#: The size of an entry up to which its arguments are copied instead of pointed into.
+#: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
 _SMALL: Final = 4096
 
 
 class Machine:
-    """Keeps the object that is the state of the version in force. It stays the same object until
-    another version comes into force: a restore sets its fields."""
+    """Holds the state object of the active version. The object is only replaced when another version is activated; a
+    restore sets its fields in place.
+    """
 
     def __init__(self, state: Replicated) -> None:
-        #: The interfaces of all versions, for callers and in the library format of the last command.
+        #: The interfaces of all versions: as callers see them, and in the library format of the last command.
         self._declared = versions_of(type(state))
         self.interfaces = in_format(self._declared, 1)
-        #: The interface of the version in force. The newest one before there is a state.
+        #: The interface of the active version, or of the newest version until there is a state.
         self.interface = self.interfaces[max(self.interfaces)]
         check_fields(state, self.interface)
         lost: dict[str, str] = {}
         try:
-            #: The log's first entry, if this node founds the cluster.
+            #: The first log entry, in case this node bootstraps the cluster.
             self.first = whole(self.interface, state, lost)
-            #: The names that lead to the parts that set alarms, by version.
+            #: The paths to the parts that set alarms, by version.
             self.timed = {version: timed_parts(one) for version, one in self.interfaces.items()}
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
@@ -72,9 +72,9 @@ class Machine:
         self.problems = [*problems_of(self.interface), *(f"after __init__, {text}" for text in lost.values())]
         #: Set when this node leads a new cluster and has refused to bootstrap it.
         self.rejected: Latch[InvalidConfig] = Latch()
-        #: The warnings that were logged.
+        #: The warnings that have already been logged.
         self._warned: set[str] = set()
-        #: The object that the node was given. It is the state of the newest version.
+        #: The object passed to the node. It holds the state of the newest version.
         self._own = state
         self.state = state
         self.versions = Versions.first(self.interfaces)
@@ -84,27 +84,26 @@ class Machine:
         share(self._moment, state)
         self._attributes = len(state.__dict__)
         self._watched = Watched(self, self._moment)
-        #: The signatures of the commands, by the first bytes of their calls. Empty before there is a
-        #: state.
+        #: The command signatures, by the prefix of their encoded calls. Empty until there is a state.
         self._beginnings: dict[bytes, Signature] = {}
-        #: The place in these bytes at which the command's name begins.
+        #: The offset of the command's name in that prefix.
         self._name_at = len(self.interface.beginning("")) - 1
-        #: The signature of each method that was called on this node, and the first bytes of its
-        #: calls (None for a query), in the version in force.
+        #: Caches the signature and call prefix (None for a query) of each method called on this node, for the active
+        #: version.
         self.called: dict[Method[Any, Any, Any], tuple[Signature, bytes | None]] = {}
-        #: The same for methods of parts that were called lately, here or through the log.
+        #: A similar cache for recently called methods of parts, whether called locally or through the log.
         self.part_methods = Recent()
-        #: Whether there is a state that is the cluster's.
+        #: Whether this node has received the cluster's state.
         self.has_begun = False
         #: Set when there is a state.
         self.begun: Latch[None] = Latch()
-        #: The first command before any state that is not a call of a class.
+        #: The first command that arrived before any state and is not a method call.
         self.foreign: Applied | None = None
-        #: The reason why there is no state yet, where that is known.
+        #: The reason why there is no state yet, if known.
         self.obstacle = ""
-        #: Set when a snapshot has to replace the entry at which an upgrade has failed. A mended program
-        #: would not fail there in a replay, and have another state than the others. Also set when only a
-        #: snapshot would record the names of the enums.
+        #: Set when a snapshot must replace the entry at which an upgrade failed. Otherwise a node with fixed code would
+        #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
+        #: of the enums.
         self.snapshot_is_due = asyncio.Event()
         self._rested = 0.0
 
@@ -115,7 +114,7 @@ class Machine:
 
     @property
     def alarmed(self) -> asyncio.Event:
-        """Set when the alarms of the state have to be looked at."""
+        """Set when the state's alarms need to be checked."""
         return self._moment._alarmed
 
     def methods(self) -> StoreMethods:
@@ -144,8 +143,8 @@ class Machine:
             self._raise_format(applied.format)
         name_at = self._name_at
         if len(entry) > name_at:
-            # A short name ends there. The calls of Python programs all begin like this; others may
-            # write the same in another way.
+            # Fast path: a short name ends at this offset. Calls from Python always start with such a prefix; other
+            # clients may encode the same call differently.
             size = name_at + entry[name_at] - 0x9F
             signature = self._beginnings.get(entry[:size])
             if signature is not None:
@@ -185,7 +184,7 @@ class Machine:
             raise self._wrong(f"there is no internal command {call.name!r}: {error}") from None
 
     def _of_part(self, path: bytes, name: str, cls: str, version: int) -> PartMethod:
-        """Returns the command of a part that a call names."""
+        """Looks up the command that a call to a part refers to."""
         try:
             place = Place(self.interface, path)
         except ValueError as error:
@@ -201,7 +200,7 @@ class Machine:
         return method
 
     def of_part(self, place: Place, signature: Signature, path: bytes | None) -> PartMethod:
-        """Returns a command of a part, whose calls end with `path`, or a query if that is None."""
+        """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
         return PartMethod(place, signature, self._moment, path)
 
     def _run(
@@ -222,7 +221,7 @@ class Machine:
         try:
             answer = signature.run(state, arguments)
         except BaseException as error:
-            # The exception is the outcome of the command, or tells of a fault of this node.
+            # The exception is either the command's outcome or a fault of this node.
             self._tidy()
             if isinstance(error, Refused):
                 if moment._format >= 2:
@@ -263,10 +262,11 @@ class Machine:
         )
 
     def _tidy(self) -> list[str]:
-        """Removes attributes that no snapshot would have, at once and on every node alike. Returns
-        their names."""
+        """Removes attributes that a snapshot would not contain, and returns their names. This happens immediately and
+        identically on every node.
+        """
         state, known = self.state.__dict__, self.interface.attributes
-        # Queries on other threads may add some meanwhile.
+        # Queries on other threads may add attributes concurrently.
         strays = [name for name in list(state) if name not in known and name != OURS]
         for name in strays:
             state.pop(name, None)
@@ -274,8 +274,9 @@ class Machine:
         return strays
 
     def forget_strays(self) -> None:
-        """Removes what a query has kept in an undeclared attribute. Otherwise the next command would be blamed for it on
-        this node alone."""
+        """Removes undeclared attributes that a query has set. Otherwise the next command would be blamed for them, on
+        this node only.
+        """
         if len(self.state.__dict__) != self._attributes:
             self._tidy()
 
@@ -286,8 +287,9 @@ class Machine:
         arguments: bytes,
         ended: Callable[[], None] | None,
     ) -> bytes | None:
-        """Runs a query of that interface, or returns None if another version is in force by now. The
-        exceptions of the query are raised as a client would get them."""
+        """Runs a query of that interface, or returns None if another version has become active. Exceptions from the
+        query are raised in the form that a client would receive.
+        """
         if self.interface is not interface:
             return None
         try:
@@ -300,8 +302,9 @@ class Machine:
     # ---- versions ----------------------------------------------------------------------------------------------------------------------
 
     async def upgrade(self, version: int, index: int, format: int = 1) -> None:
-        """Goes over to a version that is in force from this index on. If that fails, the exception is
-        the same on every node, and the state stays as it was."""
+        """Upgrades to the version that is active from this index on. On failure, every node raises the same exception
+        and the state is unchanged.
+        """
         self._moment.index = index
         self._raise_format(format)
         try:
@@ -329,14 +332,14 @@ class Machine:
             self.snapshot_is_due.set()
 
     def _upgraded(self, new: Interface) -> Any:
-        """Returns the state of the new version. The old one stays in force if this raises."""
+        """Builds the state of the new version. If this raises, the old version stays active."""
         old = self.state
         if new.cls is type(old):
             return old
         state = self._object(new)
         attributes = state.__dict__
         for name in attributes.keys() - {OURS}:
-            del attributes[name]  # it was made by `__init__` on this node alone
+            del attributes[name]  # set by `__init__` on this node only
         if has_upgrade(new.cls):
             state.upgrade(old)
         else:
@@ -353,8 +356,9 @@ class Machine:
         return state
 
     async def _check_upgraded(self, new: Interface, state: Any, strict: bool) -> None:
-        """Raises if no snapshot could hold the new state. There is no way back once it is in force, so
-        the whole of it is looked at before."""
+        """Raises if the new state could not be saved in a snapshot. Activation cannot be undone, so the entire state is
+        checked first.
+        """
         self._rested = time.monotonic()
         read_back = ReadBack(new, "strict" if strict else "lenient", {})
         try:
@@ -374,15 +378,15 @@ class Machine:
         return state
 
     def _enter(self, interface: Interface, state: Any) -> None:
-        """Goes on with this version, its library format and this state."""
+        """Switches to this version, its library format and this state."""
         self.interface, self.state = interface, state
         self.interfaces, self._moment._format = in_format(self._declared, interface.format), interface.format
         self._moment._strict = self.versions.strict
-        self.alarmed.set()  # it may have alarms that no command has set here
+        self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._name_at = len(interface.beginning("")) - 1
         since, in_force = self.versions.since, interface.version
-        # Calls of older versions count where they mean the same.
+        # Calls from older versions are accepted if the command has not changed since.
         self._beginnings = {
             beginning: one
             for name, one in interface.commands.items()
@@ -396,16 +400,16 @@ class Machine:
     # ---- the first state ---------------------------------------------------------------------------------------------------------------
 
     def _begin(self, entry: bytes, applied: Applied) -> bytes:
-        """Applies entries that are no calls, and those that come before the first state."""
+        """Applies an entry that is not a call, or that precedes the initial state."""
         if not entry.startswith(ROW):
             if self.foreign is None and not _is_call(entry):
                 self.foreign = applied
             raise Refused(f"{self.interface.name} has no state yet; send it again", code="raftify.no_state")
         if self.has_begun:
-            # It is not looked at, because nodes of other releases would see something else in it.
+            # Do not parse it: nodes on other releases might interpret it differently.
             raise self._wrong(f"{self.interface.name} has its first state already")
         try:
-            # A state of a later release stops this node. Bytes that are no state at all stop none.
+            # A state from a later release stops this node. Bytes that are not a state at all stop no node.
             version = head_of(entry)["version"]
             if version != applied.version:
                 raise self._wrong(f"a state of version {version}, while version {applied.version} is in force")
@@ -450,7 +454,7 @@ class Machine:
             self._rested = time.monotonic()
 
     def restore(self, data: bytes) -> None:
-        """Restores a state in one go."""
+        """Restores a state in a single step."""
         reading = Reading(self._declared, self._moment)
         for _ in reading.take(data):
             pass
@@ -469,7 +473,7 @@ class Machine:
         head, interface = reading.head, reading.interface
         versions = Versions(interface.version, head or {})
         state = self._object(interface)
-        reading.into(state)  # raises if the state is not whole
+        reading.into(state)  # raises if the state is incomplete
         assert head is not None
         self.versions = versions
         self._moment.index, self._moment.now = head["index"], head["time"] / 1e6

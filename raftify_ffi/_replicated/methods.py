@@ -1,5 +1,6 @@
-"""`@command` and `@query`: methods of a `Replicated` class that are called through the cluster.
-Type checkers know all their arguments."""
+"""`@command` and `@query`: decorators for the methods of a `Replicated` class that are called through the cluster. They
+preserve the signature for type checkers.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +20,9 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Method(Generic[S_contra, P, R_co]):
-    """A method that can be given to `call`, as `Accounts.withdraw`. `Accounts().withdraw` is an
-    ordinary method. The attributes are for the library alone, and may change."""
+    """A method that can be passed to `call`, such as `Accounts.withdraw`. On an instance, `Accounts().withdraw` is an
+    ordinary method. The attributes are internal and may change.
+    """
 
     #: The kind of the method, for messages.
     what = "method"
@@ -34,9 +36,9 @@ class Method(Generic[S_contra, P, R_co]):
         self.__doc__ = function.__doc__
         self.__name__: str = function.__name__
         self._given = name
-        #: The class in whose body the method stands.
+        #: The class that defines the method.
         self.home: type[Any] | None = None
-        #: The class through which the method was reached, and its signature there.
+        #: The class through which the method was accessed, and its signature in that class.
         self.owner: type[Any] | None = None
         self.signature: Signature | None = None
 
@@ -50,7 +52,7 @@ class Method(Generic[S_contra, P, R_co]):
         self.home = owner
 
     def of(self, owner: type[Any]) -> Method[S_contra, P, R_co]:
-        """Returns the same method for another class, which inherits it."""
+        """Returns a copy of this method for a class that inherits it."""
         mine = copy.copy(self)
         mine.owner, mine.signature = owner, None
         return mine
@@ -62,7 +64,7 @@ class Method(Generic[S_contra, P, R_co]):
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
         return self if instance is None else self.function.__get__(instance)
 
-    if not TYPE_CHECKING:  # type checkers refuse the call by themselves
+    if not TYPE_CHECKING:  # hidden so that type checkers reject the call themselves
 
         def __call__(self, *args: object, **kwargs: object) -> None:
             name = f"{self.owner.__name__ if self.owner else '…'}.{self.__name__}"
@@ -124,7 +126,7 @@ def command(function: Any = None, /, *, name: str | None = None, since: int | No
         name: The command's name in the log. Set it to the old name when you rename the method.
         since: The version of the class that added the command: `@command(since=2)` in a class with `version=2`.
     """
-    # Names with a dot are kept for the commands of a part of the state.
+    # Dotted names are reserved for the commands of parts.
     if name is not None and (not isinstance(name, str) or not name or "." in name):
         raise TypeError(f"@command(name={name!r}): a name is text without a dot")
     if since is not None and (type(since) is not int or since < 2):

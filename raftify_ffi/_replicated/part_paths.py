@@ -1,4 +1,4 @@
-"""The way to a part of a state by names and keys, and commands and queries that run there."""
+"""Resolves a path of names and keys to a part of the state, and runs commands and queries on that part."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from .layout import Part
 from .replicated import Interface
 from .signature import Signature
 
-#: The characters of a name that a message repeats.
+#: The maximum number of characters of a name to quote in a message.
 _SHOWN: Final = 60
-#: The number of methods that `Recent` keeps, and the longest path among them, in bytes.
+#: The maximum number of methods that `Recent` caches, and the longest path that it caches, in bytes.
 _KEPT: Final = 4096
 _KEPT_SIZE: Final = 100
 
@@ -24,24 +24,25 @@ _read_path: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class Place:
-    """The part to which a path leads. The path alternates as the fields do: a name, and behind a field
-    that is a dict of parts the key of one."""
+    """A resolved path to a part. A path consists of field names, each followed by a key if the field is a dict of
+    parts.
+    """
 
     __slots__ = ("name", "named", "part", "steps")
 
     def __init__(self, interface: Interface, path: bytes | msgspec.Raw) -> None:
-        """Raises `ValueError` for a path that leads to no part."""
+        """Raises `ValueError` if the path does not lead to a part."""
         try:
             left = iter(_read_path(path))
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise ValueError(f"a path is an array of names and keys: {error}") from None
-        #: The parts on the way, each with its key if it stands in a dict.
+        #: The parts along the path, each with its key if it is stored in a dict.
         self.steps: list[tuple[Part, Any]] = []
         where, above = interface.name, ""
         for one in left:
             name = _name(where, one)
             part = interface.parts.get(f"{above}{name}")
-            # With a dot it would lead past the parts on the way.
+            # A dotted name would skip the intermediate parts.
             if part is None or part.attribute != name:
                 raise ValueError(_no_part(interface, where, above, name))
             key = None
@@ -54,10 +55,10 @@ class Place:
         if not self.steps:
             raise ValueError(f"an empty path leads to no part; {interface.name} itself is called without one")
         self.part = self.steps[-1][0]
-        #: The name of the part among all of the state, without keys: `shops.locks`.
+        #: The full name of the part within the state, without keys: `shops.locks`.
         self.name = self.part.name
-        #: The queries whose changes the commands of the part name (`watch_index.py`). None if they name none, as
-        #: the classes of users. One that derives from a ready part may have other commands.
+        #: The queries whose changes the part's commands report (`watch_index.py`). None if they report none, as in user
+        #: classes. This is not inherited, because a subclass of a kit class may have other commands.
         self.named: frozenset[str] | None = self.part.cls.__dict__.get("_NAMED_CHANGES")
         if any(part.key is not None for part, _ in self.steps):
             self.named = None
@@ -78,12 +79,12 @@ def _no_part(interface: Interface, where: str, above: str, name: str) -> str:
 
 
 class PartMethod(NamedTuple):
-    """A command or a query of a part. It runs on the whole state, as one of the whole does."""
+    """A command or query of a part. Like a method of the root class, it takes the whole state."""
 
     place: Place
     signature: Signature
     moment: Moment
-    #: The path as it stands in the log behind the arguments of a command. None for a query.
+    #: The encoded path, which follows a command's arguments in the log. None for a query.
     path: bytes | None
 
     @property
@@ -98,7 +99,7 @@ class PartMethod(NamedTuple):
 
     def run(self, state: Any, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None) -> bytes:
         one = state
-        #: The dicts on the way, each with its key and the part there.
+        #: The dicts along the path, each with the key and the part for that key.
         passed: list[tuple[Part, dict[Any, Any], Any, Any]] = []
         for part, key in self.place.steps:
             there = part.of(one.__dict__)
@@ -111,7 +112,7 @@ class PartMethod(NamedTuple):
         if self.path is None:
             return self.signature.ask(one, data, ended)
         answer = self.signature.run(one, data)
-        # What a command raised before this line has made no part.
+        # A command that raises never gets here, so it creates no part.
         for part, there, key, one in reversed(passed):
             if one or (self.moment._format >= 2 and part.keeps_data(one, self.moment)):
                 there[key] = one
@@ -133,11 +134,10 @@ class PartMethod(NamedTuple):
 
 
 class Recent(dict[Any, Any]):
-    """What was found out about calls of parts, by path and method. Any number of paths may come, so not
-    all of them are kept."""
+    """Caches lookups for calls to parts, by path and method. It is bounded, because the number of paths is not."""
 
     def keep(self, key: object, found: object, size: int) -> None:
-        """`size` is that of the path in bytes."""
+        """Caches a result. `size` is the length of the path in bytes."""
         if size <= _KEPT_SIZE:
             if len(self) >= _KEPT:
                 self.clear()

@@ -1,5 +1,4 @@
-"""The queries that clients and others ask of a state machine that is a class: as calls, in the form that
-commands have in the log."""
+"""Answers queries to a state machine written as a class. Queries are encoded as calls, like commands in the log."""
 
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ def run_query(
     arguments: bytes | msgspec.Raw,
     ended: Callable[[], None] | None,
 ) -> bytes:
-    """Runs a query, and calls `ended` once it needs the state no more."""
+    """Runs a query, and calls `ended` once it no longer needs the state."""
     RUNNING.asks = True
     try:
         answer = signature.ask(machine.state, arguments, ended)
@@ -40,12 +39,12 @@ def run_query(
         raise
     finally:
         RUNNING.asks = False
-    machine.forget_strays()  # no command runs before the answer is there
+    machine.forget_strays()  # no command runs until the result is ready
     return answer
 
 
 def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
-    """Answers a query from the present state. Whatever this raises goes to whoever has asked."""
+    """Answers a query from the current state. Any exception is sent to the caller."""
     try:
         asked = read_call(data)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
@@ -67,8 +66,9 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
 
 
 def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
-    """Returns the query of a part. Its arguments are checked where it runs, and its answer where it is
-    read, because parts have no versions of their own."""
+    """Looks up the query of a part. Parts have no versions of their own, so the node validates the arguments and the
+    caller validates the result.
+    """
     place = _place(machine, asked)
     part = place.part
     if asked.cls != part.kind and asked.cls not in base_names(part.cls):
@@ -91,19 +91,20 @@ def _wrong(text: str) -> Refused:
 
 
 def _signature(machine: Machine, asked: EncodedCall) -> Signature:
-    """Returns the signature of the query in the version in force. Raises if the caller means another
-    one, as far as this program can know."""
+    """Returns the query's signature in the active version. Raises if this node can tell that the caller expects a
+    different signature.
+    """
     interface = machine.interface
     mine = queries_of(interface).get(asked.name)
     if asked.cls != interface.name:
-        asked = msgspec.structs.replace(asked, version=interface.version)  # a base class has no version of the whole
+        asked = msgspec.structs.replace(asked, version=interface.version)  # a base class lacks the root class's version
     meant = machine.interfaces.get(asked.version)
     its = queries_of(meant).get(asked.name) if meant is not None else None
     where, in_force = f"{interface.name}.{asked.name}", interface.version
     if mine is not None and (asked.version == in_force or (its is not None and its.text == mine.text)):
         return mine
     if mine is not None and meant is None and asked.version < in_force:
-        return mine  # a version that nobody here remembers; the types are checked all the same
+        return mine  # an old version that this node no longer has; the types are still checked
     if mine is None and asked.version == in_force:
         have = ", ".join(queries_of(interface)) or "none"
         raise _wrong(f"{interface.name} has no query {asked.name!r} on this node; it has {have}")

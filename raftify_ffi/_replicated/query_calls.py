@@ -1,5 +1,4 @@
-"""A query of a `Replicated` class as its caller writes it: in the version that the cluster has in force,
-as far as that is known."""
+"""The caller's side of a query to a `Replicated` class. Queries are encoded for the last known active version."""
 
 from __future__ import annotations
 
@@ -24,9 +23,11 @@ def question_of(
     versions: dict[str, int] | None = None,
     path: Path | None = None,
 ) -> Question[Any]:
-    """Returns the question for a query of a class with its arguments, or for bytes. `versions` has the
-    versions that a client has seen in force, by class, and learns of others. `path` leads to the part
-    that is asked, if there is one."""
+    """Builds a `Question` from a query method and its arguments, or from bytes.
+
+    `versions` maps each class to the active version that a client last saw, and is updated when the client sees
+    another. `path` selects the part to query, if any.
+    """
     if isinstance(what, Query) and path is not None:
         return OfPart(what, arguments, named, path)
     if isinstance(what, Query):
@@ -54,13 +55,14 @@ class Called:
         self._interfaces = versions_of(method.owner)
         self._newest = interface_of(method.owner)
         self._versions = versions
-        #: The version in force, as far as it is known.
+        #: The last known active version.
         self._version = versions.get(self._newest.name, self._newest.version)
-        self.write()  # raises for wrong arguments before anything is sent
+        self.write()  # raises for invalid arguments before anything is sent
 
     def _signature(self) -> Signature:
-        """Returns the signature in that version. If this program does not know the version, the query
-        counts as unchanged: the node checks the arguments, and `read` the answer."""
+        """Returns the signature in that version. If this process does not know the version, the query is assumed to be
+        unchanged: the node validates the arguments, and `read` validates the result.
+        """
         interface = self._interfaces.get(self._version, self._newest)
         there = getattr(interface.cls, self._name, None)
         return signature_of(there if isinstance(there, Query) else getattr(self._newest.cls, self._name))
@@ -82,7 +84,7 @@ class Called:
 
 
 class OfPart:
-    """A query of a part with its arguments. The caller knows the class of the part alone."""
+    """A query of a part with its arguments. The caller knows only the part's class."""
 
     def __init__(
         self, method: Query[Any, Any, Any], arguments: tuple[Any, ...], named: dict[str, Any], path: Path
@@ -103,8 +105,7 @@ class OfPart:
 
 
 def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
-    """Returns the error for a query without an answer by its deadline. It names the query, and what to do if a
-    node has had it."""
+    """Returns the error for a query that timed out. It names the query, and adds advice if a node had received it."""
     if type(error) is not RaftTimeout:
         return error  # there was no leader
     advice = f"; {ADVICE}" if "has not answered" in str(error) else ""

@@ -1,5 +1,6 @@
-"""`self.raft.random`: random numbers that are the same on every node, in every release and on every
-Python. The methods of `random.Random` come to other numbers in other releases of Python."""
+"""`self.raft.random`: random numbers that are identical on every node, in every release and on every Python version.
+`random.Random` is unsuitable because its methods return different numbers in different Python versions.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +13,9 @@ T = TypeVar("T")
 
 
 class EntryRandom:
-    """Random numbers made of SHA-256 of the seed and a counter, 32 bytes at a time. The way from
-    these bytes to numbers is fixed by the logs that exist."""
+    """A deterministic random number generator. It produces 32 bytes at a time, as the SHA-256 of the seed and a
+    counter. Existing logs depend on how these bytes are converted to numbers, so that must never change.
+    """
 
     __slots__ = ("_blocks", "_left", "_seed")
 
@@ -24,7 +26,7 @@ class EntryRandom:
 
     @classmethod
     def of(cls, command: bytes, index: int, time: float) -> EntryRandom:
-        """Returns the random numbers of a command, which are drawn from it and from its place in the log."""
+        """Returns a generator seeded from a command and its position in the log."""
         place = index.to_bytes(8, "big") + round(time * 1e6).to_bytes(8, "big")
         return cls(hashlib.sha256(place + command).digest())
 
@@ -42,17 +44,17 @@ class EntryRandom:
         return taken
 
     def random(self) -> float:
-        """Returns a number from 0 up to, and without, 1."""
+        """Returns a float in the range `0 <= x < 1`."""
         return (int.from_bytes(self.randbytes(8), "big") >> 11) / (1 << 53)
 
     def randrange(self, start: int, stop: int | None = None) -> int:
-        """Returns a whole number from `start` (or 0) up to, and without, `stop`."""
+        """Returns an integer from `start` (or 0) up to, but not including, `stop`."""
         first, end = (0, start) if stop is None else (start, stop)
         count = end - first
         if count <= 0:
             raise ValueError(f"there is no whole number from {first} up to, and without, {end}")
         size = (count.bit_length() + 7) // 8
-        # Numbers that would favour the first results are drawn again.
+        # Rejection sampling avoids a bias towards low results.
         limit = (1 << (8 * size)) // count * count
         while True:
             drawn = int.from_bytes(self.randbytes(size), "big")
@@ -60,7 +62,7 @@ class EntryRandom:
                 return first + drawn % count
 
     def randint(self, first: int, last: int) -> int:
-        """Returns a whole number from `first` up to and with `last`."""
+        """Returns an integer from `first` to `last`, inclusive."""
         return self.randrange(first, last + 1)
 
     def choice(self, options: Sequence[T]) -> T:
@@ -74,7 +76,7 @@ class EntryRandom:
             items[last], items[other] = items[other], items[last]
 
     def sample(self, options: Sequence[T], k: int) -> list[T]:
-        """Returns `k` different ones of the options, in the order in which they were drawn."""
+        """Returns `k` options chosen without replacement, in the order in which they were drawn."""
         if not 0 <= k <= len(options):
             raise ValueError(f"there are no {k} different ones among {len(options)}")
         left = list(options)

@@ -1,5 +1,6 @@
-"""`Replicated`: the base class of state machines that are written as classes, and the facts about
-such a class that the log and the snapshots depend on."""
+"""`Replicated`, the base class of state machines written as classes, and the class metadata that the log and snapshots
+depend on.
+"""
 
 from __future__ import annotations
 
@@ -25,18 +26,18 @@ from .upgrades import check_upgrade, lowest_version
 
 T = TypeVar("T")
 
-#: The class that the library's own calls name. No class of a user may have this name in the log.
+#: The class name used by the library's own calls. No user class may have this name in the log.
 LIBRARY: Final = "raftify"
 
 
 class Interface:
-    """One version of a class as the log and the snapshots know it: its name, fields and commands.
+    """One version of a class as the log and snapshots see it: its name, fields and commands.
 
-    A class whose newest versions only added commands (`@command(since=…)`) has one interface for
-    each of them. They share their fields and signatures.
+    If the newest versions of a class only added commands (`@command(since=…)`), each version has its own interface, and
+    they share their fields and signatures.
 
-    An interface without a `format` is the caller's view: it has the commands of all library formats. A node
-    uses `in_format`.
+    An interface without a `format` is the caller's view: it has the commands of all library formats. A node uses
+    `in_format`.
     """
 
     def __init__(self, cls: type[Any], name: str, version: int, layout: Layout, format: int | None = None) -> None:
@@ -48,12 +49,12 @@ class Interface:
         #: The names of the object's attributes.
         self.attributes = layout.attributes
         places = {one.name: one for one in rows(name, layout, self.format)}
-        #: The fields of the object and of all its parts, and the parts, by their names in the state.
+        #: All fields, including those of parts, and all parts, by their names in the state.
         self.fields = {name: one for name, one in places.items() if isinstance(one, Field)}
         self.parts = {name: one for name, one in places.items() if isinstance(one, Part)}
         #: The signatures of the commands, by their names in the log.
         self.commands = layout.commands_in(version, format)
-        #: The same of the parts: `locks.acquire`.
+        #: The signatures of the parts' commands, by names such as `locks.acquire`.
         self.part_commands = {
             f"{part.name}.{name}": signature
             for part in self.parts.values()
@@ -73,17 +74,16 @@ class Interface:
         return hashlib.sha256(msgpack.encode(self.in_format(1).described())).digest()[:16]
 
     def beginning(self, command: str, version: int | None = None) -> bytes:
-        """Returns the first bytes of each call of the command: those of an array of four, up to the
-        arguments."""
+        """Returns the prefix of every encoded call of the command: a four-element array, up to the arguments."""
         return b"\x94" + b"".join(map(msgpack.encode, (self.name, version or self.version, command)))
 
     def places(self) -> Iterator[tuple[str, str]]:
-        """Yields each field and each part with the part to which it belongs, or `""`."""
+        """Yields the name of each field and part, with the name of its parent part, or `""` at the top level."""
         for name in (*self.fields, *self.parts):
             yield name, name.rpartition(".")[0]
 
     def described(self) -> dict[str, Any]:
-        """Returns the facts in a state's head that other nodes compare with theirs."""
+        """Returns the description stored in a state's head, which other nodes compare with their own."""
         fields = {name: field.kind.text for name, field in self.fields.items()}
         fields |= {name: part.text for name, part in self.parts.items()}
         commands = self.commands | self.part_commands
@@ -96,21 +96,21 @@ class Interface:
 
 
 class Declared(NamedTuple):
-    """The words of a `class` statement that derives from `Replicated`."""
+    """The keyword arguments and metadata of a `class` statement that derives from `Replicated`."""
 
     name: str
     version: int
     before: type[Any] | None
     activate: str | None
-    #: The names that the function has in which the class was defined.
+    #: The local names of the function in which the class was defined.
     names: dict[str, Any]
-    #: The layout of the class, and its interfaces by version, those of older classes too, once they
-    #: were looked at.
+    #: The layout of the class and its interfaces by version, including those of older classes. Both are empty until the
+    #: class has been inspected.
     layouts: list[Layout]
     versions: dict[int, Interface]
 
 
-#: The classes whose fields are being looked at.
+#: The classes whose fields are currently being inspected.
 _LOOKING: Final[list[type[Any]]] = []
 
 
@@ -186,7 +186,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
 
 
 def _part(where: str, field: str, annotation: Any) -> Part | None:
-    """Returns the facts about a field that is a part. Returns None for any other."""
+    """Returns the `Part` for a field, or None if the field is not a part."""
     key = None
     if typing.get_origin(annotation) is dict:
         key, annotation = typing.get_args(annotation)
@@ -214,8 +214,9 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
 
 
 def _set_declared(part: Any, name: str, value: Any) -> None:
-    """Sets an attribute of a part. One that is not declared would be in no snapshot, and nodes would
-    differ after a restart."""
+    """Sets an attribute of a part. Rejects undeclared attributes, because snapshots would omit them and nodes would
+    diverge after a restart.
+    """
     if name not in part.__dict__ and name not in layout_of(type(part)).attributes:
         kind = type(part).__name__
         raise AttributeError(f"{kind}.{name} is set and not declared; write `{name}: its type` in {kind}")
@@ -311,17 +312,17 @@ class Replicated:
                 method.owner = cls
             else:
                 setattr(cls, attribute, method.of(cls))
-        # Types that are defined in the same function are known there alone.
+        # Types defined in the enclosing function are only visible there.
         cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {})
         if open_parameters(cls):
             return
         try:
-            # The marks of a part (`since=`) are versions of the class in which it stands.
+            # The `since=` markers of a part refer to versions of the class that contains it.
             if _layout_of(cls).since and version == 1:
                 return
             _versions_of(cls)
         except NameError:
-            pass  # a type is defined further down, so the class is looked at when it is used
+            pass  # a forward reference, so the class is inspected on first use
 
     @property
     def raft(self) -> Moment:
@@ -329,7 +330,7 @@ class Replicated:
         moment: Moment = self.__dict__[OURS]
         return moment
 
-    if not TYPE_CHECKING:  # type checkers would take any arguments, and editors would forget the class
+    if not TYPE_CHECKING:  # hidden because type checkers would accept any arguments, and editors would lose the class
 
         def __new__(cls, *arguments, **named):
             self = super().__new__(cls)
@@ -357,8 +358,9 @@ def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
 
 
 def versions_of(cls: type[Any]) -> dict[int, Interface]:
-    """Returns the interfaces of all versions that the class covers, oldest first. Raises `TypeError`
-    for a class that cannot work."""
+    """Returns the interfaces of all versions that the class covers, oldest first. Raises `TypeError` if the class is
+    invalid.
+    """
     return _named(cls, _versions_of)
 
 
@@ -368,8 +370,7 @@ def in_format(interfaces: dict[int, Interface], format: int) -> dict[int, Interf
 
 
 def layout_of(cls: type[Any]) -> Layout:
-    """Returns the fields and commands of the class, which may be a part. Raises `TypeError` for a class
-    that cannot work."""
+    """Returns the fields and commands of a class, which may be a part. Raises `TypeError` if the class is invalid."""
     return _named(cls, _layout_of)
 
 
@@ -386,7 +387,7 @@ def _named(cls: type[Any], look: Callable[[type[Any]], T]) -> T:
 
 
 def _versions_of(cls: type[Any]) -> dict[int, Interface]:
-    """Returns the same. Raises `NameError` for a type that is not defined yet."""
+    """Like `versions_of`, but raises `NameError` for a type that is not defined yet."""
     declared: Declared = cls.__raftify__
     if not declared.versions:
         declared.versions.update(_look_at(cls, declared))
@@ -415,13 +416,13 @@ def signature_of(method: Method[Any, Any, Any]) -> Signature:
 
 
 def _home_that_sets(cls: type[Any], field: str) -> str:
-    """Returns the name of the base class that declares this field and has an `__init__` which the class replaces."""
+    """Returns the name of the base class that declares this field, if `cls` overrides its `__init__`."""
     home = home_of(cls, field)
     return home.__name__ if home is not cls and "__init__" in home.__dict__ and "__init__" in cls.__dict__ else ""
 
 
 def check_fields(state: Any, interface: Interface) -> None:
-    """Raises `InvalidConfig` if `__init__` made other fields than the class declares."""
+    """Raises `InvalidConfig` unless `__init__` set exactly the declared fields."""
     have, want = state.__dict__.keys() - {OURS}, interface.attributes
     kind = interface.cls.__name__
     if more := sorted(have - want):

@@ -1,5 +1,4 @@
-"""The arguments and the result of a command or a query, as the codec takes them: always all
-arguments, each by its name."""
+"""Encodes and decodes the arguments and result of a command or query. Every argument is always sent, by name."""
 
 from __future__ import annotations
 
@@ -22,15 +21,16 @@ _encode: Final = msgpack.Encoder().encode
 _values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter
 _TAKEN: Final = (_Parameter.POSITIONAL_ONLY, _Parameter.POSITIONAL_OR_KEYWORD, _Parameter.KEYWORD_ONLY)
-#: The number of times that a query is looked at, to see whether it changes the state.
+#: How many calls of a query are checked for changes to the state.
 _LOOKS: Final = 100
 #: The types of fields that grow and shrink in place.
 _SIZED: Final = frozenset((dict, list, set))
 
 
 class Signature:
-    """The signature of a command or a query. It is made when the class is defined, and raises
-    `TypeError` for a method that cannot be called from elsewhere."""
+    """The signature of a command or query. It is built when the class is defined, and raises `TypeError` if the method
+    cannot be called remotely.
+    """
 
     def __init__(self, where: str, function: Callable[..., Any], hints: Mapping[str, Any]) -> None:
         self.where = where
@@ -55,7 +55,7 @@ class Signature:
                 raise TypeError(f"{where}: {one.name} has no annotation; its type decides how it is sent")
         if "return" not in hints:
             raise TypeError(f"{where}: it has no annotation for its result; write `-> None` if it has none")
-        #: The facts about the type of each parameter.
+        #: The type information of each parameter.
         self.kinds = kinds = {one.name: look_at(f"{where}: {one.name}", hints[one.name]) for one in parameters}
         for one in parameters:
             if one.default is not _Parameter.empty:
@@ -63,16 +63,15 @@ class Signature:
         result = look_at(f"{where}: its result", hints["return"])
         self.result_kind = result
         self.result_text = result.text
-        #: The parameters as Python has them, by their names.
+        #: The `inspect.Parameter` objects, by name.
         self.parameters = {one.name: one for one in parameters}
         named = [f"{name}: {kind.text}" for name, kind in kinds.items()]
-        #: The signature as text, by which nodes compare it. Arguments are sent by name, so their order
-        #: does not count.
+        #: The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter.
         self.text = f"({', '.join(sorted(named))}) -> {result.text}"
-        #: The method as messages name it.
+        #: The method as shown in messages.
         self._shown = f"{where}({', '.join(named)}) -> {result.text}"
-        #: Whether every parameter can be given by place and by name. With keyword-only parameters
-        #: between others, msgspec's own call would take arguments that Python refuses.
+        #: Whether every parameter is positional-or-keyword. With keyword-only parameters among the others, msgspec's
+        #: constructor would accept arguments that Python rejects.
         self._plain = all(one.kind is _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
         self._named = [one.name for one in parameters if one.kind is _Parameter.KEYWORD_ONLY]
         self._arguments = msgspec.defstruct(
@@ -81,23 +80,22 @@ class Signature:
         if self._plain:
             self._call = msgspec.defstruct("Call", [_with_default(one, hints[one.name]) for one in parameters])
         self._decode = msgpack.Decoder(self._arguments).decode
-        #: Whether the codec may take arguments that are not written as a Python program does.
+        #: Whether the codec may accept arguments that are encoded differently than Python would encode them.
         self._exactly = any(kind.loose or kind.dates for kind in kinds.values())
-        #: Whether they may be others although they are written like that.
+        #: Whether the decoded arguments may differ even if they are encoded as Python would encode them.
         self._closely = any(kind.sparse or kind.dates for kind in kinds.values())
         #: The positions of the arguments that decoding could change. All others are plain scalars.
         self._compared = [number for number, kind in enumerate(kinds.values()) if not kind.scalar]
         self._dates = any(kind.dates for kind in kinds.values())
         self._unassigned = any(kind.unassigned for kind in kinds.values())
         self._answer = answering(result)
-        #: Reads a result.
+        #: Decodes a result.
         self.result = Codec(result).read_result
-        #: How often it is still looked at when it runs as a query.
+        #: How many more calls are checked for state changes when it runs as a query.
         self._looks_left = _LOOKS
 
     def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """Returns the arguments of a call as bytes. Raises `InvalidArgument` for wrong ones, before
-        anything is sent."""
+        """Encodes the arguments of a call. Raises `InvalidArgument` for invalid ones, before anything is sent."""
         try:
             if self._plain:
                 call = self._call(*arguments, **named)
@@ -139,7 +137,7 @@ class Signature:
         return _encode(ordered(call, offsets=True) if self._dates and has_offsets(call) else call)
 
     def values(self, data: msgspec.Raw) -> tuple[Any, ...]:
-        """Returns the arguments of a call. Raises `ValueError` if the codec may take them in several forms."""
+        """Decodes the arguments of a call. Raises `ValueError` if the codec accepts several encodings of them."""
         if self._exactly:
             raise ValueError(f"{self.where} has arguments of several forms")
         return _values_of(self._decode(data))
@@ -147,8 +145,9 @@ class Signature:
     def run(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
     ) -> bytes:
-        """Runs the method on a node and returns its result as bytes. The types are checked again,
-        because the call may come from anybody. `ended` is called between the two."""
+        """Runs the method on a node and returns its encoded result. The types are checked again, because the caller is
+        not trusted. `ended` is called after the method returns and before the result is encoded.
+        """
         try:
             read = self._decode(data)
             if self._exactly:
@@ -177,8 +176,9 @@ class Signature:
     def ask(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
     ) -> bytes:
-        """Runs the method as a query. If it changes the state, which it would do on this node alone, the log says so.
-        That costs more than most queries, so only the first calls are looked at."""
+        """Runs the method as a query, and logs an error if it changes the state, which would affect only this node. The
+        check costs more than most queries, so only the first calls are checked.
+        """
         self._looks_left -= 1
         if self._looks_left <= 0:
             self.ask = self.run  # type: ignore[method-assign]
@@ -196,13 +196,14 @@ class Signature:
 
 
 def _size(field: Any) -> int:
-    """Returns the number of things in a field that is a collection, and otherwise 0."""
+    """Returns the length of a field that is a collection, otherwise 0."""
     return len(field) if type(field) in _SIZED else 0
 
 
 def _check_default(where: str, default: object, annotation: Any) -> None:
-    """Raises `TypeError` for a default that is not of its parameter's type: the first call that
-    leaves it out would fail."""
+    """Raises `TypeError` if a default does not match its parameter's type, because the first call that omits the
+    argument would fail.
+    """
     try:
         msgpack.decode(_encode(default), type=annotation)
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:

@@ -1,9 +1,9 @@
-"""A state as bytes: a row of MessagePack `bin 32` values. The head comes first, then the fields, large
-ones in pieces, and a nil at the end.
+"""The serialized state: a sequence of rows, each a MessagePack `bin 32` value. The head comes first, then the fields
+(large ones in pieces), and finally a nil.
 
-Values that nothing can change are copied, and written while commands go on. Values that commands
-could change inside of the copy are written before commands go on. No step takes the event loop for
-longer than some milliseconds. Every piece is read back by the class before it counts.
+Immutable values are copied by reference and encoded while commands continue. Values that a command could mutate inside
+the copy are encoded before commands resume. No step blocks the event loop for more than a few milliseconds. Every piece
+is verified by decoding it again.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from .versions import Versions
 _MAGIC: Final = "raftify"
 #: The keys that the head of a state always has.
 _KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
-#: The number of references that are copied in one go, which takes about a millisecond.
+#: The number of references copied in one step, which takes about a millisecond.
 _COPIED: Final = 20_000
-#: The same for values that are spread over many parts.
+#: The equivalent for values that are spread over many parts.
 _COPIED_LEAVES: Final = 4_000
 
 #: The last value of each state.
@@ -49,8 +49,9 @@ def head(interface: Interface, index: int, now: float, versions: Versions) -> by
 
 
 def head_of(state: bytes) -> dict[str, Any]:
-    """Returns the head of the state that begins there, with its library format under `format`. Raises
-    `ValueError` if there is no state, and `FormatTooNew` for a state of a later release."""
+    """Parses the head of a serialized state, and adds its library format under `format`. Raises `ValueError` if the
+    bytes are not a state, and `FormatTooNew` for a state from a later release.
+    """
     read = msgpack.decode(state[5 : 5 + int.from_bytes(state[1:5], "big")])
     if not (isinstance(read, list) and len(read) >= 2 and read[0] == _MAGIC and isinstance(read[1], int)):
         raise ValueError("it does not begin like one")
@@ -64,8 +65,9 @@ def head_of(state: bytes) -> dict[str, Any]:
 
 
 def whole(interface: Interface, state: Any, changes: dict[str, str] | None = None) -> bytes:
-    """Returns a first state as bytes, in one go. It is in library format 1, which every member can read. Values
-    that would lose data are described in `changes`."""
+    """Serializes an initial state in a single step. It uses library format 1, which every member can read. Values that
+    would lose data are described in `changes`.
+    """
     interface = interface.in_format(1)
     read_back = ReadBack(interface, "initial", {} if changes is None else changes)
     versions = Versions.first(in_format(versions_of(interface.cls), 1))
@@ -86,8 +88,9 @@ Rest = Callable[[], Awaitable[None]]
 async def captured(
     read_back: ReadBack, state: Any, index: int, now: float, versions: Versions, rest: Rest
 ) -> AsyncIterator[bytes]:
-    """Captures the state. Commands may go on when this returns; the iterator does the rest of the
-    work. `rest` gives the event loop a turn."""
+    """Captures the state. Commands may resume once this returns; the iterator does the remaining work. `rest` yields to
+    the event loop.
+    """
     interface = read_back.interface
     first = head(interface, index, now, versions)
     fields: list[Iterable[bytes]] = []
@@ -114,8 +117,9 @@ async def captured(
 
 
 async def _copied(value: Any, rest: Rest) -> Iterator[Any]:
-    """Returns an iterator over a copy of the container. Only references are copied, without a new
-    pair for each of a million keys."""
+    """Returns an iterator over a shallow copy of the container. Keys and values are copied separately, to avoid
+    allocating a pair for each of a million keys.
+    """
     keys: deque[tuple[Any, ...]] = deque()
     values: deque[tuple[Any, ...]] = deque()
     mine = iter(value)
@@ -124,8 +128,8 @@ async def _copied(value: Any, rest: Rest) -> Iterator[Any]:
         keys.append(part)
         values.append(tuple(islice(theirs, _COPIED)))
         if gc.isenabled():
-            # The collector looks through a new tuple once, and never again if it holds numbers and
-            # text. Left to itself it would look through all of them in one go.
+            # The garbage collector scans a new tuple once, and never again if it holds only numbers and strings.
+            # Without this call, it would scan all the tuples in one long pause.
             gc.collect(0)
         await rest()
     items = chain.from_iterable(_let_go(keys))
@@ -133,7 +137,7 @@ async def _copied(value: Any, rest: Rest) -> Iterator[Any]:
 
 
 async def _copied_leaves(interface: Interface, field: Field, state: Any, rest: Rest) -> Iterator[Leaf]:
-    """Returns an iterator over a copy of the values that the parts have in a field."""
+    """Returns an iterator over a copy of a field's values in all parts."""
     copies: deque[tuple[Leaf, ...]] = deque()
     step, size, most = list[Leaf](), 0, Pace(_COPIED_LEAVES, _COPIED_LEAVES)
     container = field.own.container
@@ -152,8 +156,7 @@ async def _copied_leaves(interface: Interface, field: Field, state: Any, rest: R
 
 
 def _let_go(parts: deque[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
-    """Yields the parts and frees each one after its turn. Freeing all of them at the end would
-    block the event loop for a while."""
+    """Yields the tuples and frees each one after use. Freeing them all at the end would block the event loop."""
     while parts:
         yield parts.popleft()
 
@@ -168,16 +171,15 @@ async def _all(first: bytes, fields: Iterable[Iterable[bytes]], rest: Rest) -> A
 
 
 class Reading:
-    """Takes a state in chunks of any size. `into` sets it when all is there.
+    """Parses a state from chunks of any size. Once it is complete, `into` installs it.
 
-    `interfaces` are those that the class of this node covers, by version. The state's head decides
-    which of them reads it. Raises `FormatTooNew` for a later version. `moment` is for the parts that
-    are made.
+    `interfaces` holds the versions that this node's class covers. The state's head selects one of them; a later version
+    raises `FormatTooNew`. `moment` is the context for newly created parts.
     """
 
     def __init__(self, interfaces: dict[int, Interface], moment: Moment) -> None:
         self._interfaces = interfaces
-        #: The interface of the state's version, once the head is there. Before that the newest one.
+        #: The interface of the state's version, or the newest one until the head has been read.
         self.interface = interfaces[max(interfaces)]
         self._data = bytearray()
         self.head: dict[str, Any] | None = None
@@ -186,7 +188,7 @@ class Reading:
         self._filling = Filling(moment, self.interface)
 
     def take(self, chunk: bytes) -> Iterator[None]:
-        """Reads the pieces that are complete, and yields after each of them."""
+        """Parses all complete rows, and yields after each one."""
         self._data += chunk
         at = 0
         while len(self._data) - at >= 5:
@@ -220,7 +222,7 @@ class Reading:
         field = self.interface.fields.get(name)
         if field is None:
             raise ValueError(f"it has a field {name}, which its head does not name")
-        # The first state is a log entry, which has to decode as it does in every other release.
+        # The initial state is a log entry, so it must decode the same way in every release.
         decode = field.codec.restore if self.head["index"] else field.codec.read
         self._filling.put(field, decode(raw))
 
@@ -260,11 +262,11 @@ class Reading:
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing came: the snapshot is from before the first state."""
+        """Whether no data was received, which means that the snapshot predates the initial state."""
         return self.head is None and not self._data
 
     def into(self, state: Any) -> None:
-        """Sets all fields of the state at once. Raises `ValueError` if a part is missing."""
+        """Sets all fields of the state in one step. Raises `ValueError` if the state is incomplete."""
         if self._data or not self._ended or not self._filling.is_whole(self.interface):
             raise ValueError(f"the state of {self.interface.name} is not whole")
         state.__dict__.update(self._filling.attributes)
@@ -287,7 +289,7 @@ def _difference(mine: dict[str, Any], theirs: dict[str, Any]) -> str:
 
 
 def _cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int) -> str:
-    """Returns what to write where the class was changed on purpose."""
+    """Returns advice on how to declare the change, in case it was intentional."""
     if mine["class"] != theirs["class"]:
         return f". If you renamed the class, keep its name in the log: `class {kind}(Replicated, name={theirs['class']!r})`"
     before = theirs.get("commands", {})

@@ -1,5 +1,6 @@
-"""The fields of a state as rows of MessagePack `bin 32` values, large ones in pieces. Every piece is read
-back by the class before it counts."""
+"""Encodes the fields of a state as rows of MessagePack `bin 32` values, splitting large fields into pieces. Every piece
+is verified by decoding it again.
+"""
 
 from __future__ import annotations
 
@@ -14,23 +15,23 @@ from .layout import Field, Part
 from .read_back import ReadBack
 from .replicated import Interface
 
-#: The first byte of each value of the row.
+#: The first byte of every row.
 ROW: Final = b"\xc6"
-#: The seconds of work between two turns of the event loop.
+#: The target duration of the work between two yields to the event loop, in seconds.
 _STEP: Final = 0.004
-#: The highest number of items in a piece, and in one whose items are set one by one when it is read.
+#: The maximum number of items in a piece, and in a piece whose items are loaded one by one.
 _MOST: Final = 1 << 16
 _MOST_OF_PARTS: Final = 1 << 12
 
 _encode: Final = msgpack.Encoder().encode
 
-#: The value of a field of one part, with the keys that lead to the part. The value of an empty dict of
-#: parts is that dict, and it has fewer keys.
+#: The value of a field in one part, with the keys that lead to the part. An empty dict of parts is its own leaf, with
+#: fewer keys.
 Leaf = tuple[tuple[Any, ...], Any]
 
 
 class Pace:
-    """The number of items that are taken at a time, so that they take no longer than one step."""
+    """Adapts the number of items per piece, so that a piece takes no longer than `_STEP` to encode."""
 
     def __init__(self, most: int, first: int = 16) -> None:
         self.count = first
@@ -53,7 +54,7 @@ def _piece(read_back: ReadBack, field: Field, value: Any) -> bytes:
 
 
 def value_of(interface: Interface, field: Field, state: Any) -> Any:
-    """Returns the value of a field to which no keys lead."""
+    """Returns the value of a field that is not inside a dict of parts."""
     attributes = state.__dict__
     for part in field.above:
         attributes = part.of(attributes).__dict__
@@ -70,14 +71,14 @@ def _value(interface: Interface, field: Field, attributes: dict[str, Any]) -> An
 
 
 def _parts(kind: type, items: Iterator[Any], pace: Pace) -> Iterator[Any]:
-    """Yields the items in containers of that kind. Without items there is one empty container."""
+    """Yields the items in containers of type `kind`. Yields one empty container if there are no items."""
     yield kind(islice(items, pace.count))
     while part := kind(islice(items, pace.count)):
         yield part
 
 
 def pieces(read_back: ReadBack, field: Field, kind: type, items: Iterator[Any]) -> Iterator[bytes]:
-    """Yields the pieces of a field that is a container of that kind."""
+    """Yields the pieces of a field that is a container of type `kind`."""
     pace = Pace(_MOST)
     for part in _parts(kind, items, pace):
         if len(part) < pace.count:
@@ -98,11 +99,11 @@ def written(read_back: ReadBack, field: Field, value: Any) -> Iterator[bytes]:
         yield _piece(read_back, field, value)
 
 
-# ---- parts that stand in a dict --------------------------------------------------------------------------------------------------------
+# ---- parts stored in a dict ------------------------------------------------------------------------------------------
 
 
 def leaves(interface: Interface, field: Field, state: Any) -> Iterator[Leaf]:
-    """Yields the values of a field of all parts that have it."""
+    """Yields the value of a field in every part that has it."""
     return _leaves(interface, field, state.__dict__, field.above, ())
 
 
@@ -128,8 +129,7 @@ def _leaves(
 
 
 def cut(field: Field, leaf: Leaf, pace: Pace) -> Iterator[tuple[Any, int]]:
-    """Yields the value of a leaf with the number of its items. A container comes as new ones, none of
-    which is larger than the pace allows."""
+    """Yields a leaf's value with its item count. A container is copied into new ones of at most `pace.count` items."""
     keys, value = leaf
     kind: Any = field.own.container
     if kind is None or type(value) is not kind or len(keys) < field.depth:
@@ -144,7 +144,7 @@ def cut(field: Field, leaf: Leaf, pace: Pace) -> Iterator[tuple[Any, int]]:
 
 
 def pieces_of_parts(read_back: ReadBack, field: Field, values: Iterable[Leaf]) -> Iterator[bytes]:
-    """Yields the pieces of a field to which keys lead."""
+    """Yields the pieces of a field that is inside a dict of parts."""
     pace = Pace(_MOST_OF_PARTS)
     piece: dict[Any, Any] = {}
     size, is_first = 0, True

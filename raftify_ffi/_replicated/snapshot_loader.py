@@ -1,4 +1,4 @@
-"""The fields of a state while its rows are read: parts are made as their rows come."""
+"""Builds the fields of a state from its rows, creating parts as their rows arrive."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ if TYPE_CHECKING:
 
 
 class Filling:
-    """The attributes of the object that will be the state."""
+    """Collects the attributes of the state that is being loaded."""
 
     def __init__(self, moment: Moment, interface: Interface) -> None:
         self.attributes = interface.layout.defaults(interface.format)
         self._format = interface.format
         self._moment = moment
-        #: The number of objects that have got a field, and of objects made for a part, by name.
+        #: By name: how many objects have received each field, and how many objects were created for each part.
         self._set: Counter[str] = Counter()
         self._made: Counter[str] = Counter()
 
     def put(self, field: Field, value: Any) -> None:
-        """Takes a field or a piece of one. Raises `ValueError` if there is one too many."""
+        """Adds a field or a piece of one. Raises `ValueError` if a field that cannot be split appears twice."""
         self._put(self.attributes, field, field.above, value)
 
     def _put(self, attributes: dict[str, Any], field: Field, above: tuple[Part, ...], value: Any) -> None:

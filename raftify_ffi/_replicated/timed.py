@@ -20,25 +20,24 @@ from .replicated import Interface, Replicated
 if TYPE_CHECKING:
     from .layout import Part
 
-#: The most alarms that ring in one command. The program stands still meanwhile.
+#: The maximum number of alarms that fire in one command, which blocks the application while it runs.
 _TOGETHER: Final = 1000
 
 
 class Alarms(Replicated):
     """The named, one-shot alarms of a `Timed` object."""
 
-    #: The seconds that have passed so far, and the last word about them: the leader's term, and the
-    #: seconds since it began to lead.
+    #: The total elapsed seconds, and the leader's last time report: its term, and the seconds since it became leader.
     passed: float
     term: int
     told: float
-    #: The alarms that were set since then, by name: the index of the command, and the seconds until it
-    #: rings. They count from the leader's next word, so that none rings early.
+    #: The alarms set since that report, by name: the index of the command, and the delay in seconds. The delay starts
+    #: at the leader's next report, so that no alarm fires early.
     fresh: dict[str, tuple[int, float]]
-    #: The shortest time among them, or a shorter one.
+    #: A lower bound on the delays in `fresh`.
     shortest: float
-    #: The other alarms: when each of them rings, by name, and the same in the order of a heap. The heap
-    #: may have some that were set anew or cancelled since.
+    #: All other alarms: their due times by name, and the same entries as a heap. The heap may also contain stale
+    #: entries for alarms that were reset or cancelled.
     times: dict[str, float]
     heap: list[tuple[float, str]]
 
@@ -57,9 +56,12 @@ class Alarms(Replicated):
         moment._alarmed.set()
 
     def set_early(self, name: str, seconds: float) -> None:
-        """Lets the alarm ring once, after so many seconds at the latest. They count from the leader's last
-        word, which may be long ago. So this is for an alarm that looks whether it is time, and is set anew
-        if it is not: to a date, or in a fixed rhythm."""
+        """Sets an alarm to fire once, after `seconds` at the latest.
+
+        The delay starts at the leader's last time report, which may be long ago, so the alarm can fire early. Use this
+        for a handler that checks the time and sets the alarm again if necessary, such as for a date or a fixed
+        interval.
+        """
         self.cancel(name)
         self.times[name] = self.passed + max(0.0, float(seconds))
         heappush(self.heap, (self.times[name], name))
@@ -72,16 +74,16 @@ class Alarms(Replicated):
             self._tidy()
 
     def _tidy(self) -> None:
-        """Removes from the front of the heap what was cancelled or set anew, so that the first one is
-        the next that rings."""
+        """Pops cancelled and reset alarms from the heap, so that its first entry is the next alarm to fire."""
         while self.heap and self.times.get(self.heap[0][1]) != self.heap[0][0]:
             heappop(self.heap)
 
     def pass_time(self, term: int, at: float, seen: int) -> None:
-        """Takes the leader's word: so many seconds ago it began to lead, and commands up to the index
-        `seen` were applied there when it looked at its clock."""
+        """Applies the leader's time report. When the leader read its clock, it had been leading for `at` seconds and
+        had applied commands up to index `seen`.
+        """
         if term != self.raft._term:
-            return  # another node leads by now, and counts the same time
+            return  # another node leads now, and is counting the same time
         self.passed += max(0.0, at - (self.told if term == self.term else 0.0))
         self.term, self.told = term, at
         counting = []
@@ -100,12 +102,11 @@ class Alarms(Replicated):
             heapify(self.heap)
 
     def next(self) -> float | None:
-        """Returns the seconds from the leader's last word until the next alarm rings. None if none is
-        counting."""
+        """Returns the seconds from the leader's last report until the next alarm, or None if none is counting down."""
         return self.heap[0][0] - self.passed if self.heap else None
 
     def ringing(self) -> str | None:
-        """Takes out an alarm that rings now, the earliest first, and returns its name."""
+        """Removes the earliest alarm that is due, and returns its name."""
         left = self.next()
         if left is None or left > 0:
             return None
@@ -165,14 +166,15 @@ class Timed(Replicated):
             except Exception as error:
                 if is_of_this_node(error):
                     raise  # the command is applied again at the next start
-                failure = failure or error  # the other alarms ring all the same
+                failure = failure or error  # the remaining alarms still fire
         if failure is not None:
             raise failure
 
 
 def timed_parts(interface: Interface) -> list[tuple[str, ...]]:
-    """Returns the names that lead to each timed part, and an empty row of names for the whole. Raises
-    `TypeError` for one that stands in a dict, where its alarms would not be found."""
+    """Returns the path to each `Timed` part; an empty path is the root object. Raises `TypeError` for a `Timed` part
+    inside a dict, where its alarms would not be found.
+    """
     found: list[tuple[str, ...]] = [()] if issubclass(interface.cls, Timed) else []
     for name, part in interface.parts.items():
         if not issubclass(part.cls, Timed):
@@ -194,7 +196,7 @@ def _in_dict(keyed: Part, part: Part) -> str:
 
 
 def alarms_at(state: Any, names: tuple[str, ...]) -> Alarms:
-    """Returns the alarms of the part to which the names lead."""
+    """Returns the alarms of the part at this path."""
     for name in names:
         state = state.__dict__[name]
     alarms: Alarms = state.__dict__["alarms"]

@@ -1,5 +1,6 @@
-"""The way from one version of a class to the next: the versions that a class covers, and changes that are
-refused when it is defined."""
+"""Upgrades between class versions: which versions a class covers, and which changes are rejected when the class is
+defined.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +12,9 @@ if TYPE_CHECKING:
 
 
 def lowest_version(cls: type[Any], version: int, before: int, marked: set[int], of_parts: set[int]) -> int:
-    """Returns the lowest version that the class itself covers. Marks (`since=`) say that the
-    versions differ in nothing but their commands; without them a class is one version."""
+    """Returns the lowest version that the class itself covers. `since=` markers declare versions that differ only in
+    their commands. Without them, a class covers one version.
+    """
     lowest, kind = min(marked, default=version + 1) - 1, cls.__name__
     if marked and max(marked) > version:
         raise TypeError(f"{kind} has a command since version {max(marked)}; write version={max(marked)} in the class")
@@ -26,15 +28,16 @@ def lowest_version(cls: type[Any], version: int, before: int, marked: set[int], 
             f"{kind}: no command is marked with since={min(missing)}; if version {min(missing)} changed something else, keep the old class "
             f"beside the new one and write `before=` its name; if no log has a version below {version} any more, delete since= everywhere"
         )
-    # A part may stand in several classes, so its marks need not fit all of them.
+    # A part may be used in several classes, so its markers need not match all of them.
     while lowest > before + 1 and lowest in of_parts:
         lowest -= 1
     return lowest
 
 
 def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interface) -> None:
-    """Raises `TypeError` if a field of the new class comes from nowhere, or if a command of a part has
-    changed under its name."""
+    """Raises `TypeError` if the upgrade provides no value for a field of the new class, or if a part's command has
+    changed its signature but kept its name.
+    """
     for name, signature in new.part_commands.items():
         part = name.rpartition(".")[0]
         was = old.part_commands.get(name)
@@ -56,6 +59,7 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
 
 
 def has_upgrade(cls: type[Any]) -> bool:
-    """Returns whether the class itself says how its state is made of the one before. An inherited
-    `upgrade` does not count, because it starts from another version."""
+    """Returns whether the class itself defines `upgrade`. An inherited `upgrade` does not count, because it starts from
+    a different version.
+    """
     return isinstance(cls.__dict__.get("upgrade"), types.FunctionType)

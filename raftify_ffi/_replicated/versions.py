@@ -1,8 +1,7 @@
-"""The calls that count in the version of a class that the state has: since when each command has its
-signature.
+"""Decides which calls the state's class version accepts, by tracking when each command's signature last changed.
 
-These facts follow from the log alone and stand in the state's head, so every node decides alike. Which
-version is in force, and who knows it, is the library's part (S22, versions).
+This information is derived from the log alone and stored in the state's head, so every node makes the same decision.
+The engine tracks which version is active and which members support it (S22, versions).
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ class _Facts(msgspec.Struct):
 
 
 def refused(text: str, in_force: int) -> Refused:
-    """Returns the refusal of a call whose version does not fit the one in force."""
+    """Returns the error for a call whose version is incompatible with the active one."""
     return Refused(text, code="raftify.version", data={"version": in_force})
 
 
@@ -33,11 +32,11 @@ class Versions:
     """The versions of one cluster's state machine."""
 
     def __init__(self, in_force: int, head: dict[str, Any]) -> None:
-        """Raises a `ValidationError` for a head that has something else under this key."""
+        """Raises `ValidationError` if one of the head's optional keys has the wrong type."""
         facts = msgspec.convert(head, type=_Facts)
         self.in_force = in_force
-        #: The version since which a command has the arguments and the result that it has. Commands
-        #: that have them since version 1 are not in it.
+        #: The version in which each command got its current arguments and result. Commands that are unchanged since
+        #: version 1 are omitted.
         self.since: dict[str, int] = facts.since
         #: Whether a snapshot or a result fails if it would lose data. False for a version that was bootstrapped or
         #: activated without this check, because its applications must keep working.
@@ -47,8 +46,9 @@ class Versions:
 
     @classmethod
     def first(cls, interfaces: dict[int, Interface]) -> Versions:
-        """Returns the facts of a cluster that begins with the newest of these versions. Calls of
-        older versions count as far as the program of the founder knows that they mean the same."""
+        """Returns the version history of a cluster bootstrapped with the newest of these versions. Calls from older
+        versions are accepted if the bootstrapping node's code shows that the command is unchanged.
+        """
         lowest, *later = sorted(interfaces)
         versions = cls(lowest, {"since": dict.fromkeys(interfaces[lowest].commands, lowest) if lowest > 1 else {}})
         for version in later:
@@ -57,12 +57,12 @@ class Versions:
         return versions
 
     def head(self) -> dict[str, Any]:
-        """Returns the keys that a state's head has for these facts. Empty ones are left out."""
+        """Returns the keys to store in a state's head, omitting empty ones."""
         facts = {"since": dict(sorted(self.since.items())), "strict": self.strict}
         return {key: value for key, value in facts.items() if value}
 
     def check_call(self, interface: Interface, command: str, version: int) -> None:
-        """Raises `Refused` if a call of that version means something else than the command in force."""
+        """Raises `Refused` if a call from that version is incompatible with the active command."""
         name, since = interface.name, self.since.get(command, 1)
         if version > self.in_force:
             raise refused(
@@ -78,7 +78,7 @@ class Versions:
             )
 
     def switch(self, old: Interface, new: Interface, strict: bool) -> None:
-        """Goes on with the new version."""
+        """Switches to the new version."""
         since = {}
         for command, signature in new.commands.items():
             before = old.commands.get(command)

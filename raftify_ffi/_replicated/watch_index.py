@@ -1,14 +1,14 @@
-"""The watched queries of a node whose store is a class, and which of their answers a command may have changed.
+"""Tracks the watched queries of a `Replicated` class, and which of their results a command may have changed.
 
-Whoever watches a query waits for the next other answer. The library would ask for all of these answers again
-after each batch of commands. The ready parts (`kit`) know more: they list the queries whose changes they name
-(`_NAMED_CHANGES`), and their commands name them (`Moment._changes`). Then only those are asked for.
+A watch waits for the result of its query to change. By default, the engine reruns every watched query after each batch
+of commands. The kit's classes can do better: they list the queries that they track (`_NAMED_CHANGES`), and their
+commands report which ones they changed (`Moment._changes`). Only those queries are then rerun.
 
 Invariants:
-- A query is kept from before it runs until it was named, so no change is left out.
-- A command may have changed every answer unless a part has named all that it has changed. So that holds for
-  commands of the whole state, of parts that stand in a dict, and of classes that derive from a ready part, and
-  for one that has raised anything but `Refused`.
+- A query is registered from before it runs until a change is reported for it, so no change is missed.
+- A command is assumed to change every result unless a part has reported all its changes. This covers commands of the
+  root class, of parts in a dict and of subclasses of kit classes, and any command that raises something other than
+  `Refused`.
 """
 
 from __future__ import annotations
@@ -26,34 +26,33 @@ if TYPE_CHECKING:
     from .context import Moment
     from .machine import Machine
 
-#: The most queries that are kept. More than a node lets callers watch at a time.
+#: The maximum number of registered queries. It exceeds a node's limit on concurrent watches.
 _MOST: Final = 20_000
 
-#: A query of a part that names its changes: the part, the name of the query, and the arguments.
+#: Identifies a query whose changes are reported: the part, the query's name and its arguments.
 Key = tuple[Any, ...]
 
 
 class Watched:
-    """The watched queries of one node, by what may change their answers. Used on its home loop only."""
+    """Indexes one node's watched queries by the changes that affect them. Only used on the node's home loop."""
 
     def __init__(self, machine: Machine, moment: Moment) -> None:
         self._machine = machine
         self._moment = moment
-        #: The numbers under which the library has last asked, by the bytes of each query: of queries whose
-        #: changes are named, and of others.
+        #: The engine's latest token for each encoded query: for queries whose changes are reported, and for all others.
         self._by_key: dict[Key, dict[bytes, int]] = {}
         self._others: dict[bytes, int] = {}
         self._count = 0
-        #: What was found out about queries that came lately, by their bytes.
+        #: Caches the keys of recent queries, by their bytes.
         self._keys = Recent()
-        #: The numbers of those that the commands of this batch have named, and the number of such commands.
+        #: The tokens of the queries that this batch reported as changed, and how many of its commands reported changes.
         self._changed: list[int] = []
         self._commands = 0
-        #: Whether queries were forgotten that no batch has named.
+        #: Whether queries were dropped from the index without being reported as changed.
         self._forgot = False
 
     def add(self, token: int, data: bytes) -> None:
-        """Keeps a query for which the library asks. Called before it runs."""
+        """Registers a query from the engine. Called before the query runs."""
         if self._count >= _MOST:
             self.forget()
         if self._moment._changed is None:
@@ -67,7 +66,7 @@ class Watched:
         same[data] = token
 
     def _key_of(self, data: bytes) -> Key | None:
-        """Returns None for a query whose changes nobody names."""
+        """Returns the query's key, or None if its changes are not reported."""
         try:
             asked = read_call(data)
             if not bytes(asked.path):
@@ -79,18 +78,18 @@ class Watched:
             key = (place.name, asked.name, *arguments)
             hash(key)
         except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
-            return None  # it has no answer but an error
+            return None  # the query can only fail
         return key
 
     def forget(self) -> None:
-        """Forgets all queries. The library asks for all of them again after the next batch."""
+        """Clears the index. The engine reruns all queries after the next batch."""
         self._by_key.clear()
         self._others.clear()
         self._keys.clear()
         self._count, self._moment._changed, self._forgot = 0, None, True
 
     def ran(self, method: object) -> None:
-        """Takes what a command has named. Called when it has ended, while there are queries."""
+        """Collects the changes that a command reported. Called after each command while queries are registered."""
         changed = self._moment._changed
         assert changed is not None
         if type(method) is PartMethod and method.place.named is not None and () not in changed:
@@ -102,8 +101,9 @@ class Watched:
         changed.clear()
 
     def changed_by(self, commands: int) -> bytes | None:
-        """Returns the numbers of the queries whose answers a batch of so many commands may have changed, as the
-        library takes them. None stands for all queries."""
+        """Returns the tokens of the queries that a batch of `commands` commands may have changed, packed for the
+        engine. None means all queries.
+        """
         known, tokens = self._commands, self._changed
         self._commands, self._changed = 0, []
         if self._forgot or known < commands:

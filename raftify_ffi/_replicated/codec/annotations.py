@@ -1,5 +1,6 @@
-"""The types that a `Replicated` class names in its annotations: whether the codec brings their values
-back as they were, and the text by which nodes compare them in a state's head."""
+"""Inspects the type annotations of a `Replicated` class. Checks that their values survive a round trip through the
+codec, and builds the type text that nodes compare in a state's head.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ from msgspec import inspect as seen
 
 from .generics import open_parameters
 
-#: The types that are taken, for messages.
+#: The supported types, for messages.
 TAKEN: Final = (
     "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
     "dataclasses, NamedTuple, TypedDict and msgspec.Struct"
@@ -53,34 +54,32 @@ _EXACT: Final[dict[type[seen.Type], type]] = {
 }
 
 
-#: The limits of a type that count, by name. Limits that a later msgspec adds would change the text
-#: of every type.
+#: The constraints that are part of a type's text. The list is fixed, because constraints added by a later msgspec would
+#: otherwise change the text of every type.
 _LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
 
 
 class Kind(NamedTuple):
-    """The facts about an annotation."""
+    """Information about an annotated type."""
 
     annotation: Any
-    #: The type as text. It is the same in every release, on every Python.
+    #: The type as text. It is identical in every release and on every Python version.
     text: str
-    #: Whether nothing can change a value of the type. A reference to such a value is as good as a
-    #: copy.
+    #: Whether values of the type are deeply immutable, so that a reference is as good as a copy.
     fixed: bool
-    #: Whether there is a set in it, whose order differs between processes.
+    #: Whether it contains a set, whose order differs between processes.
     sets: bool
-    #: Whether there is an int in it. One beyond 64 bits is written as text.
+    #: Whether it contains an int. An int beyond 64 bits is encoded as text.
     ints: bool
-    #: Whether there is a float in it, for which Python also takes an int.
+    #: Whether it contains a float, for which Python also accepts an int.
     floats: bool
     #: Whether a value may be or hold a nan, which is not equal to itself.
     nans: bool
-    #: Whether there is a class in it. The codec passes over what a class does not have, and fills in
-    #: defaults.
+    #: Whether it contains a class. The codec ignores unknown fields of a class, and fills in defaults.
     loose: bool
-    #: Whether there is a dataclass in it. Its objects lack what was not sent.
+    #: Whether it contains a dataclass. Decoded instances lack the attributes that were not sent.
     sparse: bool
-    #: Whether there is a `datetime` in it. A time zone is UTC once the value was written.
+    #: Whether it contains a `datetime`. Encoding converts its time zone to UTC.
     dates: bool
     #: Whether it contains a class with `__post_init__`, which msgspec calls on each object that it decodes.
     hooks: bool
@@ -95,10 +94,9 @@ class Kind(NamedTuple):
     scalar: bool
     #: The Python types whose values need no further check. Empty if every value needs one.
     exact: frozenset[type]
-    #: The classes whose values have nothing but plain values in them, none of them a float.
+    #: The classes whose fields are all plain scalars other than float.
     flat: frozenset[type]
-    #: The type of the container in whose pieces a field is written (dict, list or set). None if a
-    #: field is written whole.
+    #: The container type (dict, list or set) if a field of this type is written in pieces, otherwise None.
     container: type | None
 
 
@@ -106,8 +104,7 @@ _CLASSES: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
 
 
 class _Look:
-    """One walk through a type. It raises `TypeError` where the codec would not bring a value back
-    as it was."""
+    """Walks a type once. Raises `TypeError` if a value would not survive a round trip through the codec."""
 
     def __init__(self) -> None:
         self.fixed = True
@@ -116,7 +113,7 @@ class _Look:
         ) = False
         self.enums: dict[str, dict[str, str]] = {}
         self.problems: list[str] = []
-        #: The classes whose fields are being looked at.
+        #: The classes whose fields are currently being inspected.
         self._within: list[Any] = []
 
     def text(self, kind: seen.Type, path: str = "") -> str:
@@ -175,8 +172,7 @@ class _Look:
     def _class(
         self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType, path: str
     ) -> str:
-        """Returns the text of a class by its fields, because the name of the class is the program's
-        own business."""
+        """Describes a class by its fields. Its name is left out, because that is private to the application."""
         cls: Any = typing.get_origin(kind.cls) or kind.cls
         if kind.cls in self._within:
             raise TypeError(
@@ -244,14 +240,15 @@ def _values(values: Iterable[Any]) -> str:
 
 
 def _limits(kind: seen.Type | Meta) -> str:
-    """Returns the text of the limits that `Annotated[int, msgspec.Meta(ge=0)]` adds to a type."""
+    """Returns the text for constraints such as `Annotated[int, msgspec.Meta(ge=0)]`."""
     said = [f"{name}={json.dumps(limit)}" for name in _LIMITS if (limit := getattr(kind, name, None)) is not None]
     return f"({', '.join(said)})" if said else ""
 
 
 def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
-    """msgspec (up to 0.23 at least) corrupts memory while it builds a decoder for such a union. This has to look
-    at the raw annotation, because `type_info` builds a decoder too."""
+    """Rejects a union of a fixed-length tuple and a constrained type. msgspec (up to 0.23 at least) corrupts memory
+    while building a decoder for it. This must inspect the raw annotation, because `type_info` builds a decoder too.
+    """
     if any(annotation is one for one in visited):
         return
     visited.append(annotation)
@@ -271,7 +268,7 @@ def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
 
 
 def look(annotation: Any) -> Kind:
-    """Returns the facts about an annotation. Raises `TypeError` for a type that is not taken."""
+    """Inspects an annotation. Raises `TypeError` for an unsupported type."""
     _reject_crashing_unions(annotation, [])
     kind = bare(seen.type_info(annotation))
     found = _Look()
@@ -307,7 +304,7 @@ def _is_plain(field: seen.Field) -> bool:
 
 
 def fixed_parts(annotation: Any) -> bool:
-    """Returns whether nothing can change the values in a container of this type."""
+    """Returns whether the items in a container of this type are deeply immutable."""
     kind = seen.type_info(annotation)
     found = _Look()
     for name in ("key_type", "value_type", "item_type"):
