@@ -1,18 +1,17 @@
-//! The remote client, for programs that are not members of the cluster. It finds the leader and
-//! follows it, keeps deadlines, and sends a request again if it was certainly not carried out. With
-//! a session a command is sent as often as necessary and still counts once.
+//! The remote client, for processes that are not cluster members. It finds and follows the leader, enforces
+//! deadlines, and retries requests that were definitely not executed. In a session, a command is retried as often
+//! as necessary and is still applied at most once.
 //!
-//! Lives here: a client's requests from their acceptance to their end, and what a failure means for
-//! the caller. Most requests are answered at once, and [`direct`] looks after all of those together;
-//! any other has a task of its own. The choice of the node to ask, and of the time to ask again, is
-//! made in [`cluster`], [`attempts`] and [`search`]. The network protocol is in `transport`.
+//! This module tracks each request from acceptance to completion, and decides what a failure means for the caller.
+//! Most requests are answered quickly, and [`direct`] tracks those together; every other request gets its own task.
+//! [`cluster`], [`attempts`] and [`search`] choose which node to contact and when to retry. The network protocol is
+//! in `transport`.
 //!
 //! Invariants (S15, three outcomes):
 //!
-//! - Outside a session a request is sent a second time only if the first sending was certainly not
-//!   carried out.
-//! - Every request ends by its deadline, or at `close`.
-//! - Each accepted request completes exactly once, and never within `submit`.
+//! - Outside a session, a request is retried only if the previous attempt was definitely not executed.
+//! - Every request completes by its deadline, or on `close`.
+//! - Each accepted request completes exactly once, and never inside `submit`.
 
 mod attempts;
 mod backup;
@@ -54,24 +53,24 @@ use crate::transport::rpc_client::{ask, changes_nothing, Sent};
 use crate::transport::tls::{Dialling, Tls};
 use crate::transport::{TlsFiles, Unreachable};
 
-/// The most requests that may wait in one client. Beyond it a request fails with `Overloaded`.
+/// The maximum number of pending requests per client. Further requests fail with `Overloaded`.
 const MAX_PENDING: usize = 100_000;
-/// The most bytes that the commands of the waiting requests may hold.
+/// The maximum total size of the commands in pending requests.
 const MAX_PENDING_BYTES: usize = 256 << 20;
-/// The most time that is left for the way of an answer which the node gives at its deadline.
+/// The maximum time reserved for a reply to reach the client when the node sends it at its deadline.
 const FOR_THE_ANSWER: Duration = Duration::from_millis(100);
 const PATIENCE: Patience = Patience { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
-/// The least default timeout of a membership change, and of a snapshot.
+/// Lower bounds for the default timeouts of a membership change and of a snapshot.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The options of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// The certificates, if the nodes use TLS. They are read when the client is made, which blocks,
-    /// and again when they change.
+    /// The certificates, if the nodes use TLS. They are read (blocking) when the client is created, and reloaded
+    /// when they change.
     pub tls: TlsFiles,
-    /// The timeout of requests that name none.
+    /// The timeout for requests that do not specify one.
     pub default_timeout: Duration,
     /// Whether all commands go through a session, as those of [`Client::propose_once`] do.
     pub session: bool,
@@ -81,7 +80,7 @@ pub struct ClientOptions {
 pub trait ClientSink: Send + Sync + 'static {
     /// Receives all requests that have completed since the previous call.
     fn completions(&self, batch: Vec<Completion>);
-    /// Receives a line for the log, which is about no single request.
+    /// Receives a log record that is not tied to a single request.
     fn log(&self, record: LogRecord);
     /// The last call, after the last completion.
     fn closed(&self);
@@ -95,11 +94,11 @@ enum Input {
     },
     Proposals {
         proposals: Vec<(Token, Bytes)>,
-        /// Whether each counts once however often it is sent.
+        /// Whether each command is applied at most once, even if it is retried.
         once: bool,
         timeout: Timeout,
     },
-    /// Gives up this request: its caller no longer waits for it.
+    /// Cancels a request whose caller has stopped waiting.
     Withdraw(Token),
     /// Writes a backup to this file.
     Backup(Token, PathBuf, Timeout),
@@ -113,25 +112,22 @@ struct Pending {
     bytes: AtomicUsize,
 }
 
-/// A handle to a client, which any thread may use. The client ends with `close` or when its last
-/// handle is dropped. Close it before its runtime is shut down: the shutdown drops pending requests
-/// without completing them.
+/// A thread-safe handle to a client. The client shuts down on `close`, or when its last handle is dropped. Close it
+/// before shutting down its runtime, which would drop pending requests without completing them.
 #[derive(Clone)]
 pub struct Client {
     inputs: mpsc::UnboundedSender<Input>,
-    /// The signal to close. It is no input, because it would then wait behind all requests accepted
-    /// before it.
+    /// The close signal. It bypasses `inputs` so that it does not queue behind earlier requests.
     closing: Arc<Notify>,
     pending: Arc<Pending>,
 }
 
 impl Client {
-    /// Makes a client. It connects only when it has a request, so no node need be reachable yet.
-    /// `addrs` holds the addresses (host:port) of any nodes of the cluster. They are asked in turn
-    /// until one knows the leader.
+    /// Creates a client. It connects on the first request, so no node has to be reachable yet. `addrs` lists the
+    /// addresses (host:port) of any nodes in the cluster. They are tried in turn until one knows the leader.
     ///
-    /// Errors: `InvalidConfig` if the list is empty or holds something that is no address; `Tls` if
-    /// the certificate files cannot be used; `Closed` if the runtime is closed.
+    /// Errors: `InvalidConfig` if the list is empty or contains an invalid address; `Tls` if the certificate files
+    /// cannot be used; `Closed` if the runtime is closed.
     pub fn new(
         runtime: &Runtime,
         addrs: Vec<String>,
@@ -171,8 +167,8 @@ impl Client {
         self.propose(proposals, false, timeout)
     }
 
-    /// Accepts proposals as [`Self::propose_many`] does. They go through the client's session, which
-    /// makes each count once however often it is sent.
+    /// Like [`Self::propose_many`], but sends the proposals through the client's session, so that each is applied
+    /// at most once even if it is retried.
     pub fn propose_once(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
         self.propose(proposals, true, timeout)
     }
@@ -212,13 +208,13 @@ impl Client {
         }
     }
 
-    /// Writes a backup of the cluster to a new file, and completes once it is whole. The backup has
-    /// everything that was acknowledged before this call. It is a snapshot of the first node that
-    /// gives one, and `Reply::Snapshot` names its file here. A timeout counts only if it is named:
-    /// otherwise this ends when nothing moves any more.
+    /// Writes a backup of the cluster to a new file, and completes when the file is finished. The backup includes
+    /// everything acknowledged before this call. It is a snapshot from the first node that provides one, and
+    /// `Reply::Snapshot` holds the local path. Only an explicit timeout applies; without one, the backup fails when
+    /// the transfer stalls.
     ///
-    /// Errors of the completion: `WrongDirectory` (the name is taken), `DiskFull`, `Storage`, and
-    /// those of the nodes. Nothing is left of the file then.
+    /// The completion can fail with `WrongDirectory` (the path already exists), `DiskFull`, `Storage`, or an error
+    /// from a node. A failed backup leaves no partial file.
     pub fn backup(&self, token: Token, path: PathBuf, timeout: Timeout) -> Result<()> {
         self.pending.count.fetch_add(1, Ordering::Relaxed);
         self.inputs.send(Input::Backup(token, path, timeout)).map_err(|_| {
@@ -227,15 +223,15 @@ impl Client {
         })
     }
 
-    /// Gives up an accepted request. It is not sent again, and completes with `Closed` unless it
-    /// already has an answer. In a session the command can no longer be applied once a command
-    /// that was submitted after this call has been.
+    /// Cancels an accepted request. It is not retried, and completes with `Closed` unless it already has a reply.
+    /// In a session, the command can no longer be applied once any command submitted after this call has been
+    /// applied.
     pub fn withdraw(&self, token: Token) {
         let _ = self.inputs.send(Input::Withdraw(token));
     }
 
-    /// Completes all pending requests with `Closed`, then calls the sink's `closed`. Returns at
-    /// once. May be called again.
+    /// Completes all pending requests with `Closed`, then calls the sink's `closed`. Returns immediately, and is
+    /// idempotent.
     pub fn close(&self) {
         self.closing.notify_one();
     }
@@ -248,10 +244,10 @@ impl Pending {
     }
 }
 
-/// Sends a request to one node, once, without following it to the leader. A node that joins a
-/// cluster uses this, and so does a look at a single node. Runs on the runtime.
+/// Sends a request to one node, without retrying or following redirects to the leader. Used to join a cluster and
+/// to inspect a single node. Runs on the runtime.
 ///
-/// Errors: the node's own answer; or `ConnectionFailed` or `Timeout`, with `Committed::No` if the
+/// Errors: the error that the node returned; or `ConnectionFailed` or `Timeout`, with `Committed::No` if the
 /// request was never sent.
 pub async fn call(addr: &str, tls: Option<&Arc<Tls>>, request: Request, timeout: Duration) -> Result<Reply> {
     address::dialable("addr", addr, false)?;
@@ -271,23 +267,20 @@ pub async fn call(addr: &str, tls: Option<&Arc<Tls>>, request: Request, timeout:
     }
 }
 
-/// Asks one address after the other for membership until it is granted; then this node's own log
-/// says so too. Returns an error if asking again would be in vain.
+/// Requests membership from each address in turn until it is granted, which this node's own log will then reflect.
+/// Returns an error if retrying cannot succeed.
 pub async fn ask_to_join(addrs: &[String], tls: Option<&Arc<Tls>>, request: Request) -> Result<()> {
-    // The number of addresses in a row that cannot grant it: they rejected our certificate, showed
-    // one that is not valid here, or were removed from the cluster themselves.
+    // Counts consecutive nodes that cannot grant membership: they rejected our certificate, presented an invalid
+    // one, or have been removed from the cluster.
     let mut useless = 0usize;
     for addr in addrs.iter().cycle() {
-        // The request is idempotent: if the membership was granted already, the answer comes at
-        // once.
+        // The request is idempotent: if membership was already granted, it succeeds immediately.
         let Err(error) = call(addr, tls, request.clone(), Duration::from_secs(10)).await else { return Ok(()) };
         let none_to_ask = error.code == ErrorCode::Tls || was_removed(&error);
         useless = if none_to_ask { useless.saturating_add(1) } else { 0 };
-        // Whether the refusal is final. A change that was made and then overtaken by another is
-        // asked for again.
+        // Whether the rejection is final. A change that was made and then superseded by another is retried.
         let refused = match error.code {
-            // A refusal that does not last may come from another member that is just starting
-            // again.
+            // A transient rejection may come from another member that is restarting.
             ErrorCode::Membership => error.committed == Committed::No && error.lasting,
             ErrorCode::WrongDirectory => error.committed == Committed::No,
             _ => false,
@@ -300,15 +293,13 @@ pub async fn ask_to_join(addrs: &[String], tls: Option<&Arc<Tls>>, request: Requ
     Ok(())
 }
 
-/// Whether the node has nothing to do with the client's cluster any more: it was removed, or belongs to
-/// another one.
+/// Whether the node is no longer in the client's cluster: it was removed, or belongs to another cluster.
 fn has_left(error: &Error) -> bool {
     was_removed(error) || (error.code == ErrorCode::ClusterMismatch && error.committed == Committed::No)
 }
 
-/// Whether the node that answered was itself removed from the cluster. A refusal of the *request*
-/// because its id was removed has the code `Membership` instead. The other nodes can still be
-/// asked.
+/// Whether the responding node has itself been removed from the cluster, in which case other nodes can still be
+/// tried. A *request* that is rejected because its id was removed has the code `Membership` instead.
 fn was_removed(error: &Error) -> bool {
     error.code == ErrorCode::Removed && error.committed == Committed::No
 }
@@ -333,8 +324,8 @@ fn timed_out(after: Duration, committed: Committed) -> Error {
     Error::new(ErrorCode::Timeout, committed, format!("no answer within {after:?}{more}"))
 }
 
-/// Returns the timeout to send to the node, a little less than is left. So the node's own answer at
-/// its deadline arrives in time, which says more than the client's timeout.
+/// Returns the timeout to send to the node, slightly less than the time remaining. The node's own timeout error,
+/// which is more informative than the client's, then arrives in time.
 fn for_the_node(deadline: Instant) -> Duration {
     let left = deadline.saturating_duration_since(Instant::now());
     left.saturating_sub((left / 10).min(FOR_THE_ANSWER))
@@ -350,8 +341,7 @@ struct Asking {
     always_once: bool,
 }
 
-/// Returns the request for a command that goes through the client's session. Its place there is given
-/// to it when it is sent.
+/// Builds the request for a command in the client's session. The sequence number is assigned when it is sent.
 fn command_once(data: Bytes) -> Request {
     Request::ProposeInSession(InSession::default(), data)
 }
@@ -372,7 +362,7 @@ fn timeout_of(request: &Request, timeout: Timeout, default: Duration) -> Option<
     }
 }
 
-/// Carries one request from its acceptance to its end.
+/// Drives one request from acceptance to completion.
 async fn see_through(
     asking: &Asking,
     mut unfinished: Unfinished,
@@ -387,8 +377,8 @@ async fn see_through(
     result
 }
 
-/// Sends a request until it has a final answer, its deadline passes, or it is given up. `slot` holds
-/// the number of a session's command.
+/// Retries a request until it gets a final reply, times out, or is cancelled. `slot` holds the sequence number of a
+/// session command.
 async fn outcome_of(
     asking: &Asking,
     unfinished: Unfinished,
@@ -434,8 +424,7 @@ async fn outcome_of(
         };
         return Err(Error::new(ErrorCode::Closed, committed, text));
     }
-    // A node that works answers before the deadline that it was told. This one did not, so the next
-    // requests go to another.
+    // A healthy node replies before the deadline it was given. This one did not, so send later requests elsewhere.
     if let Some(addr) = progress.silent() {
         asking.cluster.avoid(&addr);
     }
@@ -448,8 +437,8 @@ async fn outcome_of(
     }
 }
 
-/// Sends a command in a session until its outcome is known. If the cluster has forgotten the
-/// session, the command is sent in a new one, unless it may have been applied in the old one.
+/// Retries a session command until its outcome is known. If the session has expired, the command is retried in a
+/// new one, unless it may have been applied in the old one.
 async fn in_session(
     Asking { cluster, session, .. }: &Asking,
     token: Token,
@@ -473,16 +462,16 @@ async fn in_session(
             }
             result => return result,
         }
-        // The wait slows this loop down. If there are more clients than the cluster keeps sessions
-        // for, they would otherwise displace each other's sessions as fast as they can ask.
+        // Back off. With more clients than the cluster keeps sessions for, they would otherwise evict each other's
+        // sessions in a tight loop.
         *held = None;
         sleep(jitter(backoff)).await;
         backoff = backoff.saturating_mul(2).min(BACKOFF_MAX);
     }
 }
 
-/// Returns the error of a command whose deadline passed before it was sent: there was no session
-/// yet, or the session gave out no number.
+/// Builds the error for a command that timed out before it was sent, because no session was open yet or no sequence
+/// number was available.
 fn never_sent(cluster: &Cluster, session: &Session, after: Duration) -> Error {
     let Some(opening) = session.opening() else {
         let why = match session.holds_back() {
@@ -499,8 +488,7 @@ fn never_sent(cluster: &Cluster, session: &Session, after: Duration) -> Error {
 fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request: &Request, after: Duration) -> Error {
     let last = progress.last();
     if progress.earlier() != Committed::No {
-        // This happens only in a session: each attempt so far failed, and none of them told the
-        // outcome.
+        // Only possible in a session: every attempt so far has failed without revealing the outcome.
         let error = timed_out(after, committed);
         return match last {
             Some(last) => Error { message: format!("{}; the last attempt: {last}", error.message), ..error },
@@ -511,7 +499,7 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
         return timed_out(after, committed);
     }
     match last {
-        // A node was reached and gave a reason, which says more than the timeout.
+        // A node returned a specific error, which is more informative than a timeout.
         Some(last)
             if !matches!(
                 last.code,

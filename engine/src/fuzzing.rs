@@ -1,11 +1,10 @@
-//! Checks what each decoder promises for strange input: any bytes give a value or an error, never a
-//! panic, and never take more memory than is stated.
+//! Checks that every decoder handles malformed input: any bytes produce a value or an error, never a panic, and
+//! memory use stays within the stated bound.
 //!
-//! Each function takes bytes from outside and panics if the promise is broken. The tests below call
-//! it with random bytes. The targets in `fuzz/` call it with bytes chosen by the code that they
-//! reach. These functions are next to the decoders, most of which are private. Where a checksum
-//! would refuse nearly all inputs, the input is the content, and the function adds the right
-//! checksum.
+//! Each function takes untrusted bytes and panics if that guarantee is violated. The tests below pass random bytes,
+//! and the targets in `fuzz/` pass coverage-guided input. The functions live next to the decoders, most of which
+//! are private. Where a checksum would reject almost every input, the function treats the input as the payload and
+//! adds a valid checksum.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 pub use crate::core::fuzzing::{entry_contexts, nodes, session_tables};
@@ -18,7 +17,7 @@ pub use crate::transport::fuzzing::{call_streams, calls, frames, greetings, raft
 #[global_allocator]
 static COUNTED: crate::core::types::memory::Counted = crate::core::types::memory::Counted;
 
-/// Reads the bytes as a ticket in JSON, as a program gives it to `raftify_join`.
+/// Parses the bytes as a JSON ticket, as passed to `raftify_join`.
 pub fn tickets(bytes: &[u8]) {
     use crate::request::Ticket;
     let read = |bytes: &[u8]| serde_json::from_slice::<Ticket>(bytes);

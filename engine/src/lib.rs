@@ -1,9 +1,9 @@
-//! The Raft node of raftify_ffi: sans-I/O core, durable log, snapshots, transport, threads and
-//! client. No FFI.
+//! The Raft node of raftify_ffi: sans-I/O core, durable log, snapshots, transport, threads and client. This crate
+//! contains no FFI.
 //!
-//! The modules: [`core`] makes all decisions of Raft, [`log`] and [`snapshots`] keep data on the
-//! disk, [`transport`] carries messages between nodes, [`node`] runs these parts on threads, and
-//! [`client`] sends requests from outside the cluster. [`offline`] works on files while no node runs.
+//! [`core`] makes all Raft decisions, [`log`] and [`snapshots`] store data on disk, and [`transport`] carries
+//! messages between nodes. [`node`] runs these parts on threads, and [`client`] sends requests from outside the
+//! cluster. [`offline`] works on the files of a node that is not running.
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
 

@@ -1,9 +1,7 @@
-//! The attempts of one request: it is sent until an answer is final, and the results of all
-//! attempts are combined.
+//! The retry loop: sends a request until the reply is final, and combines the results of all attempts.
 //!
-//! Invariants (S15, three outcomes): a request that counts each time is sent again only if it was
-//! certainly not carried out. Once one attempt of a command has an unknown outcome, no later
-//! attempt can make the command certainly not done.
+//! Invariants (S15, three outcomes): a non-idempotent request is retried only if it was definitely not executed.
+//! Once an attempt has an unknown outcome, no later attempt can report the command as definitely not executed.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -27,23 +25,19 @@ use crate::transport::rpc_client::{changes_nothing, Sent};
 
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// How long one node may take for a request that may be sent again, before the next node is asked.
-/// The time doubles with each attempt, so that a cluster that is merely slow is not flooded with
-/// repetitions.
+/// How long to wait for one node before retrying on the next, for requests that are safe to retry. It doubles with
+/// each attempt, so that a slow cluster is not flooded with retries.
 const ONE_ATTEMPT: Duration = Duration::from_millis(1500);
-/// The additional time for each byte of a command, for its way to the node.
+/// Extra time per byte of a command, to allow for its transfer to the node.
 const ONE_BYTE: Duration = Duration::from_micros(1);
 
-/// A request, with the rule by which it may be sent again.
+/// A request and its retry policy.
 pub(super) enum ClientCall<'a> {
-    /// A request that takes effect each time it is carried out. It is sent again only if it
-    /// certainly was not.
+    /// A request that takes effect every time it is executed. It is retried only if it definitely was not.
     CountsEachTime(&'a Request),
-    /// A command that counts once thanks to its session. It is sent again until its outcome is
-    /// known.
+    /// A command that its session deduplicates. It is retried until its outcome is known.
     InSession(&'a CommandSlot, &'a Bytes),
-    /// A request that does no harm if it is carried out twice: an unused session is forgotten in
-    /// time, and an unused id is not missed.
+    /// A request that is safe to execute twice: an unused session eventually expires, and an unused id is harmless.
     Harmless(&'a Request),
 }
 
@@ -64,8 +58,7 @@ impl ClientCall<'_> {
                 let bytes = u32::try_from(data.len()).unwrap_or(u32::MAX);
                 Some(ONE_ATTEMPT.saturating_add(ONE_BYTE.saturating_mul(bytes)))
             }
-            // Each repetition would use up another id, so a cluster that is merely slow is waited
-            // for.
+            // Each retry would consume another id, so wait for a slow cluster instead.
             ClientCall::Harmless(Request::ReserveId { .. }) => None,
             ClientCall::Harmless(_) => Some(ONE_ATTEMPT),
         }
@@ -75,8 +68,8 @@ impl ClientCall<'_> {
         matches!(self, ClientCall::CountsEachTime(Request::Query(_)))
     }
 
-    /// Whether the node's release, or its program, knows no queries. Another node may, in the middle of
-    /// a deploy.
+    /// Whether the node's library version or application does not support queries. During a rolling upgrade,
+    /// another node may support them.
     fn is_unknown_to_node(&self, error: &Error) -> bool {
         self.is_query() && error.code == ErrorCode::InvalidArgument && error.committed == Committed::No
     }
@@ -85,18 +78,18 @@ impl ClientCall<'_> {
         !matches!(self, ClientCall::CountsEachTime(_))
     }
 
-    /// Whether another attempt may have a better result than this error.
+    /// Whether to retry after this error.
     fn goes_on_after(&self, error: &Error) -> bool {
         match error.committed {
             Committed::No => error.retryable() && error.code != ErrorCode::Membership,
             Committed::Unknown => self.counts_once() && !error.lasting,
-            // The command was carried out; it is sent again to learn its outcome.
+            // The command was executed; retry to fetch its outcome.
             Committed::Yes => self.counts_once() && !error.lasting && error.code != ErrorCode::ApplyFailed,
         }
     }
 }
 
-/// The state of a request's attempts, for the code that has to end the request at its deadline.
+/// The state of a request's attempts, used to build the error if the deadline passes.
 #[derive(Default)]
 pub(super) struct Progress {
     /// Whether the first attempt has begun.
@@ -104,7 +97,7 @@ pub(super) struct Progress {
     /// The current attempt: whether it was sent, and the address that is asked.
     sent: Mutex<Sent>,
     asked: Mutex<String>,
-    /// Whether the earlier attempts carried the command out. `None`: they certainly did not.
+    /// Whether an earlier attempt executed the command. `None` means definitely not.
     earlier: Mutex<Option<Committed>>,
     /// The error of the last attempt.
     last: Mutex<Option<Error>>,
@@ -128,12 +121,12 @@ impl Progress {
         lock(&self.last).clone()
     }
 
-    /// Returns whether the attempts before the current one carried the request out.
+    /// Returns whether an earlier attempt executed the request.
     pub(super) fn earlier(&self) -> Committed {
         lock(&self.earlier).unwrap_or(Committed::No)
     }
 
-    /// Returns whether any attempt carried the request out, if it ends now.
+    /// Returns whether any attempt has executed the request, as far as is known now.
     pub(super) fn committed(&self) -> Committed {
         match self.is_sent() {
             true => self.earlier().and(Committed::Unknown),
@@ -165,7 +158,7 @@ impl Progress {
     }
 }
 
-/// Sends the request until an answer is final. `first` is the first sending if it has begun already.
+/// Retries the request until the reply is final. `first` is the first attempt, if it is already in flight.
 pub(super) async fn attempts(
     cluster: &Cluster,
     call: &ClientCall<'_>,
@@ -186,10 +179,10 @@ async fn until_final(
 ) -> Result<Reply> {
     let mut backoff = BACKOFF_MIN;
     let mut patience = call.patience();
-    // How often the request may move to another node without a wait: about once for each address.
+    // How many times the request may switch nodes without backoff: about once per address.
     let mut free = cluster.addrs.len().max(3);
-    // Nodes that cannot help, while no other node has answered since: they were removed from the
-    // cluster and still run, belong to another cluster, or know no queries.
+    // Nodes found unusable since any other node last replied: they were removed but are still running, belong to
+    // another cluster, or do not support queries.
     let mut gone: HashSet<String> = HashSet::new();
     loop {
         let first = first.take();
@@ -199,13 +192,13 @@ async fn until_final(
             None => attempt(cluster, &call.request(), &addr, deadline, patience, progress).await,
         };
         let error = match result {
-            // The node has answered at the deadline that it was told. Another sending would only hide why.
+            // The node replied at the deadline it was given. A retry would only hide its reason.
             Err(error) if error.code == ErrorCode::Timeout && call.is_query() && is_over(deadline) => {
                 return Err(error);
             }
             Err(error) if call.goes_on_after(&error) => error,
-            // Another node may have a good certificate, so each is tried once. There is no waiting
-            // beyond that: a wrong certificate of this client does not pass by itself.
+            // Another node may have a valid certificate, so try each once. Do not keep retrying after that: a bad
+            // client certificate will not fix itself.
             Err(error) if error.code == ErrorCode::Tls && cluster.addrs.len() > 1 && free > 0 => error,
             Err(error) if has_left(&error) || call.is_unknown_to_node(&error) => {
                 gone.insert(addr.clone());
@@ -220,7 +213,7 @@ async fn until_final(
         progress.attempt_failed(&error);
         let unreachable = error.code == ErrorCode::ConnectionFailed;
         let moved = match (error.code, &error.leader) {
-            // The shortcut led to a node that leads no more. The other requests go elsewhere anyway.
+            // The shortcut pointed to a former leader. Other requests already go to a different node.
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, _) if cluster.pick() != addr => {
                 cluster.shortcut.leave(&addr);
                 true
@@ -230,7 +223,7 @@ async fn until_final(
             {
                 true
             }
-            // The leader is paused or cut off, and the others replace it.
+            // The leader is paused or partitioned, and the other nodes will replace it.
             (ErrorCode::Timeout, _) if call.counts_once() => {
                 patience = patience.map(|patience| patience.saturating_mul(2));
                 cluster.avoid(&addr);
@@ -243,8 +236,8 @@ async fn until_final(
             }
         };
         match error.code {
-            // Such an answer says more than a failed connection to another node, so it is kept as the
-            // last error.
+            // The reply from an unusable node is more informative than a failed connection to another, so keep it
+            // as the last error.
             ErrorCode::ConnectionFailed if !gone.is_empty() => {}
             _ => {
                 if !has_left(&error) && !call.is_unknown_to_node(&error) {
@@ -257,7 +250,7 @@ async fn until_final(
             free = free.saturating_sub(1);
             continue;
         }
-        // The nodes that the program has named may all be gone, and the cluster not.
+        // The cluster may still be running even if all of the configured addresses are unreachable.
         let request = call.request();
         tokio::select! {
             biased;
@@ -268,7 +261,7 @@ async fn until_final(
     }
 }
 
-/// Whether no more is left of a request's time than the node is not told of.
+/// Whether the remaining time is within the margin reserved for the node's reply.
 fn is_over(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) <= FOR_THE_ANSWER)
 }
@@ -291,7 +284,7 @@ pub(super) async fn attempt(
     outcome(cluster, request, (addr, number), patience, &sent, asked).await
 }
 
-/// Goes on with a sending that has begun already.
+/// Resumes an attempt that is already in flight.
 async fn go_on(
     cluster: &Cluster,
     request: &Request,
@@ -311,7 +304,7 @@ async fn go_on(
     outcome(cluster, request, (&route.addr, route.number), patience, &sent, asked).await
 }
 
-/// Waits for the answer to one sending, over the connection with this number to this address.
+/// Waits for the reply to one attempt. `addr` and `number` identify the connection.
 async fn outcome(
     cluster: &Cluster,
     request: &Request,
@@ -326,8 +319,7 @@ async fn outcome(
         let passed_over = async {
             cluster.passed_over(addr, request).await;
             if !again {
-                // Only later requests go to the other node. This one may have been carried out, so
-                // it keeps waiting.
+                // Only later requests go to the other node. This one may have been executed, so it keeps waiting.
                 pending::<()>().await;
             }
         };
@@ -344,8 +336,8 @@ async fn outcome(
     match &result {
         Err(error) if error.code == ErrorCode::ConnectionFailed => {
             cluster.forget(addr, number).await;
-            // A node that cannot be reached leads nobody, so it is left even if this request may
-            // not be sent again.
+            // An unreachable node cannot act as leader, so switch away from it even if this request cannot be
+            // retried.
             cluster.leave(addr);
         }
         Err(_) => {}

@@ -1,4 +1,4 @@
-//! The client's part in a backup: which node is asked, and when the client gives up.
+//! The client side of a backup: choosing a node, and deciding when to give up.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::request::{Reply, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
 use crate::transport::backup::{fetch, NoBackup};
 
-/// Writes a backup of the cluster to a new file, from the first of the client's addresses that gives
-/// one. Without a timeout this goes on as long as the node is heard.
+/// Writes a backup of the cluster to a new file, from the first configured address that provides one. Without a
+/// timeout, it continues as long as the node keeps responding.
 pub(super) async fn backup(
     cluster: &Cluster,
     path: PathBuf,
@@ -58,7 +58,7 @@ async fn from_any(cluster: &Cluster, path: &Path, limit: Option<Duration>) -> Re
             Err(NoBackup::There(error)) => reasons.push(error),
         }
     }
-    // A node that answered says more than one that could not be reached.
+    // Prefer an error returned by a node to a connection failure.
     let unreached = |error: &Error| error.code == ErrorCode::ConnectionFailed;
     let telling = reasons.iter().position(|error| !unreached(error)).unwrap_or(0);
     Err(reasons.into_iter().nth(telling).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))

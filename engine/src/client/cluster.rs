@@ -1,4 +1,4 @@
-//! The cluster as one client knows it: its nodes, the leader, and the connections to them.
+//! A client's view of the cluster: the nodes, the leader, and the connections to them.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,19 +22,16 @@ use crate::transport::sanitized_channel::SanitizedChannel;
 use crate::transport::tls::Tls;
 use crate::transport::Unreachable;
 
-/// How long a node is avoided that left a request without an answer. In this time the cluster
-/// replaces a leader that is cut off.
+/// How long to avoid a node that failed to reply. This gives the cluster time to replace a partitioned leader.
 const AVOIDED: Duration = Duration::from_secs(2);
 
-/// One address and its connection. The first request that needs the connection makes it, and the
-/// others wait for it.
+/// The connection to one address. The first request that needs it connects, and the others wait.
 #[derive(Default)]
 struct Node {
     channel: tokio::sync::Mutex<Option<(u64, ClientConnection)>>,
-    /// When the last attempt to connect failed, and why. All that waited for that attempt share its
-    /// result.
+    /// The time and cause of the last failed connection attempt. All requests that waited for it share the result.
     failed: Mutex<Option<(Instant, Unreachable)>>,
-    /// When the node last left a request without an answer.
+    /// When the node last failed to reply to a request.
     stuck: Mutex<Option<Instant>>,
 }
 
@@ -81,13 +78,13 @@ pub(super) struct Route {
 }
 
 pub(super) struct Cluster {
-    /// The addresses that the program has named.
+    /// The addresses that the application configured.
     pub(super) addrs: Vec<String>,
-    /// The addresses of all members, as a node has named them. They are asked if no node answers that
-    /// the program has named. Not all of them need be reachable from here.
+    /// The addresses of all members, as reported by a node. They are tried if none of the configured addresses
+    /// responds. Some may be unreachable from this client.
     learnt: Mutex<Vec<String>>,
     pub(super) shortcut: Shortcut,
-    /// Where connections tell what they hear for the client itself, and the client's cluster.
+    /// The channel on which connections report to the client, and the identity of the client's cluster.
     pub(super) client: ClientLink,
     tls: Option<Arc<Tls>>,
     names: HostNames,
@@ -96,10 +93,10 @@ pub(super) struct Cluster {
     leader: Mutex<Option<String>>,
     nodes: Mutex<HashMap<String, Arc<Node>>>,
     numbers: AtomicU64,
-    /// Held by the request that searches for the leader, so that only one searches at a time. The time
-    /// is that of the last search.
+    /// Held while searching for the leader, so that only one search runs at a time. Stores the time of the last
+    /// search.
     pub(super) searching: tokio::sync::Mutex<Option<Instant>>,
-    /// Told when requests go to another node.
+    /// Notified when requests switch to another node.
     pub(super) moved: Notify,
 }
 
@@ -121,13 +118,13 @@ impl Cluster {
         }
     }
 
-    /// Takes note of the addresses of all members.
+    /// Records the addresses of all members.
     pub(super) fn learn(&self, addrs: Vec<String>) {
         *lock(&self.learnt) = addrs;
     }
 
-    /// Returns the addresses of the other members that may answer instead of this one. The status is
-    /// asked only of members that the program has named: it may want to watch this very node.
+    /// Returns the addresses of other members that can serve the request instead of `addr`. Status requests go only
+    /// to configured addresses, because the application may be monitoring those particular nodes.
     pub(super) fn others(&self, addr: &str, request: &Request) -> Vec<String> {
         let learnt = if *request == Request::Status { Vec::new() } else { lock(&self.learnt).clone() };
         let learnt = learnt.into_iter().filter(|addr| !self.addrs.contains(addr));
@@ -144,8 +141,7 @@ impl Cluster {
         self.addrs.get(self.next.load(Ordering::Relaxed) % self.addrs.len().max(1))
     }
 
-    /// Leaves the node at `addr`, which was of no use, and moves on to the next in the list, unless
-    /// another request has moved on already.
+    /// Switches from the unusable node at `addr` to the next in the list, unless another request already has.
     pub(super) fn leave(&self, addr: &str) {
         self.shortcut.leave(addr);
         let mut leader = lock(&self.leader);
@@ -157,8 +153,7 @@ impl Cluster {
             }
             None => {}
         }
-        // Nodes that are stuck or down are skipped. If all of them are, the loop ends at any of
-        // them.
+        // Skip nodes that are stuck or down. If all of them are, stop at an arbitrary one.
         for _ in &self.addrs {
             if leader.is_some() || !self.next().is_some_and(|at| self.is_stuck(at) || self.is_down(at)) {
                 break;
@@ -169,8 +164,8 @@ impl Cluster {
         self.moved.notify_waiters();
     }
 
-    /// Leaves the node as [`Self::leave`] does, and does not follow other nodes back to it for a
-    /// while: they may not have noticed yet that this leader is stuck.
+    /// Like [`Self::leave`], but also ignores redirects to the node for a while. The other nodes may not have
+    /// noticed yet that their leader is stuck.
     pub(super) fn avoid(&self, addr: &str) {
         if let Some(node) = lock(&self.nodes).get(addr) {
             *lock(&node.stuck) = Some(Instant::now());
@@ -191,25 +186,24 @@ impl Cluster {
         since.is_some_and(|since| since.elapsed() < AVOIDED)
     }
 
-    /// Whether the last attempt to connect failed a short time ago. Such a node is skipped:
-    /// otherwise a node that is merely slow would be left for it again and again.
+    /// Whether a connection attempt failed recently. Such a node is skipped; otherwise the client would keep
+    /// abandoning a slow node for one that is down.
     fn is_down(&self, addr: &str) -> bool {
         let nodes = lock(&self.nodes);
         let failed = nodes.get(addr).and_then(|node| lock(&node.failed).as_ref().map(|(since, _)| *since));
         failed.is_some_and(|since| since.elapsed() < AVOIDED)
     }
 
-    /// Sends requests to `leader` from now on, which the node `asked` has named, or which has answered
-    /// in its place. Returns false if that leads nowhere new: it is the same node, no address, or a
-    /// node that is being avoided.
+    /// Routes future requests to `leader`, which the node `asked` redirected to, or which replied in its place.
+    /// Returns false if `leader` is the same node, is not a valid address, or is being avoided.
     pub(super) fn follow(&self, asked: &str, leader: &str) -> bool {
         if leader == asked || address::dialable("leader", leader, false).is_err() || self.is_stuck(leader) {
             return false;
         }
         *lock(&self.leader) = Some(leader.to_owned());
         self.moved.notify_waiters();
-        // Leaders' addresses come from the cluster, so the number of those remembered is limited:
-        // it must not be able to fill this client's memory.
+        // Leader addresses come from the network. Cap how many are kept, so that the cluster cannot exhaust this
+        // client's memory.
         let mut nodes = lock(&self.nodes);
         if nodes.len() > self.addrs.len().saturating_add(64) {
             nodes.retain(|addr, _| addr == leader || self.addrs.contains(addr));
@@ -217,20 +211,20 @@ impl Cluster {
         true
     }
 
-    /// Returns the way for proposals: the shortcut, or the one to the node that requests go to.
+    /// Returns the route for proposals: the shortcut if there is one, otherwise the route to the current node.
     pub(super) fn route(&self) -> Option<Arc<Route>> {
         self.shortcut.route().or_else(|| self.route_to(self.pick()))
     }
 
-    /// Returns the way to a node, if it is connected and has a stream of calls.
+    /// Returns the route to a node, if it is connected and has a call stream.
     pub(super) fn route_to(&self, addr: String) -> Option<Arc<Route>> {
         let node = lock(&self.nodes).get(&addr).cloned()?;
         let (number, connection) = node.channel.try_lock().ok()?.clone()?;
         connection.has_stream().then(|| Arc::new(Route { addr, number, connection }))
     }
 
-    /// Returns the connection to `addr`. A task of its own makes it: a request may end before the
-    /// connection is ready, and the next request then uses it.
+    /// Returns the connection to `addr`. Connecting runs in a separate task, so if this request ends first, the
+    /// next one can still use the connection.
     pub(super) async fn channel(&self, addr: &str) -> Result<(u64, ClientConnection)> {
         let node = Arc::clone(lock(&self.nodes).entry(addr.to_owned()).or_default());
         if let Some(made) = node.channel.try_lock().ok().and_then(|channel| channel.clone()) {
@@ -243,7 +237,7 @@ impl Cluster {
             .unwrap_or_else(|_| Err(Error::not_done(ErrorCode::Closed, "the client was closed while it connected")))
     }
 
-    /// Opens a connection of its own to `addr`, for what would hold up the other requests.
+    /// Opens a dedicated connection to `addr`, for transfers that would delay other requests.
     pub(super) async fn connect_apart(&self, addr: &str) -> Result<SanitizedChannel> {
         let connected = connect(addr, &self.names, PATIENCE, dialling(self.tls.as_ref()).await).await;
         connected.map_err(unreachable_node)

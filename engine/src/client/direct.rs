@@ -1,6 +1,6 @@
-//! Requests that need no task of their own, because the first sending gets an answer soon, as nearly
-//! always. The client's own task looks after all of them together. A request without an answer after
-//! a moment, and one whose answer is an error, gets a task, which goes on with the same sending.
+//! The fast path for requests whose first attempt is answered quickly, as almost all are. The client's main task
+//! tracks them together, without a task for each. A request that is slow or fails gets its own task, which resumes
+//! the same attempt.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,13 +16,12 @@ use crate::request::{Completion, Reply, Request, Token};
 use crate::transport::call_stream::{Answered, Asked};
 use crate::transport::rpc_client::Sent;
 
-/// The time between two searches for requests that wait too long. Each gets its task after one to two
-/// such times.
+/// The interval between checks for slow requests. A slow request gets its own task after one to two intervals.
 const LOOK: Duration = Duration::from_millis(100);
-/// The least timeout of a request without a task. A task keeps shorter deadlines to the moment.
+/// The minimum timeout for the fast path. Shorter deadlines need a task to be enforced precisely.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// A request whose first sending is under way.
+/// A request whose first attempt is in flight.
 struct DirectCall {
     request: Request,
     slot: Option<CommandSlot>,
@@ -33,10 +32,10 @@ struct DirectCall {
     number: u64,
 }
 
-/// The first sending of a request, which a task goes on with.
+/// The first attempt of a request, handed over to a task.
 pub(super) struct FirstSending {
     pub(super) route: Arc<Route>,
-    /// The place of the command in its session.
+    /// The command's sequence number in its session.
     pub(super) slot: Option<CommandSlot>,
     pub(super) sent: Sent,
     pub(super) answer: FirstAnswer,
@@ -68,7 +67,7 @@ impl DirectCall {
 #[derive(Default)]
 pub(super) struct Direct {
     calls: HashMap<Token, DirectCall>,
-    /// When to look for requests that wait too long. `None` if there was no request for some time.
+    /// When to next check for slow requests. `None` if the client has been idle for a while.
     look_at: Option<Instant>,
 }
 
@@ -98,8 +97,8 @@ impl Direct {
         None
     }
 
-    /// Takes the answers of one message. Successful ones become completions. Returns the bytes of the
-    /// commands that have completed, and the other requests.
+    /// Handles the replies in one message, turning successes into completions. Returns the total size of the
+    /// completed commands, and the requests that still need a task.
     pub(super) fn answered(
         &mut self,
         cluster: &Cluster,
@@ -126,7 +125,7 @@ impl Direct {
         (bytes, unfinished)
     }
 
-    /// Returns when it is time for [`Self::overdue`].
+    /// Waits until it is time to call [`Self::overdue`].
     pub(super) async fn look(&self) {
         match self.look_at {
             Some(at) => sleep_until(at).await,
@@ -147,7 +146,7 @@ impl Direct {
         match call.route.connection.adopt(call.number) {
             Some(asked) => Some(call.unfinished(token, asked.sent.clone(), FirstAnswer::Awaited(asked))),
             None => {
-                // Its answer is on the way here.
+                // Its reply is already queued for this task.
                 self.calls.insert(token, call);
                 None
             }

@@ -1,4 +1,4 @@
-//! The client's own task: it takes what callers ask, and tells them the outcomes.
+//! The client's main task, which receives requests from callers and delivers their completions.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::node::LogRecord;
 use crate::request::{Completion, Reply, Request, Timeout, Token};
 use crate::transport::call_stream::{Answered, Heard};
 
-/// The most inputs that are taken before answers are looked at again.
+/// The maximum number of inputs to handle before checking for replies again.
 const INPUTS: usize = 1024;
 
 /// A running client.
@@ -29,12 +29,12 @@ pub(super) struct Running {
     guide: Guide,
     /// The requests that have a task of their own.
     tasks: JoinSet<Token>,
-    /// The newest task of each token. A program may use one token for several requests at a time;
-    /// then only the newest can be withdrawn.
+    /// Cancels the newest task for each token. If the application uses one token for several concurrent requests,
+    /// only the newest can be withdrawn.
     under_way: HashMap<Token, oneshot::Sender<()>>,
     /// Tells the tasks that the client is being closed.
     close: watch::Sender<bool>,
-    /// Takes the completions of the tasks, which are told together.
+    /// Collects completions from the tasks, to be delivered in batches.
     done: mpsc::UnboundedSender<Completion>,
     finished: Option<mpsc::UnboundedReceiver<Completion>>,
 }
@@ -91,8 +91,7 @@ impl Running {
                 },
             }
         }
-        // Requests that were accepted and not handled yet end with `Closed` too, and no more are
-        // accepted.
+        // Stop accepting requests. Any that were accepted but not yet handled also complete with `Closed`.
         inbox.close();
         while let Ok(heard) = heard.try_recv() {
             self.heard(heard);
@@ -134,7 +133,7 @@ impl Running {
         self.complete(token, request, Err(closed));
     }
 
-    /// Handles what callers have asked, in their order.
+    /// Handles the callers' inputs in order.
     fn take(&mut self, inputs: &mut Vec<Input>) {
         let (accepted, route) = (Instant::now(), self.asking.cluster.route());
         let ask = |client: &mut Self, token, request: Request, timeout| {
@@ -188,7 +187,7 @@ impl Running {
         }
     }
 
-    /// Handles the ends of requests without a task.
+    /// Handles replies to fast-path requests.
     fn answered(&mut self, answers: Vec<Answered>) {
         let mut completions = Vec::new();
         let (bytes, unfinished) = self.direct.answered(&self.asking.cluster, answers, &mut completions);
@@ -216,7 +215,7 @@ impl Running {
         unfinished.into_iter().for_each(|one| self.begin_task(one));
     }
 
-    /// Gives a request a task of its own, which sees it to its end.
+    /// Spawns a task that drives the request to completion.
     fn begin_task(&mut self, unfinished: Unfinished) {
         let token = unfinished.token;
         let (withdraw, withdrawn) = oneshot::channel();

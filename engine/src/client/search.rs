@@ -1,9 +1,9 @@
-//! The search for another member while a node does not answer.
+//! Failover to another member when a node does not respond.
 //!
-//! A member that is paused, cut off or stuck in its state machine keeps its connections open and
-//! does not answer. So the client asks all other members that it knows, long before the deadline. The
-//! next requests go to one that names another leader, and so do requests that may be sent again. If a
-//! node cannot be reached at all, any member that answers will do.
+//! A member that is paused, partitioned or stuck in its state machine keeps its connections open but does not
+//! reply. The client therefore probes all other known members well before the deadline. If one reports a different
+//! leader, it receives later requests and any that are safe to retry. If the original node is unreachable, any
+//! member that responds is used.
 
 use std::future::{poll_fn, Future};
 use std::pin::Pin;
@@ -18,9 +18,8 @@ use crate::status::Status;
 use crate::transport::dial::jitter;
 use crate::transport::rpc_client::Sent;
 
-/// How long a request waits for its answer before the other members are asked, and the least time
-/// between two searches of a client. The times grow by half with each search: a cluster that is merely
-/// slow must not be kept busy by all who wait for it.
+/// How long a request waits before other members are probed, and the minimum interval between a client's searches.
+/// The delay grows by 50% with each search, so that waiting clients do not overload a slow cluster.
 const PAUSE: Duration = Duration::from_millis(600);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long one member may take to answer.
@@ -30,7 +29,7 @@ fn longer(pause: Duration) -> Duration {
     pause.saturating_add(pause / 2).min(PAUSE_MAX)
 }
 
-/// Returns the address of the leader that a member's status names.
+/// Returns the leader's address according to a member's status.
 fn leader_of(status: &str) -> Option<String> {
     let status: Status = serde_json::from_str(status).ok()?;
     let leader = status.leader_id?;
@@ -40,7 +39,7 @@ fn leader_of(status: &str) -> Option<String> {
     status.peers.get(&leader).map(|peer| peer.addr.clone())
 }
 
-/// Runs all of these and returns the first result that there is.
+/// Runs the futures concurrently and returns the first `Some`.
 async fn first<F: Future<Output = Option<T>>, T>(all: impl Iterator<Item = F>) -> Option<T> {
     let mut all: Vec<Pin<Box<F>>> = all.map(Box::pin).collect();
     poll_fn(|cx| {
@@ -61,7 +60,7 @@ async fn first<F: Future<Output = Option<T>>, T>(all: impl Iterator<Item = F>) -
 }
 
 impl Cluster {
-    /// Returns once requests go to another member than `addr`, which has not answered so far.
+    /// Waits until requests have switched from the unresponsive `addr` to another member.
     pub(super) async fn passed_over(&self, addr: &str, request: &Request) {
         let mut pause = PAUSE;
         sleep(jitter(pause)).await;
@@ -80,13 +79,13 @@ impl Cluster {
         }
     }
 
-    /// Returns whether requests go to another member now than `addr`, which cannot be reached.
+    /// Looks for a member to replace the unreachable `addr`. Returns whether requests have switched to one.
     pub(super) async fn replaced(&self, addr: &str, request: &Request) -> bool {
         self.search(addr, request, |_| true).await
     }
 
-    /// Asks the other members who leads, all at once. Requests go to the first one whose answer is
-    /// `good`. Returns whether there is one. One search at a time serves all requests that wait.
+    /// Asks all other members concurrently who the leader is, and switches to the first whose reply is `good`.
+    /// Returns whether one was found. Only one search runs at a time, on behalf of all waiting requests.
     async fn search(&self, addr: &str, request: &Request, good: impl Fn(Option<&str>) -> bool) -> bool {
         let Ok(mut last) = self.searching.try_lock() else { return false };
         if last.is_some_and(|last| last.elapsed() < PAUSE / 2) {
@@ -110,7 +109,7 @@ impl Cluster {
         timeout(ANSWER, self.asked_who_leads(addr)).await.is_ok_and(|answer| answer.is_some())
     }
 
-    /// Returns the leader that a node names. The outer `None`: it does not answer.
+    /// Returns the leader according to a node. The outer `None` means that the node did not respond.
     async fn asked_who_leads(&self, addr: &str) -> Option<Option<String>> {
         let (_, connection) = self.channel(addr).await.ok()?;
         match connection.ask(addr, &Request::Status, Some(ANSWER), &Sent::default()).await.ok()? {

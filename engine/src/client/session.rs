@@ -1,14 +1,14 @@
-//! The session of one client (Raft thesis §6.3): its opening by the first command, the numbers of
-//! the commands in it, and its end.
+//! A client's session (Raft thesis §6.3). The first command opens it, and it assigns sequence numbers to commands
+//! until it is closed.
 //!
 //! Invariants:
 //!
-//! - A number belongs to one command only, and stays the same each time that command is sent.
-//! - `first_open` never passes a number whose command is still waited for.
-//! - No number is given out that lies [`WINDOW`] or more above the lowest that is waited for.
-//! - After a command was abandoned with an unknown outcome, no number is given out until `first_open`
-//!   has passed it. So the cluster rejects it once it has applied any command that was issued later.
-//!   A session is replaced only after the log has rejected it, which covers all of its commands.
+//! - A sequence number belongs to one command, and stays the same across retries.
+//! - `first_open` never passes the number of an outstanding command.
+//! - No number is assigned that is [`WINDOW`] or more above the lowest outstanding number.
+//! - After a command is abandoned with an unknown outcome, no number is assigned until `first_open` has passed it.
+//!   The cluster therefore rejects that command once it has applied any later one. A session is replaced only after
+//!   the log has rejected it, which covers all of its commands.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,28 +24,27 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request, Token};
 use crate::sys::locks::lock;
 
-/// How long the opening of a session goes on after its last waiting command has gone. It does not
-/// stop at once: commands with short deadlines may follow each other, and each would begin a new
-/// opening.
+/// How long to keep opening a session after the last waiting command has given up. Without this grace period, a
+/// series of commands with short deadlines would each start over.
 const UNWANTED: Duration = Duration::from_secs(2);
-/// How long telling the cluster that the session is over may take.
+/// The timeout for telling the cluster that the session is closed.
 const FAREWELL: Duration = Duration::from_millis(300);
 
-/// The outcome of an opening, once it is there.
+/// The result of opening a session, or `None` while it is in progress.
 type Opened = Option<Result<Arc<Open>>>;
 
-/// The opening of a session, shared by all commands that wait for it.
+/// An attempt to open a session, shared by all commands that wait for it.
 #[derive(Default)]
 pub(super) struct Opening {
     outcome: watch::Sender<Opened>,
-    /// Wakes the commands in the order in which they came. The watch would wake them in any order.
+    /// Wakes the commands in arrival order. The watch channel would wake them in arbitrary order.
     line: Mutex<Vec<oneshot::Sender<()>>>,
     pub(super) progress: Progress,
 }
 
 impl Opening {
-    /// Returns the outcome that there will be, and what is ready when it is there and the commands
-    /// before this one have been told.
+    /// Joins the wait queue. Returns a receiver for the result, and one that fires once the result is available and
+    /// all earlier commands have been woken.
     fn join(&self) -> (watch::Receiver<Opened>, oneshot::Receiver<()>) {
         let (wake, woken) = oneshot::channel();
         lock(&self.line).push(wake);
@@ -61,16 +60,15 @@ enum SessionState {
     Open(Arc<Open>),
 }
 
-/// The session that a client's commands go through. If the cluster has forgotten it, a new one
-/// takes its place.
+/// The session that a client's commands use. If it expires on the cluster, a new one replaces it.
 #[derive(Default)]
 pub(super) struct Session {
     state: Mutex<SessionState>,
 }
 
 impl Session {
-    /// Returns a number for a command, once there is a session with room in it. Errors: why there
-    /// can be no session; the command was not sent.
+    /// Waits for an open session with room in its window, and assigns a sequence number. An error means that no
+    /// session could be opened; the command was not sent.
     pub(super) async fn take(self: &Arc<Self>, cluster: &Arc<Cluster>, token: Token) -> Result<CommandSlot> {
         loop {
             if let Some(slot) = self.open(cluster).await?.take(token).await {
@@ -99,8 +97,8 @@ impl Session {
         matches!(&*lock(&self.state), SessionState::Open(open) if lock(&open.window).holds_back())
     }
 
-    /// Ends the session of this number, which the cluster has forgotten. Several commands may find
-    /// that out; only the first ends the client's present session.
+    /// Marks the slot's session as expired. Several commands may discover the expiry; only the first resets the
+    /// client's current session.
     pub(super) fn expired(&self, slot: &CommandSlot) {
         let mut state = lock(&self.state);
         if matches!(&*state, SessionState::Open(open) if Arc::ptr_eq(open, &slot.open)) {
@@ -138,8 +136,7 @@ impl Session {
         result.unwrap_or_else(|| Err(Error::not_done(ErrorCode::Closed, "the client was closed before this was sent")))
     }
 
-    /// Tells the cluster that the session is over, if that takes only a moment. Otherwise the
-    /// cluster forgets it in time.
+    /// Closes the session on the cluster if that can be done quickly. Otherwise it eventually expires there.
     pub(super) async fn close(&self, cluster: &Cluster) {
         let state = std::mem::take(&mut *lock(&self.state));
         match state {
@@ -160,8 +157,8 @@ async fn open(session: Arc<Session>, cluster: Arc<Cluster>, opening: Arc<Opening
         loop {
             opening.outcome.closed().await;
             sleep(UNWANTED).await;
-            // Under this lock, a new command either joins this opening or, if the opening is given
-            // up here, begins another.
+            // While the lock is held, no command can join. A new command either has joined already, or starts a new
+            // attempt after this one is abandoned here.
             let mut state = lock(&session.state);
             if opening.outcome.is_closed() {
                 *state = SessionState::Closed;

@@ -1,5 +1,4 @@
-//! The sequence numbers of one open session: which are given out, and whether their commands are
-//! still waited for.
+//! The sequence numbers of an open session: which have been assigned, and which are still outstanding.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -9,19 +8,19 @@ use tokio::sync::Notify;
 use crate::request::{InSession, Token, SESSION_WINDOW};
 use crate::sys::locks::lock;
 
-/// The span of numbers that may be under way at a time. The cluster keeps the outcome of each
-/// command in it, and refuses commands beyond it.
+/// The range of sequence numbers that may be in flight. The cluster keeps the outcome of every command in this
+/// window, and rejects commands beyond it.
 pub(super) const WINDOW: u64 = SESSION_WINDOW;
 
 /// The numbers of a session that are in use.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) next: u64,
-    /// The numbers whose commands are still waited for, with the tokens of their requests.
+    /// The sequence numbers of outstanding commands, with their request tokens.
     pub(super) outstanding: BTreeMap<u64, Token>,
     /// The highest number of an abandoned command that may still be applied, or 0 if there was none.
     abandoned: u64,
-    /// Set once the cluster has forgotten the session.
+    /// Set once the session has expired on the cluster.
     pub(super) expired: bool,
 }
 
@@ -39,11 +38,11 @@ impl Window {
         self.outstanding.keys().next().copied().unwrap_or(self.next)
     }
 
-    /// Whether new commands have to wait. The cluster rejects only commands below `first_open`, so a
-    /// delayed copy of an abandoned command could be applied after a command that is sent now.
+    /// Whether new commands must wait. The cluster rejects only commands below `first_open`, so a delayed copy of
+    /// an abandoned command could still be applied after a command sent now.
     ///
-    /// The wait is bounded even if callers keep giving up: no number is given out meanwhile, so it
-    /// ends at the latest with the commands that are outstanding already.
+    /// The wait is bounded even if callers keep cancelling. No numbers are assigned in the meantime, so it ends
+    /// when the currently outstanding commands do, at the latest.
     pub(super) fn holds_back(&self) -> bool {
         self.abandoned >= self.first_open()
     }
@@ -87,8 +86,7 @@ impl Default for Window {
 pub(super) struct Open {
     pub(super) session: u64,
     pub(super) window: Mutex<Window>,
-    /// Lets commands wait for a number in the order in which they came. Only the first looks at the
-    /// window.
+    /// Queues commands for a sequence number in arrival order. Only the first one checks the window.
     pub(super) turn: tokio::sync::Mutex<()>,
     pub(super) changed: Notify,
 }
@@ -98,7 +96,7 @@ impl Open {
         Open { session, window: Mutex::default(), turn: tokio::sync::Mutex::default(), changed: Notify::new() }
     }
 
-    /// Returns a number, if there is one and nobody waits for it.
+    /// Assigns a sequence number if one is available and no other command is waiting.
     pub(super) fn free_slot(self: &Arc<Self>, token: Token) -> Option<CommandSlot> {
         let _turn = self.turn.try_lock().ok()?;
         match lock(&self.window).take(token) {
@@ -121,20 +119,20 @@ impl Open {
     }
 }
 
-/// A command's number in its session. It is given back when the command is no longer waited for.
+/// A command's sequence number. It is released on drop, when the command is no longer outstanding.
 pub(super) struct CommandSlot {
     pub(super) open: Arc<Open>,
     pub(super) sequence: u64,
 }
 
 impl CommandSlot {
-    /// Returns the session's data as it is sent with the command now.
+    /// Returns the current session fields to send with the command.
     pub(super) fn now(&self) -> InSession {
         let first_open = lock(&self.open.window).first_open();
         InSession { session: self.open.session, sequence: self.sequence, first_open }
     }
 
-    /// Gives the number back for a command that may still be applied.
+    /// Releases the number of a command that may still be applied.
     pub(super) fn abandon(self) {
         lock(&self.open.window).abandon(self.sequence);
     }

@@ -1,9 +1,8 @@
-//! The shortcut for proposals, which leads straight to the leader. A member that follows hands each
-//! proposal on, and its answer back, which costs time and work. Other requests stay where they are, so
-//! that queries are spread over the members.
+//! The shortcut: a direct connection to the leader for proposals. It saves the latency and work of a follower
+//! forwarding each proposal and its reply. Other requests stay on their current node, so that queries are spread
+//! across the members.
 //!
-//! A proposal that gets no answer on the shortcut goes on like any other, at the node that all
-//! requests go to.
+//! A proposal that gets no reply over the shortcut falls back to the node that other requests use.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,10 +17,9 @@ use crate::sys::locks::lock;
 use crate::transport::dial::jitter;
 use crate::transport::MembersWire;
 
-/// The time over which the clients of a cluster connect to a new leader.
+/// The jitter with which clients connect to a new leader.
 const SPREAD: Duration = Duration::from_millis(200);
-/// The least and the most time until a leader is tried again that has left something without an
-/// answer.
+/// The minimum and maximum backoff before retrying a leader that failed to reply.
 const AGAIN: Duration = Duration::from_secs(2);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
 
@@ -29,7 +27,7 @@ const AGAIN_MAX: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Shortcut {
     route: Mutex<Option<Arc<Route>>>,
-    /// Told when the shortcut is left.
+    /// Notified when the shortcut is dropped.
     left: Notify,
 }
 
@@ -53,7 +51,7 @@ impl Shortcut {
     }
 }
 
-/// What the client was told about the leader, and the task that keeps the shortcut there.
+/// The client's latest information about the leader, and the task that maintains the shortcut to it.
 #[derive(Default)]
 pub(super) struct Guide {
     term: u64,
@@ -62,14 +60,14 @@ pub(super) struct Guide {
 }
 
 impl Guide {
-    /// Takes note of where the members are, as the node `from` says.
+    /// Records the member addresses and the leader reported by the node `from`.
     pub(super) fn told(&mut self, cluster: &Arc<Cluster>, from: String, members: MembersWire) {
         let MembersWire { addrs, term, leads, leader, .. } = members;
         cluster.learn(addrs.into_iter().filter(|addr| address::dialable("addrs", addr, false).is_ok()).collect());
         let newer = term > self.term;
         let leader = if leads { from } else { leader };
         let known = address::dialable("leader", &leader, false).is_ok();
-        // The leader may be known by two names. The first one stays.
+        // The leader may be known by two addresses. Keep the first.
         if term < self.term || (!newer && (!known || self.leader.is_some())) {
             return;
         }
@@ -94,7 +92,7 @@ impl Drop for Guide {
     }
 }
 
-/// Keeps the shortcut to this leader, unless it cannot be reached from here.
+/// Maintains the shortcut to this leader, unless it is unreachable from this client.
 async fn keep(cluster: Arc<Cluster>, leader: String) {
     if cluster.route_to(leader.clone()).is_none() {
         sleep(jitter(SPREAD)).await;

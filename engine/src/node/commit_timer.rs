@@ -1,4 +1,4 @@
-//! The time that commits take on the leader, measured on one entry at a time.
+//! Measures commit latency on the leader by sampling one entry at a time.
 
 use std::time::Duration;
 
@@ -7,18 +7,17 @@ use tokio::time::Instant;
 use crate::cluster::NodeId;
 use crate::core::Positions;
 
-/// The entry on which the time of a commit is being measured.
+/// Tracks the entry whose commit latency is being measured.
 #[derive(Default)]
 pub(super) struct CommitTimer {
-    /// The last index of the log at the last look.
+    /// The last log index at the previous check.
     newest: u64,
     /// Term and index of the entry, and when it was appended.
     measured: Option<(u64, u64, Instant)>,
 }
 
 impl CommitTimer {
-    /// Looks at the positions after a turn of the driver. Returns the time that a commit has taken, if
-    /// the measured entry is committed now.
+    /// Checks the log positions after a driver turn. Returns the latency if the sampled entry is now committed.
     pub(super) fn look(&mut self, at: &Positions, node: NodeId, now: Instant) -> Option<Duration> {
         let appended = at.last > self.newest;
         self.newest = at.last;

@@ -44,8 +44,8 @@ use outages::Outages;
 use program::Program;
 use storage::StorageWatch;
 
-/// The most inputs taken in one turn. The rest wait for the next turn, so that ticks and messages
-/// are not held up.
+/// The maximum number of inputs per turn. The rest wait for the next turn, so that ticks and messages are not
+/// delayed.
 const TURN_INPUTS: usize = 8192;
 const TURN_FRAMES: usize = 1024;
 
@@ -80,42 +80,42 @@ struct Driver {
     joins: HashMap<Token, AbortHandle>,
     /// The lanes (connections) to each peer that are up. A peer counts as connected when both are.
     lanes: BTreeMap<NodeId, Vec<Lane>>,
-    /// Greetings from nodes whose start the log does not name yet. They are answered once its roll
-    /// call does (S21, older copies).
+    /// Handshakes from nodes whose latest start is not yet in the log. They are answered once a roll call records
+    /// it (S21, older copies).
     uncalled: Vec<(Hello, oneshot::Sender<Welcome>)>,
     /// Peers whose certificate this node rejects, or which reject this node's, with the reason.
     distrust: BTreeMap<NodeId, String>,
     tls: Option<Arc<Tls>>,
     /// The lock of the node's directory. The log owns it.
     lock: Weak<DirectoryLock>,
-    /// Failures that the core must be told of before it is polled again.
+    /// Failures to report to the core before it is polled again.
     feedback: Vec<Feedback>,
     /// Tokens of the input that is being handled. The core may not know them yet if it panics.
     at_hand: Vec<Token>,
     /// Completions that the core has returned and the sink has not received yet.
     untold: Vec<Completion>,
-    /// Events held back because the state has diverged: the program is told only after that is
-    /// written to the disk (S17, divergence).
+    /// Events withheld because the state has diverged. The application receives them only after the divergence is
+    /// recorded on disk (S17, divergence).
     held_back: Option<Vec<Event>>,
     status_due: bool,
-    /// The number of the cluster that clients were last told.
+    /// The cluster incarnation last announced to clients.
     told_cluster: Option<Uid>,
     status_at: Instant,
     commit_timer: CommitTimer,
     program: Program,
     outages: Outages,
     storage: StorageWatch,
-    /// Set while a closing node still hands over its leadership: the deadline for that, and how
-    /// long the disk is waited for afterwards.
+    /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
+    /// disk afterwards.
     retiring: Option<(Instant, Duration)>,
-    /// Set when the node ends after this turn: the reason, and how long the disk is waited for.
+    /// Set if the node stops after this turn: the reason, and how long to wait for the disk.
     stop: Option<(Result<()>, Duration)>,
 }
 
-/// A future that completes when the threads that outlived the node's end have ended too.
+/// A future that completes when all threads that outlived the node have exited.
 type StillRunning = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A failure that the core is told of in the same turn.
+/// A failure that is reported to the core within the same turn.
 enum Feedback {
     Unreachable(NodeId),
     ForwardNotSent(u64),
@@ -123,8 +123,7 @@ enum Feedback {
     Failed(Error),
 }
 
-/// Starts the node on the runtime's thread, sends the result to `tell`, and runs the node to its
-/// end.
+/// Starts the node on the runtime's thread, sends the result to `tell`, and runs the node until it stops.
 pub(super) async fn run(parts: Parts, tell: std::sync::mpsc::Sender<Result<()>>) {
     let shared = Arc::clone(&parts.shared);
     match Driver::start(parts).await {
@@ -171,7 +170,7 @@ impl Driver {
             ..TransportConfig::new(options.node_id, options.raft_addr.clone(), &options.config)
         };
         let transport = Transport::bind(config, net, shared.files.intake()).await?;
-        // A client that connects before the first turn has to hear of the cluster, too.
+        // Clients that connect before the first turn must also receive the cluster's incarnation.
         let told_cluster = opened.log.identity.incarnation;
         let cluster = told_cluster.map(Uid::to_bytes).unwrap_or_default();
         transport.set_members(MembersWire { cluster, ..MembersWire::default() });
@@ -180,7 +179,7 @@ impl Driver {
         let mut initial = opened.initial;
         let mut log = opened.log;
         if let Some(own) = initial.get_mut(&options.node_id).filter(|_| addr != options.raft_addr) {
-            // This is a cluster of one member, and the system chose its port.
+            // This is a single-member cluster whose port was chosen by the OS.
             own.clone_from(&addr);
             if let Some(member) = log.cluster.cluster.member_mut(options.node_id) {
                 member.addr.clone_from(&addr);
@@ -292,7 +291,7 @@ impl Driver {
         let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.next_tick));
         while self.stop.is_none() {
             if self.core.owes_entries() {
-                // Messages already given to the network are sent before the core produces more.
+                // Let the transport send its queued messages before the core produces more.
                 tokio::task::yield_now().await;
             } else {
                 let wake = self.core.next_deadline().map_or(self.next_tick, |at| self.next_tick.min(self.instant(at)));
@@ -442,8 +441,8 @@ impl Driver {
         }
     }
 
-    /// Ends a closing node once another node leads, once no other voter is connected that could
-    /// lead, or once the deadline for the handover has passed.
+    /// Stops a closing node once it is no longer the leader, no other voter is connected to take over, or the
+    /// leadership transfer has timed out.
     fn consider_end(&mut self) {
         if let Some((until, patience)) = self.retiring {
             let successor = peers::may_succeed(self.core.cluster(), self.options.node_id, &self.lanes);
@@ -460,8 +459,8 @@ impl Driver {
         if matches!(&actions.stop, Some(Err(error)) if error.code == ErrorCode::StateDiverged) {
             self.held_back = Some(Vec::new());
         }
-        // A leader of several members is not blocked by its own disk write: it has acknowledgements
-        // to handle meanwhile.
+        // The leader of a multi-member cluster must not block on its own disk write, because it has
+        // acknowledgements to handle in the meantime.
         let waits = !self.core.is_leader() || self.core.cluster().members().len() <= 1;
         let blocking_jobs = |job| self.blocking_jobs.run(job);
         for write in actions.writes {
@@ -532,9 +531,8 @@ impl Driver {
         self.sink.machine(request);
     }
 
-    /// Ends the node. All pending requests are completed, the disk is waited for up to the
-    /// deadline, and the port is freed. Returns a future for the threads that had not ended by the
-    /// deadline and still hold the directory.
+    /// Shuts the node down: completes all pending requests, waits for the disk until the deadline, and releases the
+    /// port. Returns a future for any threads that missed the deadline and still hold the directory.
     async fn end(mut self, unseen: Vec<Input>, outbox: mpsc::UnboundedReceiver<Input>) -> Option<StillRunning> {
         let (mut why, patience) = self.stop.take().unwrap_or((Ok(()), Duration::ZERO));
         if let (Some(events), Err(error)) = (self.held_back.take(), &mut why) {
@@ -566,13 +564,12 @@ impl Driver {
                 let _ = thread.await;
             }
         });
-        // S4 (hung disk): the disk is not waited for beyond the deadline. A thread that hangs in it
-        // ends with the process.
+        // S4 (hung disk): do not wait for the disk past the deadline. A thread stuck in I/O exits with the process.
         let all = tokio::time::timeout(patience, &mut stopped).await.is_ok();
         transport.shutdown().await;
         {
             let mut status = lock(&shared.status);
-            // The role `Removed` is kept, because the program has to act on it.
+            // Keep the role `Removed`, because the application has to act on it.
             if status.role != Role::Removed {
                 status.role = Role::Stopped;
             }

@@ -59,8 +59,7 @@ struct Inner {
     pid: u32,
 }
 
-/// A handle to a running node, which any thread may use. The node runs until [`Node::close`], or
-/// until an error ends it.
+/// A thread-safe handle to a running node. The node runs until [`Node::close`] or a fatal error.
 #[derive(Clone)]
 pub struct Node(Arc<Inner>);
 
@@ -137,13 +136,13 @@ impl Node {
         self.submit_proposals(proposals, |proposals| Input::Proposals { proposals, timeout })
     }
 
-    /// Accepts all of these commands, or none. Each is applied once, although the node sends it
-    /// again, until its deadline, while the outcome is unknown: the commands go through a session of
-    /// this node, which the first one opens, and which ends with the node.
+    /// Accepts all of these commands, or none. The node retries each until its outcome is known or its deadline
+    /// passes, but it is applied at most once. The commands use this node's session, which the first one opens and
+    /// which ends with the node.
     ///
-    /// Errors of a completion, beside those of [`Node::propose_many`]: `SessionExpired` if the
-    /// cluster has forgotten the session and nobody can know whether the command was applied;
-    /// `ResultLost` if it was, and its result is not kept any more.
+    /// Besides the errors of [`Node::propose_many`], a completion can fail with `SessionExpired` if the session has
+    /// expired and it is impossible to tell whether the command was applied, or with `ResultLost` if it was applied
+    /// but its result is no longer stored.
     pub fn propose_once(&self, proposals: Vec<(Token, Bytes)>, timeout: Timeout) -> Result<()> {
         self.submit_proposals(proposals, |proposals| Input::ProposalsOnce { proposals, timeout })
     }
@@ -166,10 +165,9 @@ impl Node {
         self.submit_input(input(proposals), count, bytes)
     }
 
-    /// Gives up accepted requests for which nobody waits any more. Each completes with `Closed`,
-    /// unless it has an answer already. A request that has reached a leader takes its course, and one
-    /// that has not is never sent. A command of [`Node::propose_once`] is not sent again, and is not
-    /// applied any more once a later one has been.
+    /// Cancels accepted requests whose callers have stopped waiting. Each completes with `Closed`, unless it
+    /// already has a reply. A request that has reached a leader still proceeds; one that has not is never sent. A
+    /// command from [`Node::propose_once`] is not retried, and cannot be applied after a later one.
     pub fn withdraw(&self, tokens: Vec<Token>) -> Result<()> {
         self.check_process()?;
         self.0.inbox.send(Input::Withdraw(tokens))
@@ -198,8 +196,7 @@ impl Node {
         Ok(())
     }
 
-    /// Joins the ticket's cluster. Completes when this node is a voter there; at once if it already
-    /// is a member.
+    /// Joins the ticket's cluster. Completes when this node is a voter, or immediately if it is already a member.
     pub fn join(&self, token: Token, ticket: Ticket, timeout: Timeout) -> Result<()> {
         Self::check_tokens([token])?;
         self.submit_input(Input::Join { token, ticket, timeout }, 1, 0)
@@ -211,37 +208,34 @@ impl Node {
         self.0.inbox.send(Input::Answer(answer))
     }
 
-    /// Passes on the state machine's answer to the query with this number. If its caller has gone, or
-    /// was told that the deadline has passed, nothing happens.
+    /// Delivers the state machine's reply to query `id`. Does nothing if the caller is gone or has timed out.
     pub fn answer_query(&self, id: u64, outcome: Outcome) -> Result<()> {
         self.check_process()?;
         self.0.inbox.send(Input::QueryAnswered(id, outcome))
     }
 
-    /// Takes the next piece of the state for snapshot request `id`. May block on the disk.
+    /// Writes the next chunk of state for snapshot request `id`. May block on the disk.
     pub fn snapshot_chunk(&self, id: u64, data: &[u8]) -> Result<()> {
         self.0.shared.files.write_chunk(id, data, false)
     }
 
-    /// Takes a piece like [`Self::snapshot_chunk`], for a state machine that applies nothing until
-    /// this returns. So the piece goes to the page cache only, and the disk is waited for at the
-    /// end, in the background.
+    /// Like [`Self::snapshot_chunk`], for a state machine that cannot apply commands until this returns. The chunk
+    /// is written only to the page cache, and is synced in the background at the end.
     pub fn snapshot_chunk_of_waiting_machine(&self, id: u64, data: &[u8]) -> Result<()> {
         self.0.shared.files.write_chunk(id, data, true)
     }
 
-    /// Ends snapshot request `id`: all pieces were given, or the state could not be captured (`Err`
-    /// with the reason). The file is completed in the background.
+    /// Ends snapshot request `id`, either after the last chunk or with the reason why the state could not be
+    /// captured. The file is finalized in the background.
     pub fn snapshot_done(&self, id: u64, result: Result<(), String>) -> Result<()> {
         self.0.shared.files.whole(id)?;
-        // The core supplies what the file holds behind the state: the table of client sessions. A
-        // node that has ended needs no snapshot, so a failed send does not matter.
+        // The core supplies the client session table, which follows the state in the file. A stopped node needs no
+        // snapshot, so a failed send is harmless.
         let _ = self.0.inbox.send(Input::SnapshotWhole { id, result });
         Ok(())
     }
 
-    /// Reads from the snapshot that restore request `id` names. Returns 0 at its end. The bytes
-    /// have been checked. May block on the disk.
+    /// Reads verified bytes from the snapshot of restore request `id`. Returns 0 at the end. May block on the disk.
     pub fn restore_read(&self, id: u64, offset: u64, out: &mut [u8]) -> Result<usize> {
         self.0.shared.files.read(id, offset, out)
     }
@@ -251,14 +245,14 @@ impl Node {
         lock(&self.0.shared.status).clone()
     }
 
-    /// Changes one setting while the node runs: one that [`Config::change`] allows.
+    /// Changes a setting at runtime, if [`Config::change`] allows it.
     pub fn change_setting(&self, name: &str, value: &str) -> Result<()> {
         self.check_process()?;
         self.0.config.clone().change(name, value)?;
         self.0.inbox.send(Input::Setting(name.into(), value.into()))
     }
 
-    /// Returns how long this node has taken to write its log and to commit.
+    /// Returns this node's log write and commit latencies.
     pub fn durations(&self) -> Durations {
         self.0.shared.durations.read()
     }
@@ -268,8 +262,8 @@ impl Node {
         self.0.held_index
     }
 
-    /// Ends the node: pending requests complete with `Closed`, then the sink's `closed` is called.
-    /// Returns at once. The disk is waited for in the background, no longer than `timeout`.
+    /// Shuts the node down: pending requests complete with `Closed`, then the sink's `closed` is called. Returns
+    /// immediately, and waits up to `timeout` for the disk in the background.
     pub fn close(&self, timeout: Duration) {
         // In a forked child this does nothing: the driver belongs to the parent process.
         if self.check_process().is_ok() {
@@ -277,8 +271,7 @@ impl Node {
         }
     }
 
-    /// Waits until the node has ended, and its threads and its port are free. Returns false if that
-    /// takes longer than `timeout`.
+    /// Waits until the node has stopped and released its threads and port. Returns false on timeout.
     pub fn wait_closed(&self, timeout: Duration) -> bool {
         let deadline = Instant::now().checked_add(timeout);
         let mut ended = lock(&self.0.shared.ended);

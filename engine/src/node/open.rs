@@ -31,25 +31,23 @@ pub(super) struct Opened {
     pub reader: Box<dyn LogReader>,
     pub lock: Weak<DirectoryLock>,
     pub snapshots: SnapshotDir,
-    /// The founding map (ids and addresses of the initial members), if this directory was made for
-    /// an initial member.
+    /// The ids and addresses of the initial members, if this directory was created for one of them.
     pub initial: BTreeMap<NodeId, String>,
     /// The log's entries above the index of its stored configuration.
     pub entries: Vec<Entry>,
-    /// The table of client sessions from the snapshot that the log names.
+    /// The client session table from the log's current snapshot.
     pub sessions: Vec<u8>,
     /// Notes on the entries of sessions that the state machine has applied.
     pub session_notes: Option<SessionNotes>,
     pub created: bool,
     pub tls: Option<Arc<Tls>>,
-    /// An event for the program: the snapshot that the log names is damaged, and an older one is
-    /// used instead.
+    /// The event to report if the current snapshot is damaged and an older one is used instead.
     pub spare_used: Option<Event>,
-    /// The snapshot that the log names, if its state was not read: the state machine has it already.
+    /// The current snapshot, if its state was not read because the state machine already has it.
     pub unchecked: Option<SnapshotMeta>,
     /// The index of the command at which this node diverged in an earlier run (S17, divergence).
     pub diverged_at: Option<u64>,
-    /// The index of such a command if the node has started since. A start still has to know it.
+    /// The same index, if the node has restarted since it diverged. It is still needed at startup.
     pub suspect: Option<u64>,
     /// The file with notes on the outcomes of the last commands.
     pub outcomes: Page,
@@ -63,8 +61,8 @@ pub(super) fn random() -> Result<u64> {
         .map_err(|e| Error::not_done(ErrorCode::Internal, format!("the system gives no random numbers: {e}")))
 }
 
-/// Returns the cluster that an empty directory founds with these options. It has no members if the
-/// node waits to be joined.
+/// Returns the cluster that these options bootstrap in an empty directory. It has no members if the node waits to
+/// be added to a cluster.
 fn founding(options: &NodeOptions) -> Result<ClusterState> {
     let initial = initial_members(options)?;
     let learners = &options.config.initial_learners;
@@ -83,7 +81,7 @@ fn founding(options: &NodeOptions) -> Result<ClusterState> {
     Ok(founding)
 }
 
-/// Returns the founding map. It is empty if the node waits to be joined.
+/// Returns the initial members, or an empty map if the node waits to be added to a cluster.
 fn initial_members(options: &NodeOptions) -> Result<BTreeMap<NodeId, String>> {
     let (id, addr) = (options.node_id, &options.raft_addr);
     let (host, port) = address::dialable("raft_addr", addr, true)?;
@@ -123,12 +121,11 @@ fn initial_members(options: &NodeOptions) -> Result<BTreeMap<NodeId, String>> {
     }
 }
 
-/// Whether the state machine has the whole of this snapshot on its own disk, so that the start need not
-/// read it. Only what the node itself takes from the file is read and checked: its description, and the
-/// table of client sessions.
+/// Whether a durable state machine already contains this snapshot, so that startup can skip reading its state. Only
+/// the parts that the node itself needs are read and verified: the metadata and the client session table.
 ///
-/// The rest is checked later, and whenever it is read for another node. If it is damaged then, a new
-/// snapshot of the state machine takes its place (S6, snapshot before log).
+/// The rest is verified later, and whenever it is read for another node. If it turns out to be damaged, a new
+/// snapshot of the state machine replaces it (S6, snapshot before log).
 fn is_in_machine(snapshots: &SnapshotDir, named: &SnapshotMeta, machine_applied: Option<u64>) -> Result<bool> {
     if !named.has_file || machine_applied.is_none_or(|applied| applied < named.index) {
         return Ok(false);
@@ -137,10 +134,9 @@ fn is_in_machine(snapshots: &SnapshotDir, named: &SnapshotMeta, machine_applied:
     Ok(snapshots.open_reader(named).is_ok() && snapshots.sessions(named).is_ok())
 }
 
-/// Checks the snapshot that the log names, which is the one to restore (S6, snapshot before log).
-/// If its file is damaged or missing, the newest older snapshot that is whole takes its place, but
-/// only if the log continues from it without a gap: then the two together still hold everything.
-/// The damaged file stays as it is.
+/// Verifies the snapshot that the log refers to, which is the one to restore (S6, snapshot before log). If its file
+/// is damaged or missing, falls back to the newest intact older snapshot from which the log continues without a
+/// gap, so that no data is lost. The damaged file is left in place.
 fn check_snapshot(snapshots: &SnapshotDir, state: &mut LogState) -> Result<Option<Event>> {
     let Some(named) = state.snapshot.clone() else { return Ok(None) };
     snapshots.settle(&named)?;
@@ -159,7 +155,7 @@ fn check_snapshot(snapshots: &SnapshotDir, state: &mut LogState) -> Result<Optio
         return Err(Error { message, ..error });
     };
     snapshots.settle(&spare)?;
-    // The remedy is cut off the message, because the program has nothing to do.
+    // Strip the remedy from the message, because no action is needed.
     let reason = without_remedy(error).message;
     let stands_in = spare.index;
     state.snapshot = Some(spare);
@@ -220,7 +216,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         ));
     }
     let fresh = state.identity.incarnation.is_none() && founder_is_fresh(&state.hard_state, state.last_index);
-    // A node that founds a cluster alone may do so at another address.
+    // A node that bootstraps a single-member cluster may change its address.
     let born_with = state.cluster.cluster.members();
     let alone = founding.members().len() == 1 && born_with.len() == 1;
     let others = ![0, founding_digest(&options.config.cluster_id, &founding)].contains(&state.identity.digest);
@@ -236,8 +232,8 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
             ),
         ));
     }
-    // An existing directory decides who its members are, whatever `peers` says now. Before the
-    // cluster is founded its members are the founding map.
+    // An existing directory determines the members, regardless of the current `peers`. Until the cluster is
+    // bootstrapped, its members are the initial members.
     let initial = if state.identity.digest == 0 {
         BTreeMap::new()
     } else {

@@ -1,5 +1,4 @@
-//! The options that a program starts a node with, and the trait through which the node reports
-//! back.
+//! The options for starting a node, and the trait through which the node reports to the application.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +9,7 @@ use crate::machine::{MachineQuery, MachineRequest};
 use crate::request::Completion;
 use crate::status::Event;
 
-/// One line for the program's log (not the Raft log).
+/// A record for the application's log (not the Raft log).
 #[derive(Clone, Debug)]
 pub struct LogRecord {
     pub level: slog::Level,
@@ -28,21 +27,20 @@ pub trait Sink: Send + Sync + 'static {
     fn completions(&self, batch: Vec<Completion>);
     /// Receives the next request to the state machine, in log order.
     fn machine(&self, request: MachineRequest);
-    /// Receives a query for the state machine, which has applied everything that it said to have
-    /// applied before this call. Only for a program with the setting `answers_queries`.
+    /// Receives a query for the state machine. The query must see every command that the state machine reported as
+    /// applied before this call. Called only if `answers_queries` is set.
     fn query(&self, _query: MachineQuery) {}
-    /// Whether the program has taken everything that this sink had for it, and still need not answer
-    /// each query. `false` if every query is answered, or if the sink cannot know.
+    /// Whether the application has drained this sink's queue, although it may leave some queries unanswered.
+    /// `false` if every query gets an answer, or if the sink cannot tell.
     fn has_no_queries(&self) -> bool {
         false
     }
     fn event(&self, event: Event);
     fn log(&self, record: LogRecord);
-    /// The lowest level that is wanted: records below it are not made.
+    /// The minimum log level. Records below it are not created.
     fn log_level(&self) -> slog::Level;
-    /// Tells whether the program takes what this sink has queued for it. While something is queued,
-    /// returns a number that changes each time the program takes something. `None`: nothing is
-    /// queued, or the sink cannot know.
+    /// Reports whether the application is consuming this sink's queue. While items are queued, returns a number
+    /// that changes whenever one is consumed. Returns `None` if the queue is empty, or if the sink cannot tell.
     fn untaken(&self) -> Option<u64> {
         None
     }
@@ -59,11 +57,10 @@ pub struct NodeOptions {
     pub node_id: NodeId,
     /// The address (host:port) at which the other nodes reach this one.
     pub raft_addr: String,
-    /// The initial members, or contacts in a running cluster. If this node is among them, it founds
-    /// the cluster with them; if not, it waits to be joined.
+    /// The initial members, or contact addresses in a running cluster. If this node is listed, it bootstraps the
+    /// cluster with them; otherwise it waits to be added.
     pub peers: Option<BTreeMap<NodeId, String>>,
-    /// The last applied index of a state machine that keeps its own state on the disk. It has
-    /// applied everything up to this index durably, and receives what comes after it. `None`: the
-    /// state machine starts empty and receives everything.
+    /// The last index that a durable state machine has applied and stored on disk. It receives only later entries.
+    /// With `None`, the state machine starts empty and receives everything.
     pub machine_applied: Option<u64>,
 }

@@ -1,5 +1,5 @@
-//! The check for data of raftify-py, this library's predecessor. A new node does not start beside
-//! such data before it is imported: it would answer as if the data had never existed.
+//! Detects data from raftify-py, this library's predecessor. A new node does not start next to such data until it
+//! is imported, because it would serve requests as if the data had never existed.
 
 use std::path::Path;
 
@@ -8,8 +8,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::LOG_DIR;
 use crate::log::is_raftify_py;
 
-/// Refuses to make the new `directory` beside data that raftify-py wrote for this node, and says
-/// how to import it.
+/// Fails with import instructions if `directory` is new and raftify-py has left data for this node.
 pub(super) fn refuse_to_forget(options: &NodeOptions, directory: &Path) -> Result<()> {
     if directory.join(LOG_DIR).exists() {
         return Ok(());

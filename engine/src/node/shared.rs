@@ -11,7 +11,7 @@ use super::snapshot_io::SnapshotFiles;
 use crate::request::Token;
 use crate::status::{Role, Status};
 
-/// Tokens from here on are the node's own; those of the program are below.
+/// Tokens from this value up are internal to the node. Application tokens are below it.
 pub(crate) const FIRST_INTERNAL_TOKEN: Token = 1 << 63;
 
 pub(crate) struct NodeShared {

@@ -1,5 +1,5 @@
-//! The node's access to its snapshot files. The state machine's thread writes and reads them, the
-//! transport sends them, and new ones are received from a leader.
+//! Access to a node's snapshot files. The state machine's thread writes and reads them, the transport sends them,
+//! and new ones are received from the leader.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::transport::{IntakeFile, SnapshotIntake, SnapshotSource};
 use crate::wire::SnapshotHeader;
 use crate::NodeId;
 
-/// How long the check of a snapshot works before it rests, and how long it rests.
+/// Throttles background verification: how long it runs before each pause, and how long it pauses.
 const CHECK_WORKS: Duration = Duration::from_millis(5);
 const CHECK_RESTS: Duration = Duration::from_millis(15);
 
@@ -33,7 +33,7 @@ enum Making {
     },
     Writing(Box<SnapshotWriter>),
     Failed(String),
-    /// The state machine has given all of its state.
+    /// The state machine has written all of its state.
     Whole(Box<Making>),
 }
 
@@ -51,9 +51,8 @@ struct Reading {
     reader: Option<Box<SnapshotReader>>,
 }
 
-/// The open requests of one kind. A thread that reads or writes for a request locks only that
-/// request. So the driver never waits for another thread's disk access, and other threads that
-/// answer the same request wait for their turn.
+/// The open requests of one kind. Each has its own lock, which is the only one held during its I/O. The driver
+/// therefore never waits for another thread's disk access, and threads serving the same request are serialized.
 type Open<T> = HashMap<u64, Arc<Mutex<T>>>;
 
 #[derive(Default)]
@@ -107,10 +106,9 @@ impl SnapshotFiles {
         SnapshotFiles { dir, requests: Arc::default() }
     }
 
-    /// Closes all snapshot files, because the node has ended. Answers that still arrive reach no
-    /// file of the directory, and unfinished files are removed. A call that waits for its disk
-    /// meanwhile is the last one. The returned receiver resolves when the files are removed;
-    /// `None`: no request was open.
+    /// Closes all snapshot files when the node stops, and removes unfinished ones. Later calls do not touch the
+    /// directory; a call already blocked on the disk is the last to do so. Returns a receiver that resolves once
+    /// the files are removed, or `None` if no request was open.
     pub fn close(&self) -> Option<oneshot::Receiver<()>> {
         let mut requests = lock(&self.requests);
         requests.closed = true;
@@ -120,8 +118,7 @@ impl SnapshotFiles {
             return None;
         }
         let (tell, removed) = oneshot::channel::<()>();
-        // A thread of its own does this, because the disk may hang. If the thread cannot be
-        // started, the files are removed here.
+        // Use a separate thread, because the disk may hang. If it cannot be started, the files are removed here.
         let _ = threads::spawn("raftify-snapshot", move || drop((open, tell)));
         Some(removed)
     }
@@ -140,8 +137,8 @@ impl SnapshotFiles {
         lock(&self.requests).making.insert(id, Arc::new(Mutex::new(making)));
     }
 
-    /// Writes the next piece of the state. `machine_waits`: the state machine applies nothing until
-    /// this returns, so the piece goes to the page cache.
+    /// Writes the next chunk of state. If `machine_waits` is set, the state machine is blocked until this returns,
+    /// so the chunk is written to the page cache.
     pub fn write_chunk(&self, id: u64, data: &[u8], machine_waits: bool) -> Result<()> {
         let open = self.open(id, |requests| &requests.making)?;
         let mut making = lock(&open);
@@ -177,8 +174,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// Ends the state of snapshot request `id`, whether it is complete or not: no more pieces are
-    /// taken.
+    /// Stops accepting chunks for snapshot request `id`, whether or not the state is complete.
     pub fn whole(&self, id: u64) -> Result<()> {
         let open = self.open(id, |requests| &requests.making)?;
         let mut making = lock(&open);
@@ -190,8 +186,8 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Completes the file with the table of client sessions. A thread of its own does this, because
-    /// the sync may take long. `done` receives the result, whatever happens.
+    /// Appends the client session table and finalizes the file. Runs on a separate thread, because the sync may be
+    /// slow. `done` is always called with the result.
     pub fn complete(&self, id: u64, sessions: Result<Vec<u8>, String>, done: impl FnOnce(Completed) + Send + 'static) {
         let making = lock(&self.requests).making.remove(&id);
         let files = self.clone();
@@ -244,14 +240,14 @@ impl SnapshotFiles {
     }
 
     pub fn prune(&self, keep: &SnapshotMeta, first_index: u64) {
-        // Files that cannot be removed now are tried again with the next snapshot.
+        // If a file cannot be removed now, the next snapshot retries it.
         if let Ok(removed) = self.dir.prune(keep, first_index) {
             removed.give_back_aside();
         }
     }
 
-    /// Checks a snapshot on a thread of its own, and tells `damaged` if it is not whole. The thread
-    /// rests for most of the time, because the log needs the disk.
+    /// Verifies a snapshot on a separate thread, and calls `damaged` if it is corrupt. The thread sleeps most of
+    /// the time, to leave disk bandwidth for the log.
     pub fn check(&self, meta: SnapshotMeta, damaged: impl FnOnce(Error) + Send + 'static) {
         let files = self.clone();
         let check = move || {
@@ -273,8 +269,7 @@ impl SnapshotFiles {
         let _ = threads::spawn("raftify-snapshot", check);
     }
 
-    /// Returns the snapshot's bytes for the transport to send. `damaged` is told if the file turns out not
-    /// to be whole.
+    /// Returns a source from which the transport reads the snapshot. Calls `damaged` if the file proves corrupt.
     pub fn source(
         &self,
         meta: &SnapshotMeta,

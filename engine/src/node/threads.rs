@@ -1,5 +1,5 @@
-//! The node's two threads beside the runtime's: the log thread, and the worker that reads entries
-//! and removes old snapshot files.
+//! The two threads that a node runs besides the runtime's: the log thread, and a worker that reads entries and
+//! removes old snapshot files.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::PathBuf;
@@ -29,12 +29,11 @@ pub(super) enum Work {
     },
     /// Replaces the notes on the outcomes of commands.
     Note(Vec<u8>),
-    /// Forgets, in this log directory, the command at which the node diverged earlier.
+    /// Clears the record of an earlier divergence from this log directory.
     ClearSuspect(PathBuf),
 }
 
-/// The driver's ends of both threads. When this is dropped, the threads finish their queued work
-/// and end.
+/// The driver's handles to both threads. When this is dropped, the threads finish their queued work and exit.
 pub(super) struct Threads {
     pub log: LogWriter,
     pub work: Sender<Work>,
@@ -97,9 +96,9 @@ fn do_work(
             }
             // Files that could not be removed only cost space. The next snapshot tries again.
             Work::Prune { keep, first_index } => files.prune(&keep, first_index),
-            // If this fails the older notes stay. They hold less, but nothing wrong.
+            // On failure the older notes remain. They are incomplete but still correct.
             Work::Note(notes) => drop(outcomes.write(&notes, false)),
-            // If this fails the next start waits once more until the command is compared.
+            // On failure, the next start waits again until the command's outcome has been compared.
             Work::ClearSuspect(log_dir) => drop(clear_suspect(&log_dir)),
         }
     }

@@ -84,8 +84,8 @@ impl Driver {
             Input::Run(_, job) => job(),
             Input::Panicked(what) => self.core.fail(Error::unknown(ErrorCode::Internal, what)),
             Input::Close(timeout) => {
-                // The handover of leadership gets at most half of the timeout and at most two
-                // election timeouts: the rest is for the disk.
+                // The leadership transfer gets at most half of the timeout, and at most two election timeouts. The
+                // rest is left for the disk.
                 let patience = (timeout / 2).min(self.options.config.election_timeout().saturating_mul(2));
                 if self.retiring.is_none() {
                     let until =
@@ -134,8 +134,8 @@ impl Driver {
         }
     }
 
-    /// Joins the ticket's cluster. Both sides must agree: a task asks the cluster until it grants
-    /// the membership, and this node waits until its own log says the same.
+    /// Joins the ticket's cluster. Both sides must agree: a task retries until the cluster grants membership, and
+    /// this node waits until its own log confirms it.
     fn join(&mut self, token: Token, ticket: &Ticket, timeout: Timeout) {
         self.core.become_member(token, ticket, timeout);
         if self.core.cluster().is_voter(self.options.node_id) {

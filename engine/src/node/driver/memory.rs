@@ -1,5 +1,4 @@
-//! The files in which a node remembers, from one run to the next, the outcomes of its commands and
-//! whether it has diverged (S17, divergence).
+//! The files that persist command outcomes and divergence across restarts (S17, divergence).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,9 +11,9 @@ use crate::log::outcome_files::{mark_diverged, mark_restarted, Page};
 use crate::log::DirectoryLock;
 use crate::sys::threads;
 
-/// Notes that a node that diverged starts again, and writes `notes`, before the state machine
-/// receives its first request. Such a node begins with a state from before the diverging command;
-/// `notes` holds the outcomes up to that state.
+/// Records that a diverged node has restarted, and writes `notes`, before the state machine receives its first
+/// request. Such a node starts from a state before the diverging command; `notes` holds the outcomes up to that
+/// state.
 pub(super) async fn begin(
     log_dir: PathBuf,
     lock: Option<Arc<DirectoryLock>>,
@@ -39,8 +38,8 @@ pub(super) async fn begin(
     .await
 }
 
-/// Records on the disk that the node has diverged, before the program is told. A hung disk is waited
-/// for no longer than `patience`. If the record cannot be written, the text of `error` says so.
+/// Records on disk that the node has diverged, before the application is notified. Waits at most `patience` for a
+/// hung disk. If the write fails, the failure is appended to the message of `error`.
 pub(super) async fn remember(
     error: &mut Error,
     log_dir: PathBuf,
@@ -62,8 +61,8 @@ pub(super) async fn remember(
     }
 }
 
-/// Lets a thread of its own write to the directory: other nodes share the runtime's thread, and a
-/// disk may hang.
+/// Writes to the directory on a separate thread, because the disk may hang and other nodes share the runtime's
+/// thread.
 async fn write(lock: Option<Arc<DirectoryLock>>, work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
     let (tell, told) = oneshot::channel();
     threads::spawn("raft-notes", move || {

@@ -1,5 +1,5 @@
-//! The log's sentences about the other members: which are gone or back, whether a majority can be
-//! reached, and which voters have been away for so long that somebody should act.
+//! Log messages about other members: which have disconnected or reconnected, whether a majority is reachable, and
+//! which voters have been unavailable long enough to need an operator's attention.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use crate::cluster::NodeId;
 use crate::status::{PeerStatus, Role, Status};
 use crate::sys::locks::lock;
 
-/// A member that comes back within this time was not gone: connections are also ended to greet anew.
+/// Shorter disconnects are not logged, because connections are also closed to repeat the handshake.
 const BLINK: Duration = Duration::from_millis(500);
-/// A node that has just started gives the others this time before it complains.
+/// The grace period after startup before a missing majority is logged.
 const START: Duration = Duration::from_secs(10);
-/// A missing majority is named again after as long as it has lasted, within these limits.
+/// Bounds on the interval for logging a missing majority again. The interval is the length of the outage so far.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(600));
-/// The time after which the leader asks for a voter to be started or replaced, and asks again.
+/// How long a voter is unavailable before the leader advises restarting or replacing it, and the repeat interval.
 const LONG: Duration = Duration::from_secs(600);
 const STILL: Duration = Duration::from_secs(3600);
-/// A member that was not heard of for this time did not close its connection by itself.
+/// After this many seconds of silence, a disconnect is reported as a timeout instead of a closed connection.
 const SILENT: f64 = 2.0;
 
 /// The connection to one member.
@@ -30,24 +30,23 @@ struct Link {
     last: Duration,
     /// Whether it was connected since this node started.
     known: bool,
-    /// Whether the log has called it gone.
+    /// Whether the disconnect has been logged.
     gone: bool,
-    /// The length of an absence that the log mentions next.
+    /// The downtime at which the next warning is logged.
     long: Duration,
 }
 
 /// A majority that cannot be reached.
 struct Lost {
     since: Duration,
-    /// When the log says so next.
+    /// When to log it next.
     next: Duration,
     told: bool,
 }
 
-/// What the log has said of the other members.
+/// Tracks which outages have been logged.
 ///
-/// Time is counted in ticks, because these stop when the whole process is paused: after a pause,
-/// nobody has been away for long.
+/// Time is counted in ticks, which stop while the process is paused, so a pause does not look like a long outage.
 #[derive(Default)]
 pub(super) struct Outages {
     now: Duration,
@@ -58,7 +57,7 @@ pub(super) struct Outages {
 }
 
 impl Outages {
-    /// Takes the status of the next tick, and returns the new sentences for the log.
+    /// Advances by one tick with the current status, and returns the messages to log.
     pub fn look(&mut self, status: &Status, tick: Duration) -> Vec<(Level, String)> {
         self.now = self.now.saturating_add(tick);
         let mut said = Vec::new();
@@ -67,7 +66,7 @@ impl Outages {
             let link = self.links.entry(*id).or_insert_with(|| Link { last: self.now, long: LONG, ..Link::default() });
             if peer.connected {
                 if link.gone {
-                    // The level is that of the line that it answers: who sees one sees the other.
+                    // Use the same level as the disconnect message, so that a log shows both or neither.
                     said.push((Level::Warning, format!("node {id} ({}) is back", peer.addr)));
                 } else if !link.known {
                     said.push((Level::Info, format!("node {id} ({}) is connected", peer.addr)));
@@ -83,7 +82,7 @@ impl Outages {
                     format!("node {id} ({}) is gone: {}", peer.addr, reason(status, *id, peer)),
                 ));
             }
-            // Others would say the same, and only with a leader can anything be done about it.
+            // Only the leader logs this: other nodes would repeat it, and the remedy needs a leader.
             if status.role == Role::Leader && status.voters.contains(id) && away >= link.long {
                 link.long = away.saturating_add(STILL);
                 said.push((Level::Warning, absent(status, *id, peer, away)));
@@ -93,7 +92,7 @@ impl Outages {
         said
     }
 
-    /// Returns the sentence about a majority that is missing, or there again.
+    /// Returns a message if the majority has been lost or regained.
     fn majority(&mut self, status: &Status) -> Option<(Level, String)> {
         let voters = status.voters.len();
         let missing: Vec<String> = status
@@ -136,8 +135,8 @@ impl Outages {
     }
 }
 
-/// Returns why a member is gone. Only a leader and its followers hear from each other all the time, so
-/// only between them a silence says something.
+/// Returns why a member disconnected. Silence is meaningful only between a leader and its followers, because only
+/// they exchange messages continuously.
 fn reason(status: &Status, id: NodeId, peer: &PeerStatus) -> String {
     let talks = status.role == Role::Leader || status.leader_id == Some(id);
     match peer.last_seen.filter(|silent| talks && *silent >= SILENT) {
@@ -156,8 +155,8 @@ fn absent(status: &Status, id: NodeId, peer: &PeerStatus, away: Duration) -> Str
 }
 
 impl Driver {
-    /// Logs what has changed about the other members. A closing node does not: they may all close
-    /// together.
+    /// Logs changes in the other members' connectivity. A closing node skips this, because the whole cluster may be
+    /// shutting down.
     pub(super) fn watch_members(&mut self) {
         if self.retiring.is_some() {
             return;

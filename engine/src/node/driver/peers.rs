@@ -1,8 +1,7 @@
-//! The driver's exchange with the other nodes: their messages go to the core, and the core's
-//! messages go to them.
+//! Passes messages between the core and other nodes.
 //!
-//! Lives here: which lane a message takes, and what a lost connection or an unsent message means to
-//! the core. The transport owns the sockets.
+//! This module chooses the lane for each message, and reports lost connections and unsent messages to the core. The
+//! transport owns the sockets.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -85,14 +84,13 @@ impl Driver {
                 self.lanes.entry(peer).or_default().retain(|l| *l != lane);
                 self.core.connected(peer, false);
                 self.status_due = true;
-                // `outages` has the sentence for the operator.
+                // `outages` logs the message for operators.
                 self.log(slog::Level::Debug, "transport", || {
                     format!("the lane {lane:?} to node {peer} is down: {reason}")
                 });
             }
             Incoming::DialFailed { peer, lane, why } => {
-                // A certificate error does not pass by itself. It is logged as a warning, once for
-                // as long as the reason stays the same.
+                // A certificate error will not fix itself, so log a warning, but only when the reason changes.
                 let news = why.code == ErrorCode::Tls && self.distrust.get(&peer) != Some(&why.reason);
                 let level = if news { slog::Level::Warning } else { slog::Level::Debug };
                 self.log(level, "transport", || format!("cannot reach node {peer} ({lane:?}): {}", why.reason));
@@ -137,8 +135,8 @@ impl Driver {
         }
     }
 
-    /// Answers a peer's greeting. If this node only has to write the peer's start to its log first,
-    /// the greeting is kept until then, so that the peer need not dial again.
+    /// Answers a peer's `Hello`. If this node only needs to record the peer's start in its log first, the reply is
+    /// deferred until then, so that the peer does not have to reconnect.
     fn receive_hello(&mut self, hello: Hello, answer: oneshot::Sender<Welcome>) {
         let welcome = self.core.receive_hello(&hello);
         if welcome.verdict == i32::from(Verdict::Later) && self.core.is_to_be_called(&hello) {
@@ -149,8 +147,8 @@ impl Driver {
         }
     }
 
-    /// Handles the kept greetings again: the log may name those starts by now, or another node
-    /// leads.
+    /// Retries the deferred handshakes. The log may have recorded those starts by now, or the leader may have
+    /// changed.
     pub(super) fn answer_greetings(&mut self) {
         for (hello, answer) in std::mem::take(&mut self.uncalled) {
             if !answer.is_closed() {
@@ -159,8 +157,7 @@ impl Driver {
         }
     }
 
-    /// Drops clients' requests whose connection is gone. Without a deadline they would stay here
-    /// for ever.
+    /// Drops requests from clients that have disconnected. Without a deadline, they would never be removed.
     pub(super) fn forget_abandoned(&mut self) {
         let gone: HashSet<Token> =
             self.waiters.iter().filter(|(_, answer)| answer.is_closed()).map(|(token, _)| *token).collect();
@@ -247,8 +244,8 @@ impl Driver {
         }
     }
 
-    /// Gives the transport this node's greeting (the first message of a stream) and the members'
-    /// directories that the log has recorded.
+    /// Gives the transport this node's `Hello` (the first message of a stream), and the members' directory ids as
+    /// recorded in the log.
     pub(super) fn set_hello(&mut self) {
         let recorded: BTreeMap<NodeId, Vec<u8>> = self
             .core

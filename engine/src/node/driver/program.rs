@@ -1,11 +1,10 @@
-//! Detects a program that hangs. The node has threads of its own and would go on leading, although
-//! its program applies and answers nothing.
+//! Detects a hung application. The node runs on its own threads, so it would otherwise remain leader while the
+//! application applies no commands and answers no requests.
 
 use super::Driver;
 
-/// Counts for how many ticks the program has taken nothing although something waits for it. Ticks
-/// are used instead of time because they also stop when the whole process is paused, by a debugger
-/// or with its machine.
+/// Counts the ticks during which the application has consumed none of its queued work. Unlike time, ticks stop when
+/// the whole process is paused, for example by a debugger or a machine suspend.
 #[derive(Default)]
 pub(super) struct Program {
     /// The value of `Sink::untaken` at the previous tick.
@@ -23,8 +22,8 @@ impl Program {
 }
 
 impl Driver {
-    /// Hands leadership over while the program hangs, and tries again as long as no other node
-    /// takes it. A leader without a possible successor goes on leading.
+    /// Transfers leadership while the application is hung, retrying until another node takes over. A leader with no
+    /// possible successor remains leader.
     pub(super) fn watch_program(&mut self) {
         let ticks = self.program.tick(self.sink.untaken());
         let config = &self.options.config;

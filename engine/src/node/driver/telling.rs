@@ -1,5 +1,4 @@
-//! The driver's output to the program: completions, events, log lines, and the status that handles
-//! read.
+//! The driver's output to the application: completions, events, log records, and the status that handles read.
 
 use std::time::Duration;
 
@@ -17,8 +16,7 @@ use crate::Uid;
 impl Driver {
     /// Sends all waiting completions, then these events, to the sink.
     pub(super) fn tell_all(&mut self, events: Vec<Event>) {
-        // The status is published first: a program that is told of a change must already find it
-        // there.
+        // Publish the status first, so that it already reflects any change that the application is notified of.
         self.status_due |= !events.is_empty();
         self.publish();
         let completions = std::mem::take(&mut self.untold);
@@ -33,8 +31,7 @@ impl Driver {
             return;
         }
         let mut outward = completions;
-        // Completions with an internal token never go to the program, even if nobody waits for them
-        // any more.
+        // Completions with an internal token never go to the application, even if their waiter is gone.
         if !self.joins.is_empty() || outward.iter().any(|c| c.token >= FIRST_INTERNAL_TOKEN) {
             let (ours, theirs): (Vec<_>, Vec<_>) = outward.into_iter().partition(|c| c.token >= FIRST_INTERNAL_TOKEN);
             outward = theirs;
@@ -60,8 +57,8 @@ impl Driver {
         }
     }
 
-    /// Sends a client on to another node if the program of this one is too old to serve. The members
-    /// that are not will do.
+    /// Redirects a client if this node's application is too old to serve the request. Any newer member can serve
+    /// it.
     fn for_a_client(&self, error: Error) -> Error {
         if error.code != ErrorCode::FormatTooNew || error.committed != Committed::No {
             return error;
@@ -144,8 +141,8 @@ impl Driver {
         }
     }
 
-    /// Updates the status that handles read. The positions in the log are updated in each turn; the
-    /// whole status, with members and peers, when something happened or 200 ms have passed.
+    /// Updates the status that handles read. Log positions are updated on every turn. The full status, including
+    /// members and peers, is updated after a change or every 200 ms.
     pub(super) fn publish(&mut self) {
         let now = Instant::now();
         let at = self.core.positions();
@@ -154,7 +151,7 @@ impl Driver {
         }
         let mut status = lock(&self.shared.status);
         let cluster = self.core.incarnation();
-        // The clients are told of their cluster before anything in it is answered.
+        // Announce the cluster's incarnation to clients before answering any request in it.
         let founded = cluster != self.told_cluster;
         let format = self.core.cluster().format();
         let upgraded = format.number > status.format.as_ref().map_or(1, |published| published.active);
