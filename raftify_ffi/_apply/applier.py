@@ -1,31 +1,29 @@
-"""The applier: the task that serves the library's requests to a node's store, one after another, in
-the order of the log.
+"""The applier: the task that serves the library's requests to a node's store, one at a time and in log order.
 
-The way of a batch of commands, from the library's queue to the callers that proposed them:
+A batch of commands travels from the library's queue to its proposers as follows:
 
-1. `Bridge` drains the queue and gives the record to its node (`_bridge/bridge.py`), and the node gives the
-   request to `Applier.put`.
-2. If the task waits, `_begin` applies the batch at once, in the same turn of the event loop
-   (`_util/eager_step.py`). Otherwise the request waits in `_requests` until `run` comes to it.
-3. `_apply_batch` calls `apply` for one command after the other.
-4. Each result goes to the future of its proposer, or with its neighbours to that of their
-   `propose_many` (`Run` in `_bridge/completions.py`). If `apply` raised, `_command_failed` gives the proposer
-   that exception.
-5. The library is told that the batch is applied (`replies.py`).
+1. `Bridge` drains the queue and passes the record to its node (`_bridge/bridge.py`), which passes the request to
+   `Applier.put`.
+2. If the task is idle, `_begin` applies the batch eagerly, in the same event loop iteration (`_util/eager_step.py`).
+   Otherwise the request is queued in `_requests` until `run` reaches it.
+3. `_apply_batch` calls `apply` for each command in order.
+4. Each result resolves its proposer's future, or is collected with its neighbours for their `propose_many` (`Run` in
+   `_bridge/completions.py`). If `apply` raised, `_command_failed` passes the exception to the proposer.
+5. The batch is reported to the library as applied (`replies.py`).
 
-A batch that was begun at once and suspends is finished by the task. In either case a method of the
-store sees the same context variables and the same `asyncio.current_task()`, because commands must
-have the same outcome on every node, however their batches arrived.
+If an eagerly started batch suspends, the task finishes it. Either way, a store method sees the same context variables
+and the same `asyncio.current_task()`, because a command must have the same outcome on every node, however its batch
+arrived.
 
 Invariants:
-- Two methods of the store never run at the same time. While `snapshot()` captures the state nothing
-  is applied (`snapshotter.py`).
-- An `Exception` of `apply` is the outcome of the command. An exception that tells of a fault of
-  this node (`faults.py`) stops the node, and the entry counts as not applied.
-- Awaiting a method that does not suspend costs no turn of the event loop. Between two methods
-  readers and the event loop get their turns (`scheduler.py`).
-- A caller that gets a result may at once read the status or the store: the command counts as
-  applied before any other code runs.
+
+- Store methods never run concurrently. Nothing is applied while `snapshot()` captures the state (`snapshotter.py`).
+- An `Exception` from `apply` is the command's outcome. An exception that indicates a local fault (`faults.py`) stops
+  the node instead, and the entry counts as not applied.
+- Awaiting a method that does not suspend costs no event loop iteration. Readers and the event loop get to run between
+  methods (`scheduler.py`).
+- A caller may read the status or the store as soon as it has its result: the command is marked as applied before any
+  other code runs.
 """
 
 from __future__ import annotations
@@ -55,12 +53,12 @@ from .replies import OUTCOME, Answers, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Turns
 from .snapshotter import Snapshotter
 
-#: The number of exceptions that are kept for proposers on this node, who may ask for them.
+#: How many exceptions are kept for local proposers to look up.
 _KEPT_EXCEPTIONS: Final = 1024
 
 
 class MachineStopped(Exception):
-    """The store has failed and the library has been told. This exception ends the applier."""
+    """Stops the applier after a store failure has been reported to the library."""
 
 
 class Applier:
@@ -83,47 +81,43 @@ class Applier:
         self._node_id = node_id
         self._methods = methods
         self._stop_on_error = stop_on_error
-        #: The last index of the log when the node was started. Commands up to it count as replayed.
+        #: The last log index at startup. Commands up to this index count as replayed.
         self._held_index = held_index
-        #: Called when a request was served.
+        #: Called after each request is served.
         self._on_progress = on_progress
         self._log = log
-        #: How long the batches of commands have taken.
+        #: The time taken to apply each batch.
         self._durations = durations or Histogram()
-        #: Makes the spans of OpenTelemetry. None in programs that do not use it.
+        #: Creates OpenTelemetry spans. None if the application does not use OpenTelemetry.
         self._spans = spans
 
         # The requests, and the task that serves them.
         self._requests: deque[Request] = deque()
-        #: The number of the next request. The library numbers its requests without a gap, so a gap
-        #: means that one was lost.
+        #: The next expected request number. The library numbers requests consecutively, so a gap means one was lost.
         self._next = 1
         #: Set while the task waits for a request; its result wakes the task.
         self._wake: asyncio.Future[None] | None = None
         self._step = EagerStep()
-        #: The turn of the event loop in which a batch was last begun at once.
+        #: The event loop iteration in which a batch was last started eagerly.
         self._turn = 0
-        #: Whether `apply` has never suspended so far. Only then is it worth beginning a batch at
-        #: once.
+        #: True until `apply` first suspends. After that, starting batches eagerly is not worthwhile.
         self._plain = True
         self._stopping = False
 
-        # The outcomes of commands, and where they go.
-        #: Proposers on this node get their outcomes through these, without the library.
+        # Command outcomes and their recipients.
+        #: Local proposers get their outcomes directly through these, bypassing the library.
         self._waiters = waiters
         self._run = Run(waiters)
         self._answers = Answers(node, node_id, log)
         self._refusals = Refusals(node_id)
-        #: The exceptions that `apply` raised, by index, for proposers on this node.
+        #: Exceptions raised by `apply`, by index, for local proposers.
         self.raised: OrderedDict[int, BaseException] = OrderedDict()
-        #: The index up to which everything is applied. The library is told with the end of the
-        #: batch.
+        #: The applied index. It is reported to the library at the end of each batch.
         self.told_index = 0
 
         self.turns = Turns()
         self.snapshots = Snapshotter(node, node_id, methods, self.turns, self._answers, log)
-        #: The exception with which the store itself failed, or the work of calling it; and whether
-        #: the library knows of it.
+        #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
         self.fault_told = False
 
@@ -133,12 +127,13 @@ class Applier:
         self._plain = self._plain and possible
         return task
 
-    # ---- a request arrives -----------------------------------------------------------------------------------------------------------
+    # ---- accepting requests ------------------------------------------------------------------------------------------
 
     def put(self, request: Request, turn: int) -> None:
-        """Takes a request of the library. `turn` is a number that differs from one turn of the
-        event loop to the next. An exception that must end the program is raised here, as it would
-        be from the task."""
+        """Accepts a request from the library. `turn` identifies the current event loop iteration.
+
+        An exception that must end the program propagates from here, as it would from the task.
+        """
         if self._stopping:
             return  # the log still has the entries
         if request.request != self._next:
@@ -150,13 +145,14 @@ class Applier:
         if not (idle and type(request) is ApplyRequest and self._begin(request, turn)):
             self._requests.append(request)
             self._wake_up()
-        # This is the last step, because an exception before it (Ctrl-C) may have kept the request
-        # from being served.
+        # Increment last: an exception above (Ctrl-C) may have prevented the request from being served.
         self._next += 1
 
     def _begin(self, request: ApplyRequest, turn: int) -> bool:
-        """Applies the batch at once, as far as that goes without suspending. Called while the task
-        waits and no other request does. Returns False if the batch was not begun."""
+        """Applies the batch eagerly, until it finishes or suspends. Returns False if it was not started.
+
+        Called only while the task is idle and no other request is queued.
+        """
         if turn != self._turn:
             self._turn = turn
             self.turns.begin()
@@ -179,7 +175,7 @@ class Applier:
         if self._wake is not None and not self._wake.done():
             self._wake.set_result(None)
 
-    # ---- the task serves it ----------------------------------------------------------------------------------------------------------
+    # ---- serving requests --------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Serves requests until the applier is stopped. Raises only what must not be swallowed:
@@ -209,8 +205,11 @@ class Applier:
             self.turns.let_in()
 
     async def _wait(self) -> asyncio.CancelledError | None:
-        """Waits for the next request. If the task is cancelled meanwhile and a method of the store
-        is half way, the `CancelledError` is returned: it is meant for that method."""
+        """Waits for the next request.
+
+        If the task is cancelled while a store method is suspended, returns the `CancelledError`, which is meant for
+        that method.
+        """
         self._wake = asyncio.get_running_loop().create_future()
         try:
             await self._wake
@@ -230,9 +229,8 @@ class Applier:
                 await self.snapshots.take(request)
             except BaseException as error:
                 if not hasattr(asyncio.Task, "cancelling"):
-                    # Python 3.10 cannot tell whether this task or something that the store awaited
-                    # was cancelled. The node ends in both cases, and this is the reason that it
-                    # gives.
+                    # Python 3.10 cannot tell whether this task was cancelled or something that the store awaited. The
+                    # node stops either way, and reports this error as the reason.
                     self.failed(error)
                 raise
         else:
@@ -242,15 +240,14 @@ class Applier:
                 self._machine_failed(request.request, request.at, "restore", error)
             self._answers.restore_done(request.request)
 
-    # ---- the commands of a batch -----------------------------------------------------------------------------------------------------
+    # ---- applying a batch --------------------------------------------------------------------------------------------
 
     async def _apply_batch(self, batch: ApplyRequest) -> None:
-        """Calls `apply` for the commands of a batch, gives the results to their proposers, and
-        tells the library."""
+        """Calls `apply` for each command, delivers the results to the proposers, and reports to the library."""
         if not batch.entries:
             return await self._enter_version(batch)
         request, count, data, version, _, format = batch
-        del batch  # as at the end of the function: an exception that is kept holds this frame and its variables
+        del batch  # a saved exception keeps this frame's variables alive; see the `finally` below
         table = data[: count * ENTRY.size]
         methods, turns, monotonic = self._methods, self.turns, time.monotonic
         begun = monotonic()
@@ -262,12 +259,11 @@ class Applier:
             apply = methods.apply
         if self._spans is not None:
             apply = self._spans.around(apply, table, None if methods.apply_all is None else begun)
-        #: The outcomes for which the library has asked.
+        #: The outcomes that the library asked for.
         outcomes: list[bytes] = []
         token = 0
-        #: The run of commands of one `propose_many`: the function that takes its next result, the
-        #: token that continues it, and the token after its last one. These are variables of the
-        #: loop, because a call for each result would cost 3 % of a proposal.
+        #: The current run of `propose_many` results: the function that appends to it, the next expected token, and the
+        #: token one past its end. These are locals because a method call per result would slow proposals by 3%.
         run, proposer = self._run, self._waiters.pending.pop
         add, expected, end = outcomes.append, NO_TOKEN, NO_TOKEN
         entries, limit, turn_ends = turns.entries, TURN_ENTRIES, turns.began + TURN_SECONDS
@@ -280,7 +276,7 @@ class Applier:
                         and result is not None
                         and (type(result) is CoroutineType or inspect.isawaitable(result))
                     ):
-                        # These are for the code that runs if `apply` suspends.
+                        # Update these for any code that runs while `apply` is suspended.
                         turns.busy, self.told_index = True, index - 1
                         result = await result
                         if turns.readers or self._stopping:
@@ -316,9 +312,8 @@ class Applier:
                     elif wanted:
                         outcomes += (OUTCOME.pack(index, 0, len(result)), result)
                 entries += 1
-                # The applier can be stopped, or readers can wait, only after something was awaited
-                # or raised, and the limit is 0 then; or after this thread stood still, and the turn
-                # is over then.
+                # A stop request or a waiting reader can only appear after an await or an exception, which sets `limit`
+                # to 0, or after this thread was blocked, in which case the time slice has expired.
                 if entries >= limit or monotonic() > turn_ends:
                     turns.busy, turns.entries, self.told_index = False, entries, index
                     await turns.between()
@@ -331,8 +326,8 @@ class Applier:
         finally:
             turns.busy, turns.entries = False, entries
             run.tell()
-            # An exception that was raised here may be kept for its proposer, and its traceback
-            # holds this frame. So the payloads are released.
+            # An exception raised here may be saved for its proposer, and its traceback keeps this frame alive. Release
+            # the payloads.
             data = table = b""
         self._durations.observe(monotonic() - begun)
         soon = count == 1 and token and not outcomes and self._step.going_on
@@ -341,8 +336,11 @@ class Applier:
         (self._answers.applied_soon if soon else self._answers.applied)(request, b"".join(outcomes))
 
     async def _enter_version(self, batch: ApplyRequest) -> None:
-        """Lets the store go over to the version that comes into force. If it cannot, the library tells
-        whoever has set the version, and compares that between nodes like the failure of a command."""
+        """Upgrades the store to the version being activated.
+
+        If that fails, the library reports the failure to the caller that set the version, and compares it across nodes
+        like the failure of a command.
+        """
         request, _, _, version, index, format = batch
         outcomes = b""
         if self._methods.upgrade is not None and version:
@@ -367,10 +365,9 @@ class Applier:
         self._answers.applied(request, outcomes)
 
     def _command_failed(self, request: int, index: int, table: bytes, error: Exception, token: int, wanted: int) -> str:
-        """Gives the exception of `apply` to the proposer, and notes it in the log. Returns the text
-        that is the command's outcome for other nodes."""
+        """Passes an exception from `apply` to the proposer and logs it. Returns the outcome text for other nodes."""
         if isinstance(error, Refused) and (answer := _answer_of(error, index)) is not None:
-            # The command answers with it on purpose: nothing to note, and nothing to stop for.
+            # This is a deliberate reply, so do not log it or stop the node.
             text, refused = answer
             if token:
                 self._refuse(token, index, refused)
@@ -394,8 +391,10 @@ class Applier:
         return text
 
     def _refuse(self, token: int, index: int, refusal: ApplyError) -> bool:
-        """Gives the exception to the proposer if that waits on this loop, and returns whether it
-        does. The library sends the same outcome once more, and nobody waits for it then."""
+        """Delivers the exception if its proposer is waiting on this loop, and returns whether it was.
+
+        The library later sends the same outcome again, and finds no waiter.
+        """
         waiters = self._waiters
         waiter = waiters.pending.pop(token, None)
         batch = waiters.batch_of(token) if waiter is None else None
@@ -410,19 +409,20 @@ class Applier:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the store is not called any more."""
+        """Whether the applier has stopped calling the store."""
         return self._stopping or self.fault is not None
 
-    # ---- the end ---------------------------------------------------------------------------------------------------------------------
+    # ---- shutdown ----------------------------------------------------------------------------------------------------
 
     def begin_nothing_more(self) -> None:
-        """Lets the entry that is being applied be the last one, for a node whose home loop stands
-        still. May be called from any thread; on the home loop `stop` does the rest."""
+        """Prevents any entry after the current one from being applied, for a node whose home loop is stalled.
+
+        Thread-safe. `stop` does the rest on the home loop.
+        """
         self._stopping = True
 
     def stop(self) -> None:
-        """Makes the applier end after the entry that is being applied. Requests in the queue are
-        dropped; the log still has their entries."""
+        """Stops the applier after the current entry. Queued requests are dropped; their entries remain in the log."""
         self._stopping = True
         self._requests.clear()
         if self.turns.threads is not None:
@@ -431,7 +431,7 @@ class Applier:
         self.snapshots.stop()
 
     def failed(self, error: BaseException) -> None:
-        """Notes the exception that ends the work of the applier. An exception noted earlier stays."""
+        """Records the exception that stopped the applier, unless one is already recorded."""
         if self.fault is None and not isinstance(error, MachineStopped):
             self.fault = error
 
@@ -444,7 +444,7 @@ class Applier:
         then = "; once that is mended, start the node again: it applies the command then" if method == "apply" else ""
         reason = f"{method} failed at index {index}: {text_of(error)}{then}".encode("utf-8", "replace")
         if not self._answers.machine_failed(request, index, reason) and isinstance(error, Closed):
-            raise MachineStopped from error  # the store could not go on because the node had ended
+            raise MachineStopped from error  # the store failed only because the node had already stopped
         self.fault, self.fault_told = error, True
         extra = {"node_id": self._node_id, "term": None, "index": index}
         self._log.critical(
@@ -455,16 +455,17 @@ class Applier:
         raise MachineStopped from error
 
     def _something_was_lost(self, request: int) -> None:
-        """Stops the node, because a request was lost on its way here. The cause is an exception
-        that was raised in the event loop at the wrong moment (Ctrl-C, no memory). Later requests
-        must not be applied: the state would no longer be that of the other nodes, and the store
-        might save an index which says that it has everything."""
+        """Stops the node because a request was lost before it reached the applier.
+
+        This happens when an exception (Ctrl-C, out of memory) interrupts the event loop at the wrong moment. Later
+        requests must not be applied: the state would diverge from the other nodes, and the store might persist an index
+        that claims nothing is missing.
+        """
         error = RuntimeError(
             f"request {self._next} of the library never came here, and {request} did; start the node again"
         )
-        # The library accepts this answer only to an apply or a restore. The lost request or this
-        # one may be a snapshot, but not both, because two snapshots never follow one another. So
-        # both requests are answered.
+        # The library accepts this reply only for an apply or a restore. Either the lost request or this one may be a
+        # snapshot, but not both, because snapshots are never consecutive. So reply to both.
         self._answers.machine_failed(self._next, self.told_index + 1, text_of(error).encode())
         try:
             self._machine_failed(request, self.told_index + 1, "the way to it", error)
@@ -473,9 +474,10 @@ class Applier:
 
 
 def _answer_of(error: Refused, index: int) -> tuple[str, Refused] | None:
-    """Returns the text of a refusal that is sent, and the refusal for a proposer on this node. None
-    if a class that a program has derived from `Refused` cannot say them; it counts as any other
-    exception then."""
+    """Returns a `Refused` as text to send, and as an exception for a local proposer.
+
+    Returns None if the application's subclass fails to produce them. It is then treated like any other exception.
+    """
     try:
         return error.to_text(), error.told(index)
     except Exception:

@@ -1,8 +1,7 @@
-"""Log lines about commands on which `apply` raised.
+"""Rate-limited logging of commands for which `apply` raised.
 
-Such an exception is an answer, which the proposer gets, and no fault of the node. So the log has a
-line for the first one, and then, once a minute, a line with their number. At level DEBUG the log
-has each of them with its traceback.
+Such an exception is the reply to the proposer, not a node fault. So only the first one is logged, followed by a count
+once a minute. At DEBUG level, each one is logged with its traceback.
 """
 
 from __future__ import annotations
@@ -11,27 +10,26 @@ import asyncio
 import logging
 from typing import Final
 
-#: The seconds between two log lines.
+#: The interval between log lines, in seconds.
 _PERIOD: Final = 60.0
 
 
 class Refusals:
-    """The log lines of one node about such commands. Used on the home loop only."""
+    """Logs the failed commands of one node. Used on the home loop only."""
 
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id
         self._name = f"node {node_id}"
         self._log: logging.Logger | None = None
-        #: The number of such commands since the last log line, and the index and text of the
-        #: newest.
+        #: The number of failed commands since the last log line, and the index and message of the latest.
         self._count = 0
         self._index = 0
         self._text = ""
-        #: While this timer runs, such commands are only counted.
+        #: While this timer is pending, failures are only counted.
         self._timer: asyncio.TimerHandle | None = None
 
     def wants_details(self, log: logging.Logger) -> bool:
-        """Returns whether `tell` has to be called. Otherwise `count` is enough."""
+        """Returns whether `tell` must be called. Otherwise `count` is enough."""
         return self._timer is None or log.isEnabledFor(logging.DEBUG)
 
     def count(self, index: int, text: str) -> None:
@@ -56,7 +54,7 @@ class Refusals:
         )
 
     def _sum_up(self) -> None:
-        """Writes the number of such commands, and goes on counting if there were any."""
+        """Logs the number of failures, and keeps counting if there were any."""
         self._timer = None
         if self._count and self._log is not None:
             self._timer = asyncio.get_running_loop().call_later(_PERIOD, self._sum_up)
@@ -76,7 +74,7 @@ class Refusals:
             )
 
     def end(self) -> None:
-        """Writes the last line at the end of the node."""
+        """Logs the final count when the node stops."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,13 +1,13 @@
-"""The rules by which an exception of `apply` counts as the outcome of the command, which is the
-same on every node, or as a fault of the node on which it was raised.
+"""Classifies an exception from `apply` as either the command's outcome, identical on every node, or a local fault.
 
-An `OSError` with an `errno` comes from the operating system and means this node. One without is the
-program's own (`raise PermissionError("not yours")`), and the outcome of the command like any other
-exception. So is one that a value causes and no disk, such as a date that is too late for the
-system. Either mistake would be costly. If a refusal counted as a fault, it would stop every node,
-and again at each start. If a full disk counted as a refusal, each node would leave out other
-commands, because disks of one size are full at about the same time. So an exception that no command
-can cause counts as a fault of the node in whatever form it comes.
+An `OSError` with an `errno` comes from the operating system, and is a local fault. One without an `errno` was raised by
+the application (`raise PermissionError("not yours")`), and is an outcome like any other exception. So is one caused by
+a value rather than a disk, such as a date too large for the system.
+
+Misclassification is costly either way. A rejected command treated as a fault would stop every node, and again on every
+restart. A full disk treated as a rejection would make each node skip different commands, because disks of the same size
+fill up at about the same time. An exception that no command can cause is therefore a local fault, however it is
+wrapped.
 """
 
 from __future__ import annotations
@@ -19,28 +19,28 @@ from typing import Any, Final
 
 from .._errors import FormatTooNew, WrongDirectory
 
-#: The class of exception groups. There are none before Python 3.11.
+#: The base class of exception groups, which do not exist before Python 3.11.
 _GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
 
-#: The errors of a disk or a system that is full, broken or gone. They count as a fault of the node
-#: even where the store raised another exception because of them. Other numbers do not: a file that
-#: is missing may be one that the command named, and `raise KeyError(name)` the answer to it.
+#: Errors from a full, broken or missing disk or system resource. These are local faults even when they only caused
+#: another exception in the store. Other errnos are not: a missing file may be one that the command named, and `raise
+#: KeyError(name)` the intended reply.
 _NO_COMMANDS: Final = frozenset(
     getattr(errno, name)
     for name in ("EDQUOT", "EIO", "EMFILE", "ENFILE", "ENODEV", "ENOMEM", "ENOSPC", "ENXIO", "EROFS", "ESTALE")
     if hasattr(errno, name)
 )
 
-#: The errors of the system that a value causes, on every node alike, and no disk:
-#: `datetime.fromtimestamp(10**18, utc)` has the number EOVERFLOW.
+#: System errors caused by a value rather than a disk, and so identical on every node. For example,
+#: `datetime.fromtimestamp(10**18, utc)` fails with EOVERFLOW.
 _OF_A_VALUE: Final = frozenset(
     getattr(errno, name) for name in ("EDOM", "EILSEQ", "ENAMETOOLONG", "EOVERFLOW", "ERANGE") if hasattr(errno, name)
 )
 
-#: SQLite's result codes (PERM to CANTOPEN, PROTOCOL, NOLFS, NOTADB) for the same errors, and for a
-#: file that another program has locked.
+#: SQLite's result codes (PERM to CANTOPEN, PROTOCOL, NOLFS, NOTADB) for disk and system faults, and for a file locked
+#: by another process.
 _SQLITE_CODES: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 22, 26})
-#: The texts of these errors. Before Python 3.11 SQLite's exceptions have no code.
+#: The messages of those errors. Before Python 3.11, SQLite exceptions carry no code.
 _SQLITE_TEXTS: Final = (
     "access permission denied",
     "attempt to write a readonly database",
@@ -59,13 +59,12 @@ _SQLITE_TEXTS: Final = (
 
 
 def is_of_this_node(error: BaseException) -> bool:
-    """Returns whether the exception is a fault of this node, and not the outcome of the command."""
+    """Returns whether the exception is a local fault rather than the command's outcome."""
     return _is_of_this_node(error, itself=True)
 
 
 def _is_of_this_node(error: BaseException, itself: bool) -> bool:
-    """Returns the same for one exception. `itself` is True for the exception that `apply` raised,
-    and False for one that was its cause."""
+    """Classifies one exception. `itself` is True for the exception that `apply` raised, and False for its causes."""
     one: BaseException | None = error
     seen: set[int] = set()
     while one is not None and id(one) not in seen:
@@ -74,16 +73,15 @@ def _is_of_this_node(error: BaseException, itself: bool) -> bool:
         if isinstance(one, _GROUP) and any(_is_of_this_node(part, itself) for part in one.exceptions):
             return True
         seen.add(id(one))
-        # `raise OSError("what went wrong") from error` says the same as its cause, so the cause
-        # counts like the exception itself.
+        # `raise OSError("what went wrong") from error` merely restates its cause, so treat the cause as if it had been
+        # raised directly.
         itself = itself and isinstance(one, OSError) and one.__cause__ is not None
         one = _came_from(one)
     return False
 
 
 def _says_the_system(error: BaseException) -> bool:
-    # The `errno` has to be a number, because `PermissionError("not yours", "ann")` has the text
-    # "not yours" there.
+    # Check that `errno` is an int: `PermissionError("not yours", "ann")` stores "not yours" in it.
     return isinstance(error, (MemoryError, asyncio.CancelledError)) or (
         isinstance(error, OSError) and isinstance(error.errno, int) and error.errno not in _OF_A_VALUE
     )
@@ -91,9 +89,9 @@ def _says_the_system(error: BaseException) -> bool:
 
 def _no_command_does_that(error: BaseException) -> bool:
     if isinstance(error, asyncio.TimeoutError) and isinstance(_came_from(error), asyncio.CancelledError):
-        return True  # a timer of asyncio ran out, and other nodes have other clocks
+        return True  # an asyncio timeout, which depends on this node's clock
     if isinstance(error, (FormatTooNew, WrongDirectory)):
-        return True  # a `Replicated` store met the log of a later release or of another program
+        return True  # a `Replicated` store found a log from a newer release or another application
     if isinstance(error, OSError):
         return isinstance(error.errno, int) and error.errno in _NO_COMMANDS
     code = getattr(error, "sqlite_errorcode", None)
@@ -103,13 +101,16 @@ def _no_command_does_that(error: BaseException) -> bool:
 
 
 def _came_from(error: BaseException) -> BaseException | None:
-    """Returns the exception from which this one came, as a traceback shows it."""
+    """Returns the exception's cause or context, as a traceback would show it."""
     return error.__cause__ or (None if error.__suppress_context__ else error.__context__)
 
 
 def has_memory() -> bool:
-    """Returns whether memory is left for more than a command usually needs. A command that failed
-    for want of memory was too large then, on every node alike: `"a" * length` with any length."""
+    """Returns whether more memory is available than a typical command needs.
+
+    If so, a command that ran out of memory was itself too large, and fails on every node: for example, `"a" * length`
+    with an unbounded length.
+    """
     try:
         bytearray(1 << 26)
     except MemoryError:

@@ -1,13 +1,13 @@
-"""The queries that are asked of a node's store, by clients, by other programs, and by those who watch.
+"""Serves queries to a node's store from clients, other processes and watches.
 
-They are no requests of the log: the library waits for no answer, and ends a query at its deadline
-whatever happens here.
+Queries do not go through the log. The library does not block on a reply, and times a query out at its deadline
+regardless of what happens here.
 
 Invariants:
-- A query never sees a command half done. Commands go on while an async one waits.
-- Whatever a query raises is the answer to whoever has asked. It ends neither the node nor the event
-  loop.
-- After 5 ms of queries the event loop gets a turn. Those of a class run on threads.
+
+- A query never sees a partly applied command. Commands continue while an async query is suspended.
+- Any exception from a query is the reply to its caller. It stops neither the node nor the event loop.
+- Serving yields to the event loop after 5 ms. Queries on a replicated class run on threads.
 """
 
 from __future__ import annotations
@@ -43,15 +43,15 @@ class Queries:
         self._applier = applier
         self._log = log
         self._loop = asyncio.get_running_loop()
-        #: The queries that have not begun, with their tokens.
+        #: Queries that have not started, with their tokens.
         self._waiting: deque[tuple[int, bytes]] = deque()
-        #: Whether `_serve` is going to be called.
+        #: Whether a call to `_serve` is scheduled.
         self._called = False
         #: The tasks of async queries.
         self._tasks: set[asyncio.Task[None]] = set()
 
     def put(self, token: int, data: bytes) -> None:
-        """Takes a query of the library. It is answered at once unless something is half way."""
+        """Accepts a query from the library. It is answered immediately unless a store method is in progress."""
         self._waiting.append((token, data))
         if not self._called:
             self._serve()
@@ -63,8 +63,7 @@ class Queries:
             if self._applier.has_ended:
                 self._waiting.clear()
             elif turns.busy:
-                # A reader is told as soon as no method of the store is half way, and before the next
-                # one begins.
+                # Readers are woken as soon as no store method is in progress, and before the next one starts.
                 self._called = True
                 reader: asyncio.Future[bool] = self._loop.create_future()
                 reader.add_done_callback(self._serve)
@@ -97,7 +96,7 @@ class Queries:
             self._failed(token, error)
             raise
         except BaseException as error:
-            # `sys.exit()` in a query, which anybody may ask, must not end the program.
+            # Any client can send a query, so `sys.exit()` in one must not end the process.
             self._failed(token, error)
 
     def _ended(self, token: int, answer: asyncio.Future[Any]) -> None:
@@ -128,7 +127,7 @@ class Queries:
             try:
                 text = error.to_text()
             except Exception:
-                pass  # a class that a program has derived from `Refused` cannot say it
+                pass  # the application's subclass of `Refused` failed to serialize
         else:
             extra = {"node_id": self._node_id, "term": None}
             self._log.debug("node %d: a query raised %s", self._node_id, text, exc_info=error, extra=extra)
@@ -138,10 +137,10 @@ class Queries:
         try:
             self._node.call(lib.raftify_answer, token, failed, data, len(data))
         except RaftError:
-            pass  # the node is ending, which ends the query, too
+            pass  # the node is stopping, which also ends the query
 
     async def stop(self, seconds: float) -> None:
-        """Cancels the async queries that are under way, and waits until they have ended."""
+        """Cancels the running async queries and waits for them to finish."""
         self._waiting.clear()
         for task in self._tasks:
             task.cancel()

@@ -1,18 +1,19 @@
-"""Threads for the queries of a node whose store is a class. They are plain Python: they may take any time, and
-nobody can interrupt them.
+"""Runs the queries of a replicated class on worker threads.
 
-    query ─┬─► was quick a moment ago, with the same arguments: runs on the event loop
-           └─► thread ─┬─► ends within 5 ms, while the event loop waits for it
-                       └─► takes longer: the event loop goes on, and gets the answer later
+Queries are arbitrary Python code: they can take any amount of time, and cannot be interrupted.
 
-Queries of the same turn of the event loop go to a thread together, because waking one costs more than most
-queries. If one of them takes longer, the others go to other threads.
+    query ─┬─► was fast recently, with the same arguments: runs on the event loop
+           └─► thread ─┬─► finishes within 5 ms, while the event loop blocks on it
+                       └─► takes longer: the event loop continues, and gets the result later
 
-Nothing is applied while a query runs, because it has to see one state. But commands wait for it only so long.
-Then they go on, and the caller of the query gets an error instead of an answer. The query itself goes on, too,
-and what it comes to is dropped.
+Queries from the same event loop iteration are sent to one thread together, because waking a thread costs more than most
+queries do. If one of them is slow, the rest move to other threads.
 
-Invariant: an answer is that of the state at one index.
+Nothing is applied while a query runs, because it must see a consistent state. But commands wait only for a limited
+time. After that they proceed, and the query is abandoned: its caller gets an error, and although the query keeps
+running, its result is discarded.
+
+Invariant: every result reflects the state at a single index.
 """
 
 from __future__ import annotations
@@ -33,34 +34,34 @@ from .._util.threads import start_daemon, tell
 if TYPE_CHECKING:
     from .scheduler import Turns
 
-#: What to do about a query that takes too long.
+#: The advice included in messages about slow queries.
 ADVICE: Final = "let it return what it needs from the state, and work on that where it is asked"
-#: The seconds for which the event loop waits for a thread. Most queries have ended by then.
+#: How long the event loop blocks on a thread, in seconds. Most queries finish within this time.
 _TURN: Final = 0.005
-#: A query that took less than this is run on the event loop if it comes again within `_SOON`. The state can
-#: hardly have changed so much that it takes long now. Both are in seconds.
+#: A query faster than `_QUICK` runs on the event loop if it is repeated within `_SOON`, since the state is unlikely to
+#: have changed enough to make it slow. Both are in seconds.
 _QUICK: Final = 0.0005
 _SOON: Final = 1.0
-#: A query that has held up the event loop for so long does not run there again for some minutes. Both are in seconds.
+#: A query that blocked the event loop for `_HELD` is kept off it for `_BANNED`. Both are in seconds.
 _HELD: Final = 0.1
 _BANNED: Final = 600.0
-#: The number of queries that are remembered for that, and the most bytes of one.
+#: The maximum number of queries whose speed is remembered, and the maximum size of each in bytes.
 _KNOWN: Final = 4096
 _KNOWN_SIZE: Final = 200
-#: The seconds after which a query is noted in the log.
+#: Queries that take at least this many seconds are logged.
 _SLOW: Final = 1.0
-#: The most threads. More queries wait.
+#: The maximum number of threads. Further queries are queued.
 _THREADS: Final = 8
 
 
-#: A query. It calls the function that it gets, if any, once it has seen all that it needs from the state.
+#: A query function. It calls its argument, if not None, once it has finished reading the state.
 Work = Callable[[Callable[[], None] | None], Any]
-#: A name and bytes that are equal for queries which do the same.
+#: A name and bytes that are equal for equivalent queries.
 Key = tuple[str, bytes]
 
 
 class GivenUp(Exception):
-    """The query has taken too long, and its answer counts no more."""
+    """The query took too long and was abandoned. Its result is discarded."""
 
 
 class Query:
@@ -82,7 +83,7 @@ class Query:
         self.result: Any = None
         self.error: BaseException | None = None
         self.has_ended = False
-        #: Takes the answer if the caller could not wait for it.
+        #: Receives the result if the query did not finish synchronously.
         self.future: asyncio.Future[Any] | None = None
         self._lock = threading.Lock()
         self._has_seen_all = False
@@ -104,31 +105,33 @@ class Query:
         return self.result
 
     def has_seen_all(self) -> None:
-        """Notes that the query itself has ended, and that its answer is about to be written. From here on
-        nobody gives it up: the codec must not meet a state that changes. Called on the thread."""
+        """Marks the query as finished except for encoding its result. Called on the worker thread.
+
+        From here on it cannot be abandoned, because the state must not change while the codec reads it.
+        """
         with self._lock:
             if self.is_given_up:
                 raise GivenUp
             self._has_seen_all = True
 
     def give_up(self) -> bool:
-        """Lets commands go on although the query runs. Returns False if it has ended but for its answer."""
+        """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
         with self._lock:
             self.is_given_up = not self._has_seen_all
         return self.is_given_up
 
 
 class _Thread:
-    """A thread that runs the queries of a line, one after the other."""
+    """A worker thread that runs batches of queries, one query at a time."""
 
     def __init__(self, ended: Callable[[_Thread, int], bool]) -> None:
-        #: Called on the thread at the end of a line that the event loop has left to it. Returns False if that
+        #: Called on the worker thread after a batch that the event loop stopped waiting for. Returns False if the loop
         #: is closed.
         self._ended = ended
         self._line: deque[Query] | None = None
-        #: The number of lines so far.
+        #: The number of batches so far.
         self.number = 0
-        #: Whether the event loop has gone on, and the query that ran then.
+        #: Whether the event loop has stopped waiting, and the query that was running at that point.
         self.is_left = False
         self.query: Query | None = None
         # Each of these is released by one side to wake the other.
@@ -149,54 +152,55 @@ class _Thread:
                 except IndexError:
                     break
             self._done.release()
-            # The event loop sets this before it looks for the last time whether the line has ended.
+            # The event loop sets `is_left` before its final check of whether the batch has finished.
             if self.is_left and not self._ended(self, number):
                 return
 
     def begin(self, line: deque[Query] | None) -> None:
-        """Gives the thread a line of queries, or lets it end."""
+        """Gives the thread a batch of queries, or None to make it exit."""
         self._line, self.query, self.is_left = line, None, False
         self.number += 1
         self._begin.release()
 
     def has_ended(self, seconds: float = 0.0) -> bool:
-        """Returns whether the line has ended within this time. It says so once."""
+        """Returns whether the batch finishes within `seconds`. Returns True only once per batch."""
         return self._done.acquire(timeout=seconds)
 
 
 class QueryThreads:
-    """The threads of one node. Used on its home loop only."""
+    """The query thread pool of one node. Used on its home loop only."""
 
     def __init__(self, node_id: int, patience: float, turns: Turns, log: logging.Logger) -> None:
         self._node_id = node_id
-        #: The seconds for which commands wait for a query.
+        #: How long commands wait for a query, in seconds.
         self._patience = patience
         self._turns = turns
         self._log = log
         self._loop = asyncio.get_running_loop()
-        #: The time at which each query was last known to be quick. One that has held up the event loop has a time to
-        #: come.
+        #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
         self._quick: dict[Key, float] = {}
         self._threads = 0
         self._idle: list[_Thread] = []
-        #: The number of threads whose queries were given up.
+        #: The number of threads still running abandoned queries.
         self._lost = 0
-        #: The queries that have no thread yet, and whether `_flush` is going to be called.
+        #: Queries waiting for a thread, and whether `_flush` is scheduled.
         self._line: deque[Query] = deque()
         self._is_due = False
-        #: Whether the last turn had no more than one query. Then a caller asks one after the other.
+        #: Whether the last iteration had at most one query, which indicates a sequential caller.
         self._one_by_one = True
-        #: The queries that read the store while the event loop does something else.
+        #: Queries that are reading the store concurrently with the event loop.
         self.reading: set[Query] = set()
-        #: Done when there are none.
+        #: Resolved when `reading` becomes empty.
         self._unread: asyncio.Future[None] | None = None
         self._stopped = False
 
     # ---- queries ---------------------------------------------------------------------------------------------------------------------
 
     def run(self, work: Work, name: Callable[[], str], key: Key) -> Any:
-        """Returns what `work` does, or a future for it. Queries with the same `key` do the same. Called while no
-        method of the store is half way."""
+        """Returns the result of `work`, or a future for it. Queries with the same `key` are equivalent.
+
+        Must not be called while a store method is in progress.
+        """
         if self._stopped:
             raise self._closed()
         known = self._quick.get(key)
@@ -227,7 +231,7 @@ class QueryThreads:
             self._loop.call_soon(self._flush)
 
     def _flush(self, _: object = None) -> None:
-        """Gives the queries in the line to a thread."""
+        """Dispatches the queued queries to a thread."""
         self._is_due = False
         if self._line and self._turns.busy:
             self._is_due = True
@@ -238,13 +242,13 @@ class QueryThreads:
         queries = [query for query in self._line if query.future is not None and not query.future.done()]
         self._one_by_one = len(queries) <= 1
         if queries and (thread := self._free_thread()):
-            # While one takes long, each of the others has a thread of its own.
+            # While a slow query is running, every other query gets its own thread.
             count = 1 if self._works(thread) else len(queries)
             self._line = deque(queries[count:])
             if self._line:
                 self._flush_soon()
             self._hand_over(thread, queries[:count])
-        elif queries and not self._threads:  # the system starts none
+        elif queries and not self._threads:  # no thread could be started
             self._line.clear()
             for query in queries:
                 query.run()
@@ -262,15 +266,15 @@ class QueryThreads:
             return None
         try:
             thread = _Thread(partial(tell, self._loop, self._ended))
-        except RuntimeError:  # the system has no more
+        except RuntimeError:  # the system is out of threads
             return None
         self._threads += 1
         return thread
 
     def _hand_over(self, thread: _Thread, queries: list[Query]) -> None:
-        """Gives queries to the thread, and waits a little for it."""
+        """Passes queries to the thread, and waits briefly for it to finish."""
         line = deque(queries)
-        # While another thread works, the event loop waits for none.
+        # Do not block the event loop while another thread is busy.
         turn = 0.0 if self._works(thread) else _TURN
         thread.begin(line)
         ended = False
@@ -294,15 +298,15 @@ class QueryThreads:
                 if query not in back:
                     thread.query = query
                     self.reading.add(query)
-                    # Commands need not wait for it any more if its caller does not.
+                    # Once its caller stops waiting for the query, commands need not wait for it either.
                     query.future.add_done_callback(partial(self._give_up, query))
 
     def _works(self, but: _Thread | None = None) -> bool:
-        """Returns whether a thread runs a query, other than this one."""
+        """Returns whether any thread other than `but` is running a query."""
         return self._threads - len(self._idle) > (but is not None)
 
     def _taken_back(self, line: deque[Query], first: Query) -> set[Query]:
-        """Takes back the queries that the thread has not begun, but for the first one, and returns them."""
+        """Requeues and returns the queries that the thread has not started, except for the first."""
         back: deque[Query] = deque()
         try:
             while line[-1] is not first:
@@ -315,10 +319,10 @@ class QueryThreads:
         return set(back)
 
     def _ended(self, thread: _Thread, number: int) -> None:
-        """Takes the answer of a query that the event loop has left to a thread."""
+        """Collects the result of a query that the event loop stopped waiting for."""
         if not thread.is_left or thread.number != number:
             return
-        thread.has_ended()  # so that the next line is waited for
+        thread.has_ended()  # consume the signal, so that the next batch is waited for
         thread.is_left, query = False, thread.query
         if self._stopped:
             thread.begin(None)
@@ -333,7 +337,7 @@ class QueryThreads:
         self._free()
 
     def _settle(self, query: Query) -> None:
-        """Takes a query that has ended, and tells its caller if that waits for a future."""
+        """Records a finished query and resolves its future, if it has one."""
         self._note(query.name, query.key, query.begun, query.seconds)
         future, error = query.future, query.error
         if future is None or future.done():
@@ -341,11 +345,11 @@ class QueryThreads:
         if error is None:
             future.set_result(query.result)
         else:
-            # A future takes no `StopIteration`.
+            # A future cannot hold `StopIteration`.
             _fail(future, RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
 
     def _note(self, name: Callable[[], str], key: Key, begun: float, seconds: float) -> None:
-        """Notes how long a query has taken."""
+        """Records how long a query took."""
         if self._quick.get(key, begun) <= begun:
             if seconds < _QUICK and len(key[1]) <= _KNOWN_SIZE:
                 if len(self._quick) >= _KNOWN:
@@ -359,7 +363,7 @@ class QueryThreads:
     # ---- commands ----------------------------------------------------------------------------------------------------------------------
 
     async def ended(self) -> None:
-        """Waits until no thread reads the store. Queries that take too long are given up."""
+        """Waits until no thread is reading the store, abandoning queries that take too long."""
         while self.reading:
             self._unread = self._loop.create_future()
             timer = self._loop.call_later(self._patience, self._give_up_all)
@@ -374,7 +378,7 @@ class QueryThreads:
             self._unread.set_result(None)
 
     def _give_up(self, query: Query, _: object = None) -> bool:
-        """Lets commands go on although the query runs. Returns False if it has ended but for its answer."""
+        """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
         if query not in self.reading or not query.give_up():
             return False
         self.reading.discard(query)
@@ -396,13 +400,13 @@ class QueryThreads:
     def _warn(self, text: str, *values: object) -> None:
         self._log.warning(text, self._node_id, *values, extra={"node_id": self._node_id, "term": None})
 
-    # ---- the end -----------------------------------------------------------------------------------------------------------------------
+    # ---- shutdown ----------------------------------------------------------------------------------------------------
 
     def _closed(self) -> Closed:
         return Closed(f"node {self._node_id} was closed", committed=False)
 
     def stop(self) -> None:
-        """Ends the threads, and the wait for queries. A thread whose query runs ends after it."""
+        """Stops the threads and stops waiting for queries. A busy thread exits when its query finishes."""
         for query in [*self._line, *self.reading]:
             _fail(query.future, self._closed())
         self._line.clear()
@@ -411,7 +415,7 @@ class QueryThreads:
         self.end_threads()
 
     def end_threads(self) -> None:
-        """Ends the threads. May be called from any thread, also if the event loop is gone."""
+        """Stops the threads. Thread-safe, and works even if the event loop is gone."""
         self._stopped = True
         while self._idle:
             self._idle.pop().begin(None)
@@ -420,4 +424,4 @@ class QueryThreads:
 def _fail(future: asyncio.Future[Any] | None, error: BaseException) -> None:
     if future is not None and not future.done():
         future.set_exception(error)
-        future.exception()  # its caller may have gone
+        future.exception()  # mark it as retrieved, since the caller may be gone

@@ -1,7 +1,6 @@
-"""The answers of a node's store to the library's requests.
+"""Sends a store's replies to the library's requests.
 
-Invariant: the library gets them in the order of its requests, and at the latest in the next turn of
-the event loop.
+Invariant: the library receives replies in request order, no later than the next event loop iteration.
 """
 
 from __future__ import annotations
@@ -16,9 +15,9 @@ from .._errors import RaftError
 from .._ffi.library import lib
 from .._ffi.pointer import Pointer
 
-#: The head of an outcome for `raftify_apply_told_packed`: index, failed, len. The bytes follow.
+#: The header of an outcome for `raftify_apply_told_packed`: index, failed, len. The payload follows.
 OUTCOME: Final = struct.Struct("<QII")
-#: The longest text of an exception that is sent to other nodes.
+#: The maximum length of an exception message sent to other nodes.
 _TEXT_LIMIT: Final = 4096
 
 
@@ -31,34 +30,32 @@ def text_of(error: BaseException) -> str:
 
 
 class Answers:
-    """The way of one node's answers to the library. Used on the home loop only."""
+    """Sends one node's replies to the library. Used on the home loop only."""
 
     def __init__(self, node: Pointer, node_id: int, log: logging.Logger) -> None:
         self._node = node
         self._node_id = node_id
         self._log = log
         self._call_soon: Callable[..., object] = asyncio.get_running_loop().call_soon
-        #: The request of a batch that is applied, but of which the library has not been told yet, and its
-        #: outcomes. 0 if there is none.
+        #: The deferred reply: the request number and outcomes of a batch that is applied but not yet reported. The
+        #: number is 0 if there is none.
         self._put_off = 0, b""
 
     def applied(self, request: int, outcomes: bytes) -> None:
-        """Says that a batch is applied. `outcomes` has those that the library asked for."""
+        """Reports a batch as applied. `outcomes` holds the outcomes that the library asked for."""
         self._answer(lib.raftify_apply_told_packed, request, outcomes, len(outcomes))
 
     def applied_soon(self, request: int, outcomes: bytes) -> None:
-        """Says the same in the next turn of the event loop, for a batch of whose commands the library asked for
-        no outcome.
+        """Like `applied`, but deferred to the next loop iteration. For batches with no requested outcomes.
 
-        A caller that proposes one command after the other sends the next one before that. So the
-        library is woken once for both."""
+        A sequential caller submits its next command before then, so the library is woken only once for both.
+        """
         self._send_put_off()
         self._put_off = request, outcomes
         self._call_soon(self._send_put_off)
 
     def machine_failed(self, request: int, index: int, reason: bytes) -> bool:
-        """Says that the store has failed at this index. The library then stops the node. Returns False if the
-        node had ended already."""
+        """Reports that the store failed at `index`, which stops the node. Returns False if it had already stopped."""
         return self._answer(lib.raftify_machine_failed, request, index, reason, len(reason))
 
     def snapshot_done(self, request: int, error: BaseException | None) -> None:
@@ -82,7 +79,7 @@ class Answers:
             self._node.call(function, request, *arguments)
             return True
         except RaftError as error:
-            # The node is ending, and its CLOSED record says why.
+            # The node is stopping, and its CLOSED record gives the reason.
             late = {"node_id": self._node_id, "term": None}
             self._log.debug("node %d: an answer of the store came too late: %s", self._node_id, error, extra=late)
             return False

@@ -1,10 +1,10 @@
-"""The turns between two methods of a store: those of its readers, and those of the event loop.
+"""Schedules readers and the event loop between calls to a store's methods.
 
 Invariants:
-- If readers wait, they are let in before the next method is called. So they never see a command
-  half done.
-- After 5 ms or 1,000 entries the event loop gets a turn, so that a long batch holds up nobody.
-- While queries read the store on threads, no method that changes it begins.
+
+- Waiting readers run before the next method is called, so they never see a partly applied command.
+- The applier yields to the event loop after 5 ms or 1,000 entries, so that a long batch does not starve other tasks.
+- No method that changes the store starts while queries are reading it on threads.
 """
 
 from __future__ import annotations
@@ -24,32 +24,29 @@ TURN_ENTRIES: Final = 1000
 
 
 class Turns:
-    """The turns of one node's store. Used on the home loop only."""
+    """The scheduler for one node's store. Used on the home loop only."""
 
     def __init__(self) -> None:
-        #: Whether a method of the store is suspended half way. Nothing may be read from the store
-        #: then.
+        #: Whether a store method is suspended partway through. The store must not be read while this is set.
         self.busy = False
-        #: The readers that wait until no method is half way.
+        #: Readers waiting for the current method to finish.
         self.readers: deque[asyncio.Future[bool]] = deque()
-        #: When the present turn of the event loop began, and the number of entries applied in it.
+        #: When the current time slice began, and how many entries have been applied in it.
         self.began = 0.0
         self.entries = 0
-        #: The threads on which queries read the store, if it has such, and the queries that do so now.
+        #: The store's query threads, if any, and the queries currently running on them.
         self.threads: QueryThreads | None = None
         self.reading: Collection[object] = ()
 
     def begin(self) -> None:
-        """Notes that a new turn of the event loop has begun."""
+        """Starts a new time slice."""
         self.began, self.entries = time.monotonic(), 0
 
     async def between(self) -> None:
-        """Runs between two methods of the store: lets readers in, and now and then gives the event
-        loop a turn."""
+        """Runs between store methods. Wakes waiting readers, and periodically yields to the event loop."""
         spent = self.entries >= TURN_ENTRIES or time.monotonic() - self.began > TURN_SECONDS
         if self.readers:
-            # The readers' tasks were woken before this task sleeps. So they run, up to their next
-            # await, before this task goes on.
+            # The readers are woken before this task sleeps, so they run to their next await before it resumes.
             self.let_in()
             spent = True
         if spent:
@@ -61,7 +58,7 @@ class Turns:
         self.threads, self.reading = threads, threads.reading
 
     async def unread(self) -> None:
-        """Waits until no thread reads the store. Later readers have their turn after the next method."""
+        """Waits until no thread is reading the store. New readers must wait until after the next method."""
         if self.threads is not None:
             self.busy = True
             try:
@@ -76,15 +73,17 @@ class Turns:
             _tell(reader, True)
 
     async def quiet(self, seconds: float | None) -> bool:
-        """Waits until no method of the store is half way. That holds until the caller awaits
-        something else. Returns False if a method was still half way after so many seconds."""
+        """Waits until no store method is in progress, which then holds until the caller's next await.
+
+        Returns False if a method is still in progress after `seconds`.
+        """
         if not self.busy:
             return True
         loop = asyncio.get_running_loop()
         reader: asyncio.Future[bool] = loop.create_future()
         self.readers.append(reader)
-        # This uses neither a task of its own nor `wait_for`: a reader that is let in has to run in
-        # the very next turn, before the next `apply`.
+        # Avoid a separate task and `wait_for`: a woken reader must run in the very next loop iteration, before the next
+        # `apply`.
         timer = None if seconds is None else loop.call_later(max(seconds, 0), _tell, reader, False)
         try:
             return await reader
@@ -93,7 +92,7 @@ class Turns:
                 timer.cancel()
 
     async def call(self, method: Callable[..., Any], *arguments: Any) -> Any:
-        """Calls a method of the store, plain or async. `busy` is set while the method is suspended."""
+        """Calls a sync or async store method. `busy` is set while the method is suspended."""
         result = method(*arguments)
         if not inspect.isawaitable(result):
             return result

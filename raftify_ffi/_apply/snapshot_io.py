@@ -1,6 +1,6 @@
-"""The transfer of snapshots between a store and the files of the library.
+"""Streams snapshots between a store and the library's files.
 
-The disk is used on threads. The store's iterators run on the home loop, where the store lives.
+Disk I/O runs on worker threads. The store's iterators run on the home loop, like the rest of the store.
 """
 
 from __future__ import annotations
@@ -16,15 +16,14 @@ from .._model.store import contiguous_bytes
 from .._util.threads import in_thread
 
 CHUNK: Final = 1 << 20
-#: The seconds for which an iterator of the store may keep the event loop before others have a turn.
+#: How long a store's iterator may run before yielding to the event loop, in seconds.
 TURN: Final = 0.01
 
 Chunks = bytes | Iterator[Any] | AsyncIterator[Any]
 
 
 def captured(data: object) -> Chunks:
-    """Returns the result of `snapshot` in a form that does not change any more. A buffer that may
-    change is copied now. An iterator is read later."""
+    """Freezes the result of `snapshot`. A mutable buffer is copied now; an iterator is consumed later."""
     buffer = contiguous_bytes(data)
     if buffer is not None:
         return buffer
@@ -45,9 +44,9 @@ def _chunk(part: object) -> bytes:
 
 
 def _write_now(node: Pointer, request: int, data: bytes) -> None:
-    # This code makes no views of `data`. If a chunk cannot be written, the traceback would hold an
-    # exported view, and a garbage collector that finds such a traceback in a cycle ends the process
-    # (seen with CPython 3.10.13, 3.11.7 and 3.12.1; not with 3.13.0).
+    # Do not create memoryviews of `data`. If a write fails, the traceback would hold an exported view, and the garbage
+    # collector crashes the process when it finds such a traceback in a cycle (seen with CPython 3.10.13, 3.11.7 and
+    # 3.12.1, but not 3.13.0).
     start_of = ffi.from_buffer("uint8_t[]", data)
     for start in range(0, len(data), CHUNK):
         with node as raw:
@@ -55,8 +54,7 @@ def _write_now(node: Pointer, request: int, data: bytes) -> None:
 
 
 async def close(chunks: Chunks) -> None:
-    """Closes an iterator of the store. So it releases what it holds now, and not when the garbage
-    collector runs."""
+    """Closes a store's iterator, so that it releases its resources now rather than when garbage collected."""
     if isinstance(chunks, AsyncIterator):
         aclose = getattr(chunks, "aclose", None)
         if aclose is not None:
@@ -68,8 +66,7 @@ async def close(chunks: Chunks) -> None:
 
 
 async def write(node: Pointer, request: int, chunks: Chunks) -> None:
-    """Hands all chunks to the library, in order. Small pieces are gathered first, because a store
-    may yield one record at a time."""
+    """Writes all chunks to the library in order. Small ones are coalesced, since a store may yield single records."""
     if isinstance(chunks, bytes):
         whole = chunks
         await in_thread(lambda: _write_now(node, request, whole))
@@ -85,7 +82,7 @@ async def write(node: Pointer, request: int, chunks: Chunks) -> None:
         elif time.monotonic() - begun < TURN:
             return
         else:
-            # An async iterator that awaits nothing would keep the event loop, too.
+            # An async iterator that never suspends would also block the event loop.
             await asyncio.sleep(0)
         begun = time.monotonic()
 
@@ -117,8 +114,9 @@ async def read_all(node: Pointer, request: int) -> bytes:
 
 
 class Reader:
-    """The iterator that `restore_chunks` gets. It gives the snapshot in pieces whose checksums were
-    checked, plain or async, and can be used during that call only."""
+    """The iterator passed to `restore_chunks`. It yields the snapshot in checksum-verified chunks, supports both
+    sync and async iteration, and is valid only during that call.
+    """
 
     def __init__(self, node: Pointer, request: int) -> None:
         self._node = node

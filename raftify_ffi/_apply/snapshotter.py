@@ -1,7 +1,7 @@
-"""The snapshots of one node's store: taken when the library asks for one, and restored from it.
+"""Takes and restores snapshots of a node's store at the library's request.
 
-`snapshot()` captures the state while nothing is applied, so that the snapshot is the state of
-exactly one index. A task of its own writes the bytes afterwards, while commands are applied again.
+`snapshot()` captures the state while nothing is being applied, so the snapshot reflects exactly one index. A separate
+task then writes the bytes while commands resume.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from .scheduler import Turns
 
 
 class Snapshotter:
-    """Serves the library's snapshot and restore requests to one store. Its calls are awaited by the
-    applier's task."""
+    """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
     def __init__(
         self, node: Pointer, node_id: int, methods: StoreMethods, turns: Turns, answers: Answers, log: logging.Logger
@@ -35,8 +34,11 @@ class Snapshotter:
         self._writing: set[asyncio.Task[None]] = set()
 
     async def take(self, request: SnapshotRequest) -> None:
-        """Captures the state, and begins to write it. An exception of the store means that there is
-        no snapshot, and the node goes on. Raises only what must not be swallowed."""
+        """Captures the state and starts writing it.
+
+        If the store raises, no snapshot is taken and the node keeps running. Only exceptions that must not be swallowed
+        propagate.
+        """
         try:
             if self._methods.reached is not None:
                 self._methods.reached(request.at)
@@ -79,7 +81,7 @@ class Snapshotter:
         self._answers.snapshot_done(request.request, error)
 
     async def restore(self, request: RestoreRequest) -> None:
-        """Replaces the state of the store. Raises what the store does."""
+        """Replaces the store's state. Exceptions from the store propagate."""
         methods, call = self._methods, self._turns.call
         if methods.restore_chunks is not None:
             await call(methods.restore_chunks, snapshot_io.Reader(self._node, request.request))
@@ -89,21 +91,21 @@ class Snapshotter:
             methods.reached(request.at)
 
     def stop(self) -> None:
-        """Gives up the snapshots that are being written."""
+        """Cancels the snapshot writes in progress."""
         for writing in self._writing:
             writing.cancel()
 
     async def stopped(self, seconds: float) -> None:
-        """Waits after `stop` until the iterators of the store have ended, for so many seconds at
-        most."""
+        """After `stop`, waits up to `seconds` for the store's iterators to finish."""
         if self._writing:
             await asyncio.wait(list(self._writing), timeout=seconds)
 
 
 def _is_of_the_store(error: BaseException) -> bool:
-    """Returns whether a `CancelledError` came from something that the store awaited, and not from a
-    cancel of this task. Before Python 3.11 nobody can tell the two apart, and the error counts as
-    meant for this task."""
+    """Returns whether a `CancelledError` came from something the store awaited, rather than from cancelling this task.
+
+    Before Python 3.11 the two are indistinguishable, and the error is assumed to be meant for this task.
+    """
     task = asyncio.current_task()
     cancelling = getattr(task, "cancelling", lambda: 1)
     return isinstance(error, asyncio.CancelledError) and cancelling() == 0

@@ -1,20 +1,19 @@
-"""The bridge between an event loop and the library. Each event loop has one, with one queue and one
-runtime of the library, for all its nodes and clients.
+"""The bridge between an event loop and the native library.
 
-What arrives: the queue wakes the event loop, and `_dispatch` gives each record to the caller that
-waits for it (`completions.py`), or to the node or client that it is about (`routing.py`).
+Each event loop has one bridge. It owns one library queue and one runtime, shared by all nodes and clients on the loop.
 
-What is asked: `request` makes one request and awaits its completion. Proposals and reads, which are
-many, have ways of their own (`proposals.py`, `reads.py`). Calls of other event loops are looked after
-in `cross_loop.py`.
+Incoming: the queue wakes the event loop, and `_dispatch` passes each record to the caller awaiting it
+(`completions.py`) or to the node or client it belongs to (`routing.py`).
+
+Outgoing: `request` submits one request and awaits its completion. Proposals and reads are frequent, so they have their
+own paths (`proposals.py`, `reads.py`). Calls from other event loops are monitored in `cross_loop.py`.
 
 Invariants:
-- All records that were taken from the queue are in `_records` before any of them is handled, so an
-  exception loses none.
-- Runtime and queue are freed after everything that uses them.
-- A node or client that is going to use the bridge enters it before any other code runs. One thread
-  ends the bridge, once: that of the last user to leave, the one that finds the event loop closed,
-  or the exit of the program, whichever comes first.
+
+- Every record taken from the queue is stored in `_records` before any is handled, so an exception loses none.
+- The runtime and the queue are freed after everything that uses them.
+- A node or client that will use the bridge calls `enter` before any other code runs. Exactly one thread shuts the
+  bridge down, on whichever comes first: the last user leaves, the event loop is found closed, or the process exits.
 """
 
 from __future__ import annotations
@@ -43,35 +42,32 @@ _COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 
 
 class Bridge:
-    """The connection of one event loop to the library."""
+    """Connects one event loop to the library."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_end: Callable[[], object] = lambda: None) -> None:
         self.loop = loop
-        #: Called when the bridge takes no more users. The next one needs a new bridge.
+        #: Called when the bridge stops accepting users. Later users need a new bridge.
         self._on_end = on_end
         self.closed = False
         self._forked = False
         self._pid = os.getpid()
-        #: Guards `closed`. The thread that holds the lock may take it again, because the handler of
-        #: a signal may find another closed event loop.
+        #: Guards `closed`. Reentrant, because a signal handler may find another closed event loop.
         self._ending = threading.RLock()
 
-        # What arrives, and who gets it.
+        # Incoming records and their recipients.
         self._records: deque[Record] = deque()
-        #: The number of dispatches so far. A turn of the event loop has one of them (two after an
-        #: exception).
+        #: The number of dispatches so far. There is one per event loop iteration (two after an exception).
         self.turn = 0
         self.waiters = Waiters(loop)
         self.sources = Sources(loop)
         self._others = OtherLoops(loop, self._look)
 
-        # Who uses the bridge.
-        #: All nodes and clients that have entered, including those that have no number yet.
+        # Users of the bridge.
+        #: Every node and client that has entered, including any that has no source number yet.
         self._users: set[Source] = set()
-        #: The start calls under way. Nothing that they use is freed before they have returned.
+        #: Start calls in progress. Nothing they use is freed until they return.
         self._openings: set[Opening] = set()
-        #: Background tasks of this package. They are kept here so that the garbage collector does
-        #: not take them.
+        #: Strong references to this package's background tasks, so that they are not garbage collected.
         self._tasks: set[asyncio.Task[Any]] = set()
 
         slot = ffi.new("raftify_runtime **")
@@ -79,7 +75,7 @@ class Bridge:
         self.runtime = slot[0]
         self.queue = Queue(loop, self._on_readable)
 
-    # ---- what arrives ------------------------------------------------------------------------------------------------------------------
+    # ---- incoming records --------------------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
         if self.closed or self._pid != os.getpid():
@@ -88,11 +84,10 @@ class Bridge:
         self._dispatch()
 
     def _dispatch(self) -> None:
-        """Hands the records out to those who wait for them.
+        """Delivers the records to their recipients.
 
-        A plain `apply` of the user's store may run in here (`Applier.put`). The applier handles
-        what it raises. If that has to end the program, the remaining records are left for the next
-        turn.
+        A synchronous `apply` of the user's store may run here (`Applier.put`). The applier handles its exceptions. If
+        one must propagate to end the program, the remaining records are left for the next loop iteration.
         """
         self.turn += 1
         records, waiters, sources = self._records, self.waiters, self.sources
@@ -102,7 +97,7 @@ class Bridge:
                 token, index, term, data, source, kind, status, count, _ = record
                 if kind == _COMPLETION and token != 0:
                     failure = None if status == 0 else partial(sources.failure, source, status, data)
-                    # Of all completions only the answer to a query has a count.
+                    # A query reply is the only completion that has a count.
                     waiters.complete(token, Answer(data, index, term) if count else data, failure)
                 else:
                     sources.deliver(record)
@@ -111,17 +106,15 @@ class Bridge:
             if records:
                 self.loop.call_soon(self._dispatch)
 
-    # ---- what is asked -----------------------------------------------------------------------------------------------------------------
+    # ---- outgoing requests -------------------------------------------------------------------------------------------
 
     async def request(
         self, submit: Callable[[int], None], seconds: float | None, withdraw: Callable[[int], None] | None = None
     ) -> Any:
-        """Makes one request to the library and returns the data of its completion, or the `Answer` to a
-        query.
+        """Submits one request to the library and returns its completion data, or the `Answer` for a query.
 
-        `submit(token)` hands the request over, and raises if it is not accepted. `seconds` is the
-        deadline that the library was given. `withdraw(token)` gives the request up if the call is
-        cancelled.
+        `submit(token)` submits the request, and raises if it is rejected. `seconds` is the timeout that was passed to
+        the library. `withdraw(token)` withdraws the request if the call is cancelled.
         """
         self.check()
         loop = asyncio.get_running_loop()
@@ -134,7 +127,7 @@ class Bridge:
         except BaseException as error:
             waiting.pop(token, None)
             if isinstance(error, RaftError):
-                await asyncio.sleep(0)  # lets other tasks run first, as in `_outbox`
+                await asyncio.sleep(0)  # yield to other tasks first, as in `proposals.py`
             raise
         if other is not None:
             other.limit(future, seconds)
@@ -146,9 +139,10 @@ class Bridge:
             raise
 
     def check(self) -> None:
-        """Raises if the bridge cannot be used: in a forked child, or after its event loop was
-        closed. Called before every request, and before anything asks for the running loop, which
-        does not run in a forked child."""
+        """Raises if the bridge is unusable: in a forked child, or after its event loop was closed.
+
+        Called before every request, and before looking up the running loop, which does not run in a forked child.
+        """
         self.refuse_in_child()
         if self.home_is_gone():
             raise gone(False)
@@ -158,29 +152,29 @@ class Bridge:
             raise Forked("this handle belongs to the parent process; build a new node or client in the child")
 
     def home_is_gone(self) -> bool:
-        """Returns whether the home loop was closed. Nothing comes back from the library then, and
-        everything that waited for it has been ended."""
+        """Returns whether the home loop is closed. If so, no more replies arrive, and all pending calls have been
+        failed.
+        """
         if not self.loop.is_closed():
             return False
         self.reap()
         return True
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> OtherLoop | None:
-        """Looks after the calls of that event loop from now on; see `OtherLoops.watch`."""
+        """Starts monitoring the calls from `loop`; see `OtherLoops.watch`."""
         return self._others.watch(loop)
 
     def _look(self) -> bool:
-        """Returns whether calls of other event loops still have to be looked after."""
+        """Returns whether calls from other event loops still need monitoring."""
         if self.loop.is_closed() and self.closed:
-            self._others.end()  # work that came after the last user had left
+            self._others.end()  # work submitted after the last user left
         elif self.loop.is_closed():
-            # This may take some seconds, which must not be taken from that event loop.
+            # This may take seconds, and must not block the calling event loop.
             start_daemon(self.reap, "raftify-call")
         return not self.closed or self._others.are_waiting()
 
     async def at_home(self, work: Coroutine[Any, Any, T], seconds: float | None = None) -> T:
-        """Runs `work` on this bridge's event loop, on behalf of another loop; see
-        `OtherLoops.run_at_home`."""
+        """Runs `work` on this bridge's event loop on behalf of another loop; see `OtherLoops.run_at_home`."""
         try:
             self.check()
         except BaseException:
@@ -193,20 +187,21 @@ class Bridge:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # ---- who uses it -------------------------------------------------------------------------------------------------------------------
+    # ---- users -------------------------------------------------------------------------------------------------------
 
     def enter(self, user: Source) -> None:
-        """Notes that a node or client uses this bridge until it leaves. Called on the home loop,
-        right after the bridge was asked for."""
+        """Registers a node or client as a user until it leaves. Call on the home loop, right after getting the
+        bridge.
+        """
         self._users.add(user)
 
     async def open(self, opening: Opening) -> Any:
-        """Makes the call that starts a node, on a thread, and returns the pointer to the node."""
+        """Starts a node on a worker thread and returns the node pointer."""
         self._openings = {other for other in self._openings if not other.is_over()} | {opening}
         try:
             raw = await in_thread(opening.open)
         except asyncio.CancelledError:
-            # The call goes on, so it stays among the openings.
+            # The call keeps running, so it stays in `_openings`.
             opening.abandon()
             raise
         except BaseException:
@@ -216,27 +211,24 @@ class Bridge:
         return raw
 
     async def leave(self, user: Source, left: Callable[[], None]) -> None:
-        """Ends the use of this bridge by a node or client whose part in the library was freed.
-        Called on the home loop.
+        """Unregisters a node or client whose native handle has been freed. Called on the home loop.
 
-        The last user takes the bridge down. `left` is called after that, on a thread, even if the
-        event loop has ended meanwhile and this call never returns. Callers that `left` wakes up run
-        after the caller of this function. So a program that ends its event loop then leaves none of
-        our tasks on it.
+        The last user shuts the bridge down. `left` is then called on a worker thread, even if the event loop has
+        stopped in the meantime and this call never returns. Tasks woken by `left` run after the caller of this
+        function, so an application that stops its event loop at that point leaves none of our tasks pending.
         """
         if self._was_last(user):
             await in_thread(lambda: self._free(None), left)
 
     def let_go(self, user: Source, left: Callable[[], None]) -> None:
-        """Does the same as `leave`, for places where the event loop may end before a task would.
-        `left` is called in any case."""
+        """Like `leave`, for when the event loop may stop before a task could finish. Always calls `left`."""
         if self._was_last(user):
             start_daemon_or_run(lambda: self._free_and_tell(left), "raftify-call")
         else:
             left()
 
     def _was_last(self, user: Source) -> bool:
-        """Returns whether that was the last user. The caller then has to free the bridge."""
+        """Removes `user` and returns whether it was the last one. If so, the caller must free the bridge."""
         self._users.discard(user)
         if self._users or not self._end_once():
             return False
@@ -250,13 +242,12 @@ class Bridge:
         finally:
             left()
 
-    # ---- its end -----------------------------------------------------------------------------------------------------------------------
+    # ---- shutdown ----------------------------------------------------------------------------------------------------
 
     def reap(self) -> None:
-        """Closes the nodes and clients whose event loop was closed under them. Nobody could apply
-        commands for them any more."""
-        # The bridge is abandoned before the warning. Where warnings are errors, that one is raised
-        # once, and not again for every later caller.
+        """Closes the nodes and clients left open on a closed event loop, which can no longer apply their commands."""
+        # Abandon the bridge before warning. If warnings are errors, the error is then raised only once, not for every
+        # later caller.
         number = self.abandon()
         if number:
             warnings.warn(
@@ -266,15 +257,16 @@ class Bridge:
             )
 
     def abandon(self) -> int | None:
-        """Ends everything at once, from this thread and without the event loop. It is used at the
-        exit of the program, when no thread can be started any more, and for an event loop that was
-        closed under its nodes. Returns how many nodes and clients there were, or None if another
-        thread ends the bridge."""
+        """Shuts everything down immediately, on this thread and without the event loop.
+
+        Used at process exit, when threads can no longer be started, and when an event loop was closed with nodes still
+        open. Returns the number of nodes and clients, or None if another thread is shutting the bridge down.
+        """
         if not self._end_once():
             return None
         users = list(self._users)
         self.sources.detach_all()
-        freed = [user.close_hard() for user in users]  # each of them, even after one that could not be freed
+        freed = [user.close_hard() for user in users]  # close all of them, even if one cannot be freed
         if self.loop.is_closed():
             self._end_waiters()
             self._others.end()
@@ -283,7 +275,7 @@ class Bridge:
         return len(users)
 
     def _end_once(self) -> bool:
-        """Returns whether the caller has to end the bridge. This is true for one caller only."""
+        """Marks the bridge as closed. Returns True to exactly one caller, which must then shut it down."""
         with self._ending:
             if self.closed:
                 return False
@@ -296,9 +288,11 @@ class Bridge:
         self.waiters.end(lambda: Closed("the node or client was closed", committed=None))
 
     def _free(self, timeout: float | None) -> None:
-        """Frees the runtime and the queue, after everything that used them. Blocks for a moment, or
-        until a start call has returned. If a thread is still inside the library after the timeout,
-        both are leaked, because they must not be freed under it."""
+        """Frees the runtime and the queue, after everything that used them.
+
+        Blocks briefly, or until pending start calls return. If a thread is still inside the library after the timeout,
+        both are leaked, because freeing them while in use is unsafe.
+        """
         openings = list(self._openings)
         for opening in openings:
             opening.abandon()
@@ -307,7 +301,7 @@ class Bridge:
             self.queue.free()
 
     def forked(self) -> None:
-        """Called in a forked child. Neither the event loop nor the queue is touched."""
+        """Called in a forked child. Does not touch the event loop or the queue."""
         self.closed = self._forked = True
         for user in list(self._users):
             user.forked()

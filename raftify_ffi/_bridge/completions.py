@@ -1,17 +1,16 @@
-"""The callers that wait for answers: the futures of one bridge's requests, and the batches of
-`propose_many`, by token.
+"""Tracks one bridge's pending requests by token: single futures, and the batches of `propose_many`.
 
 Invariants:
-- A token stays here until its completion has come, or its result from the applier on the home loop,
-  even if its future was cancelled. Every accepted request completes once. A batch stays until its
-  last token has its outcome.
-- Outcomes are given on the thread of the home loop only. A future of another event loop gets its
-  outcome on that loop (`call_soon_threadsafe`).
-- Single operations on the dictionaries are atomic, because threads of other event loops add tokens
-  and remove those that were refused. The batches have a lock, which is taken once for a batch and
-  not for each of its commands. The thread that holds the lock may take it again: the handler of a
-  signal or a finalizer may run in the middle and propose (a task may begin at once), or find a
-  closed event loop and end what waits for it.
+
+- A token stays registered until its completion arrives, or the applier on the home loop supplies its result, even if
+  its future was cancelled. Every accepted request completes once. A batch stays registered until all of its tokens have
+  an outcome.
+- Outcomes are delivered only from the home loop's thread. A future that belongs to another event loop is resolved on
+  that loop (`call_soon_threadsafe`).
+- Threads of other event loops add tokens and remove rejected ones, which relies on single dict operations being atomic.
+  Batches are guarded by a lock, acquired once per batch rather than per command. The lock is reentrant: a signal
+  handler or finalizer may interrupt its holder and propose (a task may start eagerly), or find a closed event loop and
+  fail its pending requests.
 """
 
 from __future__ import annotations
@@ -26,16 +25,15 @@ from .._util.threads import tell
 from .withdrawals import Withdrawals
 
 Future = asyncio.Future[Any]
-#: A future of another event loop, with its result or its error.
+#: A future that belongs to another event loop, with its result or error.
 Resolved = tuple[Future, Any, BaseException | None]
 
 
 class Tokens:
-    """The numbers by which pending requests are known in the whole process. They are given out in
-    rows of any length. 0 belongs to the library.
+    """Allocates the process-wide ids of pending requests, in consecutive ranges. Token 0 is the library's.
 
-    While the lock is held nothing is called, and no object is made that the garbage collector
-    tracks. So no handler of a signal and no finalizer that proposes can run in the middle.
+    While the lock is held, nothing is called and no GC-tracked object is allocated. A signal handler or finalizer that
+    proposes therefore cannot run inside the critical section.
     """
 
     def __init__(self) -> None:
@@ -55,40 +53,38 @@ class Tokens:
         return token
 
     def after_fork_in_child(self) -> None:
-        """Makes a new lock, because a thread that does not exist in the child may hold the old one."""
+        """Replaces the lock, which may be held by a thread that does not exist in the child."""
         self._lock = threading.Lock()
 
 
 TOKENS = Tokens()
-#: Stands for "no token" where a token is expected.
+#: A sentinel that matches no token.
 NO_TOKEN: Final = -1
 
 
 class Batch:
-    """The commands of one `propose_many`. They have tokens in a row, once they are on their way to
-    the library, and one future for all of them."""
+    """The commands of one `propose_many`. They share one future, and get consecutive tokens when submitted."""
 
     __slots__ = ("cancelled", "end", "failed", "first", "future", "left", "outcomes")
 
     def __init__(self, count: int, future: asyncio.Future[list[Any]]) -> None:
         self.first = 0
-        #: The token after the last one.
+        #: One past the last token.
         self.end = 0
         self.future = future
-        #: The method `cancelled` of the future, so that a batch can stand in the place of one.
+        #: The future's `cancelled` method, so that a batch can be used in place of a future.
         self.cancelled = future.cancelled
-        #: The outcome of each command: its result, or its exception. None if it is not known yet.
+        #: Each command's result or exception, or None while it is pending.
         self.outcomes: list[Any] = [None] * count
         self.left = count
         self.failed = False
 
     def knows(self, token: int) -> bool:
-        """Returns whether the outcome of that command is known."""
+        """Returns whether the command with this token has an outcome."""
         return self.outcomes[token - self.first] is not None
 
     def settle(self, token: int, outcomes: Sequence[Any]) -> bool:
-        """Stores the outcomes of the commands from that token on. An outcome that is known already
-        stays. Returns True if no other outcome is missing any more."""
+        """Stores outcomes starting at `token`, without overwriting any. Returns True if this completed the batch."""
         at = token - self.first
         end = at + len(outcomes)
         known = self.outcomes
@@ -104,37 +100,35 @@ class Batch:
 
 
 class Waiters:
-    """The callers that wait for answers of one bridge."""
+    """The pending requests of one bridge."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        #: The futures of the home loop, or objects that stand for several of them.
+        #: Futures on the home loop, or proxies for several of them.
         self.pending: dict[int, Any] = {}
         #: The futures of other event loops.
         self.foreign: dict[int, Future] = {}
-        #: The batches of any event loop that still wait for an outcome, by their first token.
+        #: Incomplete batches from any event loop, keyed by first token.
         self.batches: dict[int, Batch] = {}
-        #: The first tokens of the batches in order, to find the batch of any token. It is changed
-        #: together with `batches`, under the lock.
+        #: The sorted keys of `batches`, for finding the batch that contains a token. Updated together with `batches`,
+        #: under the lock.
         self._firsts: list[int] = []
         self._lock = threading.RLock()
-        #: The outcomes for futures of other event loops that `tell_others` will send.
+        #: Outcomes for futures on other event loops, buffered until `tell_others`.
         self._elsewhere: dict[asyncio.AbstractEventLoop, list[Resolved]] = {}
         self.withdrawals = Withdrawals()
 
     def __len__(self) -> int:
         return len(self.pending) + len(self.foreign) + len(self.batches)
 
-    # ---- before a request is handed down, and if it is not accepted ------------------------------------------------------------------
+    # ---- registering requests, and removing rejected ones ------------------------------------------------------------
 
     def of(self, loop: asyncio.AbstractEventLoop) -> dict[int, Any]:
-        """Returns the dictionary that has the futures of that event loop by token. It stays the
-        same as long as this object lives."""
+        """Returns the token-to-future dict for `loop`. The dict is never replaced, so callers may cache it."""
         return self.pending if loop is self._loop else self.foreign
 
     def expect(self, waiter: Batch | Sequence[Future], tokens: range, loop: asyncio.AbstractEventLoop) -> None:
-        """Notes who waits for these tokens: a batch, or futures of that event loop, one for each
-        token."""
+        """Registers the waiter for these tokens: either a batch, or one future on `loop` per token."""
         if isinstance(waiter, Batch):
             waiter.first, waiter.end = tokens.start, tokens.stop
             with self._lock:
@@ -144,8 +138,7 @@ class Waiters:
         self.of(loop).update(zip(tokens, waiter))
 
     def forget(self, tokens: range) -> None:
-        """Forgets these tokens, because they were not handed to the library and no answer will come
-        for them."""
+        """Unregisters tokens that the library did not accept, and that will therefore never complete."""
         for token in tokens:
             self.pending.pop(token, None)
             self.foreign.pop(token, None)
@@ -155,7 +148,7 @@ class Waiters:
                 self._forget_batch(first)
 
     def _forget_batch(self, first: int) -> bool:
-        """Forgets one batch. Returns False if there is none. Called with the lock held."""
+        """Removes one batch, or returns False if it does not exist. The caller must hold the lock."""
         if self.batches.pop(first, None) is None:
             return False
         at = bisect_left(self._firsts, first)
@@ -166,7 +159,7 @@ class Waiters:
     # ---- outcomes, on the home loop --------------------------------------------------------------------------------------------------
 
     def batch_of(self, token: int) -> Batch | None:
-        """Returns the batch that waits for this token, or None."""
+        """Returns the pending batch that contains this token, or None."""
         batch = self.batches.get(token)
         if batch is None:
             with self._lock:
@@ -175,10 +168,10 @@ class Waiters:
         return batch if batch is not None and token < batch.end else None
 
     def complete(self, token: int, data: Any, failure: Callable[[], BaseException] | None) -> None:
-        """Gives the outcome of a request to the one that waits for it: the data, or the error that
-        `failure` returns. Futures of other event loops get it with `tell_others`.
+        """Resolves a request with `data`, or with the error that `failure` returns.
 
-        If nobody waits, the applier has told the proposer already: `apply` raised on its command.
+        Futures on other event loops are resolved later, by `tell_others`. If there is no waiter, `apply` raised on the
+        command and the applier has already notified the proposer.
         """
         waiter = self.pending.pop(token, None)
         if waiter is not None:
@@ -198,14 +191,13 @@ class Waiters:
             self._elsewhere.setdefault(future.get_loop(), []).append(outcome)
 
     def tell_others(self) -> None:
-        """Sends the outcomes for other event loops, with one wake-up for each loop."""
+        """Sends the buffered outcomes to other event loops, waking each loop once."""
         elsewhere, self._elsewhere = self._elsewhere, {}
         for loop, resolved in elsewhere.items():
             in_loop(loop, resolved)
 
     def tell_foreign(self, token: int, result: Any) -> None:
-        """Gives a result to a future of another event loop. If the request has failed before, its
-        future is no longer here, and nothing happens."""
+        """Resolves a future on another event loop. Does nothing if the request has already failed and been removed."""
         future = self.foreign.pop(token, None)
         if future is not None:
             in_loop(future.get_loop(), [(future, result, None)])
@@ -227,9 +219,9 @@ class Waiters:
         self.settle(batch, token, (error,))
 
     def end(self, error: Callable[[], BaseException]) -> None:
-        """Ends everything that waits with an error, because no more answers will come."""
+        """Fails every pending request, because no more completions will arrive."""
         for token in list(self.foreign):
-            # Another thread may remove a request that was refused.
+            # Another thread may concurrently remove a rejected request.
             if (future := self.foreign.pop(token, None)) is not None:
                 in_loop(future.get_loop(), [(future, None, error())])
         while self.pending:
@@ -242,8 +234,9 @@ class Waiters:
 
 
 class Run:
-    """The results of commands that follow one another in one `propose_many`. They are stored in one
-    go, at the latest with the last of them."""
+    """Buffers the results of consecutive commands of one `propose_many`, and stores them together, at the latest
+    when the last one arrives.
+    """
 
     __slots__ = ("_batch", "_first", "_results", "_waiters")
 
@@ -254,12 +247,11 @@ class Run:
         self._results: list[bytes] = []
 
     def begin(self, token: int, result: bytes) -> tuple[Callable[[bytes], None], int, int]:
-        """Gives a result to the batch that waits for it, as the first one of a new run, or else to
-        a future of another event loop.
+        """Starts a new run with this result if the token belongs to a batch. Otherwise resolves a future on another
+        event loop.
 
-        Returns the function that takes the results of the following tokens, in order, the token
-        that continues the run, and the token after its last one. Nothing continues a run that is
-        complete.
+        Returns a function that appends the results of the following tokens in order, the next expected token, and the
+        token one past the end of the run. If no more results are expected, both tokens are `NO_TOKEN`.
         """
         batch = self._waiters.batch_of(token)
         if batch is None:
@@ -273,7 +265,7 @@ class Run:
         return self._results.append, token + 1, batch.end
 
     def tell(self) -> None:
-        """Stores the results of the run, and ends it."""
+        """Stores the buffered results and ends the run."""
         batch, self._batch = self._batch, None
         if batch is not None:
             self._waiters.settle(batch, self._first, self._results)

@@ -1,11 +1,11 @@
-"""Calls that come from another event loop than the home loop. The home loop is the one on which the
-node or client was started, and every answer arrives there.
+"""Handles calls made from an event loop other than the home loop.
 
-The library keeps the deadlines, and says what is known when one has passed. But if the home loop
-stands still, because nobody runs it or something on it blocks, no answer reaches the calling loop.
-So the calling loop looks after its own calls. At a deadline it asks the home loop for a sign of
-life. If none comes, the calling loop ends the call itself. If the home loop runs, the call waits
-for the library's answer.
+The home loop is the loop on which the node or client was started. All replies arrive there.
+
+The library enforces deadlines, and reports what is known about a request that timed out. But if the home loop is
+stalled, because it is not running or is blocked, no reply reaches the calling loop. The calling loop therefore monitors
+its own calls. When a deadline passes, it pings the home loop. If the ping goes unanswered, it fails the call itself.
+Otherwise the call keeps waiting for the library's reply.
 """
 
 from __future__ import annotations
@@ -19,18 +19,16 @@ from .._util.threads import tell
 
 T = TypeVar("T")
 
-#: The seconds between two checks of a calling loop's calls, and of whether the home loop still
-#: exists.
+#: The interval, in seconds, at which a calling loop checks its calls and whether the home loop is still open.
 _LOOK: Final = 0.5
-#: The least time between two checks, in seconds. Each check looks at all calls, and their deadlines
-#: may lie close together.
+#: The minimum interval between checks, in seconds. Each check scans all calls, and deadlines may be close together.
 _REST: Final = 0.02
-#: The seconds that a home loop has for its sign of life.
+#: How long the home loop has to answer a ping, in seconds.
 _PATIENCE: Final = 0.25
 
 
 def stands_still(home: asyncio.AbstractEventLoop, seconds: float, committed: bool | None) -> RaftTimeout:
-    """Returns the error for a call that ended because its home loop stands still."""
+    """Returns the error for a call that timed out because its home loop is stalled."""
     if home.is_running():
         why = "stands still: something on it blocks, as time.sleep() does; await it instead, or give it to asyncio.to_thread()"
     else:
@@ -50,29 +48,28 @@ def gone(committed: bool | None) -> Closed:
 
 
 class OtherLoop:
-    """An event loop that calls nodes of another one. Everything but `_sign` runs on the calling
-    loop."""
+    """Monitors the calls of one event loop to nodes on another. Everything but `_sign` runs on the calling loop."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, home: asyncio.AbstractEventLoop, look: Callable[[], bool]
     ) -> None:
         self.loop = loop
         self._home = home
-        #: Returns whether there are still calls to look after. Called now and then.
+        #: Polled periodically. Returns whether calls still need monitoring.
         self._goes_on = look
-        #: Whether the checks have ended. A later call needs a new object.
+        #: Whether monitoring has stopped. Later calls need a new instance.
         self.over = False
-        #: For each call: its deadline, its length in seconds, the value of `committed` if it ends
-        #: here, and its future.
+        #: For each call: its deadline, its timeout in seconds, the `committed` value to report if it times out here,
+        #: and its future.
         self._calls: list[tuple[float, float, bool | None, asyncio.Future[Any]]] = []
-        #: The time since when the home loop has owed a sign of life, or None.
+        #: When the outstanding ping was sent to the home loop, or None.
         self._asked: float | None = None
         self._looked = loop.time()
         self._next_look = self._looked + _LOOK
         self._timer = loop.call_at(self._next_look, self._look)
 
     def limit(self, call: asyncio.Future[Any], seconds: float | None, committed: bool | None = None) -> None:
-        """Ends a call of this event loop after so many seconds if the home loop stands still then."""
+        """Fails `call` after `seconds` if the home loop is stalled at that point."""
         if seconds is None:
             return
         ends = self.loop.time() + seconds
@@ -81,7 +78,7 @@ class OtherLoop:
             self._look_at(ends)
 
     async def home_runs(self) -> bool:
-        """Returns whether the home loop gives a sign of life."""
+        """Returns whether the home loop answers a ping."""
         sign: asyncio.Future[None] = self.loop.create_future()
         tell(self._home, tell, self.loop, _resolve, sign, None)
         done, _ = await asyncio.wait([sign], timeout=_PATIENCE)
@@ -109,16 +106,15 @@ class OtherLoop:
         self._look_at(min(ends, now + (_PATIENCE if overdue else _LOOK)))
 
     def _sign(self) -> None:
-        """Gives the sign of life. Called on the home loop."""
+        """Answers the ping. Called on the home loop."""
         self._asked = None
 
 
 class Errand(Generic[T]):
-    """A coroutine that runs on the home loop on behalf of a task of another event loop."""
+    """A coroutine that runs on the home loop on behalf of a task on another event loop."""
 
     def __init__(self, work: Coroutine[Any, Any, T], loop: asyncio.AbstractEventLoop) -> None:
-        #: The coroutine, until it is taken out. The thread that takes it, of either event loop, has
-        #: to begin it or close it.
+        #: Holds the coroutine until a thread of either event loop pops it. That thread must start it or close it.
         self._work = [work]
         self._task: asyncio.Task[T] | None = None
         self.answer: asyncio.Future[T] = loop.create_future()
@@ -130,15 +126,15 @@ class Errand(Generic[T]):
             return None
 
     def begin(self) -> None:
-        """Begins the coroutine, on the home loop."""
+        """Starts the coroutine. Called on the home loop."""
         work = self._taken()
         if work is not None:
             self._task = asyncio.get_running_loop().create_task(work)
             self._task.add_done_callback(self._done)
 
     def _done(self, task: asyncio.Task[T]) -> None:
-        # The coroutine was cancelled, but not by its caller. So its event loop has ended, with
-        # everything that ran there.
+        # If the task was cancelled by anything but its caller, its event loop has shut down, along with everything that
+        # ran on it.
         error = gone(None) if task.cancelled() else task.exception()
         loop = self.answer.get_loop()
         if error is not None:
@@ -147,8 +143,7 @@ class Errand(Generic[T]):
             tell(loop, _resolve, self.answer, task.result())
 
     def give_up(self, home: asyncio.AbstractEventLoop) -> None:
-        """Gives the coroutine up because nobody waits for it any more. Does nothing if it has
-        ended. May be called from any thread."""
+        """Cancels the coroutine because its caller stopped waiting. Does nothing if it has finished. Thread-safe."""
         work = self._taken()
         if work is not None:
             work.close()
@@ -160,8 +155,7 @@ class Errand(Generic[T]):
             self._task.cancel()
 
     def end(self, error: BaseException) -> None:
-        """Ends the call with this error, because the home loop is gone. May be called from any
-        thread."""
+        """Fails the call with `error`, because the home loop is gone. Thread-safe."""
         work = self._taken()
         if work is not None:
             work.close()
@@ -175,14 +169,14 @@ class OtherLoops:
         self._home = home
         self._look = look
         self._loops: dict[asyncio.AbstractEventLoop, OtherLoop] = {}
-        #: The work that they have run on the home loop.
+        #: The coroutines they have submitted to the home loop.
         self._errands: set[Errand[Any]] = set()
         self._over = False
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> OtherLoop | None:
-        """Notes that calls of that running event loop wait for the home loop from now on, and looks
-        now and then whether the home loop stands still or was closed under them. Returns None if it
-        is the home loop itself."""
+        """Starts monitoring calls from the running `loop`, by checking periodically whether the home loop is stalled
+        or closed. Returns None if `loop` is the home loop.
+        """
         if loop is self._home:
             return None
         known = self._loops.get(loop)
@@ -195,8 +189,10 @@ class OtherLoops:
         return other_loop
 
     async def run_at_home(self, work: Coroutine[Any, Any, T], seconds: float | None) -> T:
-        """Runs `work` on the home loop and returns or raises what it does. `work` has to end after
-        so many seconds and must not change anything."""
+        """Runs `work` on the home loop, and returns its result or raises its exception.
+
+        `work` must finish within `seconds` and must have no side effects.
+        """
         loop = asyncio.get_running_loop()
         errand = Errand(work, loop)
         other = self.watch(loop)
@@ -215,11 +211,11 @@ class OtherLoops:
             errand.give_up(self._home)
 
     def are_waiting(self) -> bool:
-        """Returns whether a call still waits for work that was given to the home loop."""
+        """Returns whether any call is still waiting for work submitted to the home loop."""
         return any(not errand.answer.get_loop().is_closed() for errand in list(self._errands))
 
     def end(self) -> None:
-        """Ends the work that was given to the home loop, because that will do nothing more."""
+        """Fails all work submitted to the home loop, which will never run it."""
         self._over = True
         for errand in list(self._errands):
             errand.end(gone(None))

@@ -1,4 +1,4 @@
-"""The call that starts a node. It reads the node's directory, which may take some time."""
+"""The native call that starts a node. It reads the data directory, so it may be slow."""
 
 from __future__ import annotations
 
@@ -16,15 +16,18 @@ from .._model.store import StoreMethods
 
 
 def language() -> str:
-    """Returns what members tell each other of their Python: implementation and minor version. Other ones
-    may come to other results: `sum([0.1] * 10)` is another number since Python 3.12."""
+    """Returns the Python implementation and minor version, which members report to each other.
+
+    Different interpreters may compute different results: `sum([0.1] * 10)` changed in Python 3.12.
+    """
     name, (major, minor, _) = platform.python_implementation(), platform.python_version_tuple()
     return f"{'Python' if name == 'CPython' else name} {major}.{minor}"
 
 
 class Opening:
-    """The blocking call that starts a node, made on a thread. If nobody waits for it any more, the
-    node that it has opened is freed at once."""
+    """The blocking call that starts a node, run on a worker thread. If it is abandoned, the node is freed as soon as
+    it has opened.
+    """
 
     def __init__(
         self,
@@ -51,8 +54,7 @@ class Opening:
         self._format, self._activates_format = methods.format, methods.activates_format
         self._reserved_prefix = methods.reserved_prefix
         self._answers_queries = methods.query is not None
-        #: Guards `_raw`. The thread that holds the lock may take it again, because a finalizer may
-        #: find the event loop closed and abandon everything on it.
+        #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
         self._lock = threading.RLock()
         self._abandoned = False
         self._raw: Any = None
@@ -101,8 +103,7 @@ class Opening:
         return out[0]
 
     def abandon(self) -> None:
-        """Gives up the node that the call opens: it is freed as soon as the call has returned. May
-        be called any number of times."""
+        """Abandons the node being opened, so that it is freed as soon as the call returns. Idempotent."""
         self._abandoned = True
         with self._lock:
             raw, self._raw = self._raw, None
@@ -110,7 +111,7 @@ class Opening:
             lib.raftify_node_free(raw)
 
     def wait(self, timeout: float | None) -> bool:
-        """Waits until the call has returned. Returns False if it has not in that time."""
+        """Waits for the call to return. Returns False on timeout."""
         return self._back.wait(timeout)
 
     def is_over(self) -> bool:

@@ -1,13 +1,15 @@
-"""Proposals on their way to the library. Those of one turn of the event loop are handed over in one
-call. If a caller proposes one command after the other, each goes at once.
+"""Batches proposals and submits them to the library.
 
-Each node and client has one outbox for each event loop that calls it, and a second one for commands
-that count once (`raftify_propose_in_session`), which the library sends again after a lost leader. A
-proposal that is cancelled before it is handed over is never sent; one that went at once may be
-committed. If a proposal is refused, its caller is told in a later turn of the event loop, even if
-the proposal went at once. Otherwise a caller that tries again and again would have an `await` that
-never suspends. It would keep all other tasks from running, and the node from telling that it has
-ended.
+Proposals made in the same event loop iteration are submitted in one call. If a caller proposes commands sequentially,
+each is submitted immediately.
+
+Each node and client has one outbox per calling event loop, plus a second one for at-most-once commands
+(`raftify_propose_in_session`), which the library retries after the leader is lost. A proposal that is cancelled before
+submission is never sent; one that was submitted immediately may still be committed.
+
+A rejection always reaches the caller in a later loop iteration, even if the proposal was submitted immediately.
+Otherwise the `await` in a retry loop would never suspend. It would starve all other tasks, and keep the node from
+reporting that it has stopped.
 """
 
 from __future__ import annotations
@@ -32,30 +34,27 @@ from .cross_loop import OtherLoop
 if TYPE_CHECKING:
     from .bridge import Bridge
 
-#: The largest number of bytes that are joined for one call. Above it, joining would cost more than
-#: it saves.
+#: The maximum number of bytes to concatenate for one call. Beyond this, copying costs more than it saves.
 _JOINED_BYTES: Final = 4 << 20
 _CANCELLED: Final = methodcaller("cancelled")
 
-assert ffi.sizeof("raftify_proposal") == 24  # three u64: token, data, len (`_library` has checked the layout)
+assert ffi.sizeof("raftify_proposal") == 24  # three u64: token, data, len (`library.py` has checked the layout)
 
-#: A waiting proposal: (deadline in ms, future, command). For a `propose_many`: (deadline in ms,
-#: batch, its commands).
+#: A queued proposal: (timeout in ms, future, command), or (timeout in ms, batch, commands) for `propose_many`.
 Item = tuple[int, "asyncio.Future[bytes] | Batch", "bytes | Sequence[bytes]"]
-#: Commands that are accepted or refused as a whole: those of a batch, or those of different callers
-#: with their futures.
+#: Commands that are accepted or rejected together: one batch, or the commands of several callers with their futures.
 Part = tuple["Batch | Sequence[asyncio.Future[bytes]]", "Sequence[bytes]"]
 
 
 class Way(NamedTuple):
-    """The functions of the library to which an outbox hands its proposals."""
+    """The library functions through which an outbox submits its proposals."""
 
     propose: Any
     propose_row: Any
-    #: Gives up the requests with these tokens.
+    #: Withdraws the requests with these tokens.
     withdraw: Callable[[Pointer, array[int]], None]
-    #: The largest number of bytes that are joined for one call of `propose_row`. Above it,
-    #: `raftify_propose_many` is called, which is for the proposals of nodes alone.
+    #: The maximum number of bytes to concatenate for one `propose_row` call. Larger submissions use
+    #: `raftify_propose_many`, which supports only a node's plain proposals.
     joined_bytes: int = sys.maxsize
 
 
@@ -68,21 +67,23 @@ def _withdraw_from_client(client: Pointer, tokens: array[int]) -> None:
         client.call(lib.raftify_client_withdraw, token)
 
 
-#: The proposals of a node.
+#: A node's plain proposals.
 FROM_NODE: Final = Way(lib.raftify_propose, lib.raftify_propose_row, _withdraw_from_node, _JOINED_BYTES)
-#: The commands of a node that count once.
+#: A node's at-most-once commands.
 ONCE_FROM_NODE: Final = Way(lib.raftify_propose_in_session, lib.raftify_propose_in_session_row, _withdraw_from_node)
-#: The proposals of a client.
+#: A client's plain proposals.
 FROM_CLIENT: Final = Way(lib.raftify_client_propose, lib.raftify_client_propose_row, _withdraw_from_client)
-#: The commands of a client that count once.
+#: A client's at-most-once commands.
 ONCE_FROM_CLIENT: Final = Way(
     lib.raftify_client_propose_in_session, lib.raftify_client_propose_in_session_row, _withdraw_from_client
 )
 
 
 class Outbox:
-    """Collects the proposals of one event loop and hands them to the library once in each turn. If
-    a caller proposes one command after the other, each goes at once."""
+    """Collects one event loop's proposals and submits them to the library once per iteration.
+
+    If a caller proposes commands sequentially, each is submitted immediately.
+    """
 
     __slots__ = (
         "_batches",
@@ -103,27 +104,24 @@ class Outbox:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, waiters: Waiters, node: Pointer, way: Way, measures: Measures | None
     ) -> None:
-        """`node` is the pointer to the node or client to which the proposals go. `measures` is None for a
-        client."""
+        """`node` points to the node or client that receives the proposals. `measures` is None for a client."""
         self._measures = measures
         self._timer = None if measures is None else ProposeTimer(measures.propose)
         self._way = way
         self._propose = way.propose
         self._loop = loop
-        #: The loop, if it says on which thread it runs, as those of asyncio do.
+        #: The loop, if it exposes the id of its thread, as asyncio's loops do.
         self.runs: Any = loop if hasattr(loop, "_thread_id") else _Stopped
         self._create_future: Callable[[], asyncio.Future[bytes]] = loop.create_future
         self._waiters = waiters
         #: The futures of this event loop, by token.
         self._futures = waiters.of(loop)
         self._node = node
-        #: The proposals that wait, in the order of the calls. If there are any, a flush is
-        #: scheduled.
+        #: Queued proposals, in call order. A flush is scheduled whenever this is not empty.
         self._waiting: list[Item] = []
-        #: Whether there are batches among them.
+        #: Whether `_waiting` contains any batches.
         self._batches = False
-        #: Whether the last turn had one call while nothing else was pending. Then a caller proposes
-        #: one command after the other.
+        #: Whether the last iteration had a single call and nothing else pending, which indicates a sequential caller.
         self._one_by_one = False
 
     def put(self, command: bytes, timeout_ms: int) -> asyncio.Future[bytes]:
@@ -140,8 +138,7 @@ class Outbox:
         return future
 
     def put_all(self, commands: Sequence[bytes], timeout_ms: int) -> Batch:
-        """Proposes several commands, which are accepted as a whole or not at all. If they are
-        refused, the batch's future has the error."""
+        """Proposes several commands, which are all accepted or all rejected. A rejection fails the batch's future."""
         batch = Batch(len(commands), self._loop.create_future())
         if not self._waiting:
             if self._one_by_one and not len(self._waiters):
@@ -169,14 +166,13 @@ class Outbox:
             if timeouts.count(timeouts[0]) == len(timeouts) and not any(map(_CANCELLED, futures)):
                 self._submit_part((futures, commands), timeouts[0])
                 return
-        # Proposals that were cancelled are not sent.
+        # Skip cancelled proposals.
         sent = [item for item in waiting if not item[1].cancelled()]
         for timeout_ms, run in groupby(sent, itemgetter(0)):
             self._submit_parts(_parts(run), timeout_ms)
 
     def _submit_parts(self, parts: list[Part], timeout_ms: int) -> None:
-        """Hands several parts over in one call if possible. If one part is refused, the others
-        still go."""
+        """Submits several parts, in one call if possible. If one part is rejected, the others are still submitted."""
         if len(parts) > 1:
             commands = list(chain.from_iterable(commands for _, commands in parts))
             tokens = TOKENS.take(len(commands))
@@ -188,7 +184,7 @@ class Outbox:
                 self._submit(tokens, commands, timeout_ms)
                 return
             except RaftError:
-                # The parts are accepted as a whole or not at all, so each is now tried by itself.
+                # The call is all-or-nothing, so retry each part separately.
                 self._waiters.forget(tokens)
             except BaseException as error:
                 self._waiters.forget(tokens)
@@ -214,9 +210,8 @@ class Outbox:
             if isinstance(waiter, Batch):
                 self._refused(waiter, error)
             else:
-                # The commands are those of different callers. One that is too large, or the first
-                # for which there is no more room, has refused all of them, so each is now tried by
-                # itself.
+                # These commands come from different callers. One oversized command, or the first that found no room,
+                # caused all of them to be rejected, so retry each separately.
                 for future, command in zip(waiter, commands):
                     self._submit_one(future, command, timeout_ms)
         except BaseException as error:
@@ -237,7 +232,7 @@ class Outbox:
                 raise
 
     def _refused(self, waiter: Batch | Sequence[asyncio.Future[bytes]], error: BaseException) -> None:
-        """Tells the caller in the next turn that its commands were not accepted."""
+        """Reports the rejection to the caller in the next loop iteration."""
         if self._measures is not None:
             self._measures.failed(error)
         self._loop.call_soon(_fail, waiter, error)
@@ -260,8 +255,10 @@ class Outbox:
         self._node.call(lib.raftify_propose_many, proposals, count, timeout_ms)
 
     def give_up(self, waiter: asyncio.Future[bytes] | Batch) -> None:
-        """Makes the library give up commands that it would send again, because their caller was
-        cancelled. This happens in the next turn, or before the next command is submitted."""
+        """Stops the library from retrying a cancelled caller's commands.
+
+        Takes effect in the next loop iteration, or before the next command is submitted.
+        """
         withdrawals = self._waiters.withdrawals
         withdrawals.add(self._withdraw, waiter)
         if not self._loop.is_closed():
@@ -276,12 +273,11 @@ class Outbox:
             try:
                 self._way.withdraw(self._node, tokens)
             except RaftError:
-                pass  # the node or client has ended, and sends nothing any more
+                pass  # the node or client has stopped, so nothing is retried
 
 
 class DistantOutbox(Outbox):
-    """The outbox of another event loop than the node's home loop. It looks after its deadlines by
-    itself."""
+    """The outbox of an event loop other than the node's home loop. It monitors its own deadlines."""
 
     __slots__ = ("_default", "_other")
 
@@ -290,7 +286,7 @@ class DistantOutbox(Outbox):
     ) -> None:
         super().__init__(other.loop, waiters, node, way, measures)
         self._other = other
-        #: The default deadline in seconds.
+        #: The default timeout in seconds.
         self._default = default
 
     def put(self, command: bytes, timeout_ms: int) -> asyncio.Future[bytes]:
@@ -305,28 +301,27 @@ class DistantOutbox(Outbox):
 
 
 class _Stopped:
-    """Stands for an event loop that runs on no thread."""
+    """A placeholder for an event loop that is not running on any thread."""
 
     _thread_id: Final = None
 
 
 class Outboxes(dict["asyncio.AbstractEventLoop | None", Outbox]):
-    """The outboxes of a node or client, one for each event loop that calls it. In a forked child there
-    are none."""
+    """The outboxes of a node or client, one per calling event loop. Empty in a forked child."""
 
-    # Every proposal passes `here`. Without slots it would cost a proposal 1 %.
+    # Every proposal calls `here`. Without slots, proposals would be 1% slower.
     __slots__ = ("last",)
 
     def __init__(self) -> None:
         super().__init__()
-        #: The outbox that was used last, or an object that is of no running loop.
+        #: The most recently used outbox, or a placeholder that matches no running loop.
         self.last: Any = _NoOutbox
 
     def here(self) -> Outbox | None:
-        """Returns the outbox of the running event loop, if there is one.
+        """Returns the running event loop's outbox, if it has one.
 
-        Before Python 3.12 it takes a system call to ask for the running loop, which costs a proposal up to
-        5 %. So it first looks at the outbox that was used last, and at the thread on which its loop runs.
+        Before Python 3.12, looking up the running loop takes a system call, which slows a proposal by up to 5%. To
+        avoid it, this first checks whether the most recently used outbox's loop runs on the current thread.
         """
         outbox = self.last  # other threads may replace it at any time
         if outbox.runs._thread_id != get_ident():
@@ -346,12 +341,11 @@ class _NoOutbox:
 def outbox_of(
     outboxes: Outboxes, bridge: Bridge, node: Pointer, way: Way, measures: Measures | None, default: float
 ) -> Outbox:
-    """Returns the outbox of the event loop that calls. `default` is the default deadline in
-    seconds."""
+    """Returns the calling event loop's outbox. `default` is the default timeout in seconds."""
     loop = asyncio.get_running_loop()
     outbox = outboxes.get(loop)
     if outbox is None:
-        # Other threads may do the same at the same time.
+        # Other threads may be doing this concurrently.
         for its in list(outboxes):
             if its is not None and its.is_closed():
                 outboxes.pop(its, None)
@@ -373,8 +367,7 @@ async def outcomes_of(batch: Batch, return_exceptions: bool) -> list[Any]:
 
 
 def _parts(items: Iterable[Item]) -> list[Part]:
-    """Groups the items into parts, in the same order. Single proposals that follow one another are
-    one part."""
+    """Groups the items into parts, preserving order. Consecutive single proposals form one part."""
     parts: list[Part] = []
     for one, run in groupby(items, lambda item: type(item[1]) is Batch):
         if one:

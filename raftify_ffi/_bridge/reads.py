@@ -1,9 +1,10 @@
-"""Reads on their way to the library. Those of one turn of the event loop share one request. If a
-caller makes one read after the other, each goes at once.
+"""Batches reads and submits them to the library. Used on the home loop only.
 
-A request confirms every read that was begun before it was handed over. If a read is refused, its
-caller is told in a later turn of the event loop, as in `_outbox`. This module is used on the home
-loop only.
+Reads made in the same event loop iteration share one request. If a caller reads sequentially, each read is submitted
+immediately.
+
+A request confirms every read that started before it was submitted. As in `proposals.py`, a rejection reaches the caller
+in a later loop iteration.
 """
 
 from __future__ import annotations
@@ -17,8 +18,7 @@ from .completions import TOKENS, Waiters
 
 
 class _Shared:
-    """The futures of the reads that share one request. It stands in the place of the request's
-    future."""
+    """Acts as the future of one request, and forwards its outcome to all the reads that share it."""
 
     __slots__ = ("_futures",)
 
@@ -40,8 +40,10 @@ class _Shared:
 
 
 class Readers:
-    """Collects reads and makes one request for each timeout in a turn of the event loop. If a
-    caller makes one read after the other, each goes at once."""
+    """Collects reads and submits one request per distinct timeout in each event loop iteration.
+
+    If a caller reads sequentially, each read is submitted immediately.
+    """
 
     __slots__ = ("_loop", "_node", "_one_by_one", "_waiters", "_waiting")
 
@@ -49,15 +51,13 @@ class Readers:
         self._loop = loop
         self._waiters = waiters
         self._node = node
-        #: The reads that wait, by timeout. If there are any, a flush is scheduled.
+        #: Queued reads, by timeout. A flush is scheduled whenever this is not empty.
         self._waiting: dict[int, list[asyncio.Future[None]]] = {}
-        #: Whether the last turn had one read while nothing else was pending. Then a caller makes
-        #: one read after the other.
+        #: Whether the last iteration had a single read and nothing else pending, which indicates a sequential caller.
         self._one_by_one = False
 
     def put(self, timeout_ms: int) -> asyncio.Future[None]:
-        """Returns a future that is done when everything that was acknowledged before this call is
-        applied here."""
+        """Returns a future that resolves once this node has applied everything acknowledged before this call."""
         future: asyncio.Future[None] = self._loop.create_future()
         if self._waiting:
             self._waiting.setdefault(timeout_ms, []).append(future)
@@ -72,7 +72,7 @@ class Readers:
         waiting, self._waiting = self._waiting, {}
         self._one_by_one = [len(futures) for futures in waiting.values()] == [1] and not len(self._waiters)
         for timeout_ms, futures in waiting.items():
-            # Reads that were cancelled need no answer.
+            # Skip cancelled reads.
             left = [future for future in futures if not future.done()]
             if left:
                 self._ask(left, timeout_ms)

@@ -1,6 +1,8 @@
-"""The bridges of this process, one for each event loop that has nodes or clients. A bridge is made with
-the first node or client of its loop, and ends with the last. At the exit of the program all of them
-are ended, and in a forked child they are given up."""
+"""The registry of this process's bridges, one per event loop that has nodes or clients.
+
+A bridge is created with its loop's first node or client, and shut down with the last. All bridges are shut down at
+process exit, and discarded in a forked child.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +21,7 @@ _used = False
 
 
 def bridge_of_running_loop() -> Bridge:
-    """Returns the bridge of the running event loop, and makes it if there is none. Raises
-    `RuntimeError` on a thread without a running event loop."""
+    """Returns the running event loop's bridge, creating it if needed. Raises `RuntimeError` if no loop is running."""
     global _used
     loop = asyncio.get_running_loop()
     reap_closed_loops()
@@ -32,15 +33,17 @@ def bridge_of_running_loop() -> Bridge:
 
 
 def reap_closed_loops() -> None:
-    """Closes the nodes and clients whose event loop was closed under them."""
+    """Closes the nodes and clients that were left open on a closed event loop."""
     for loop, bridge in list(_bridges.items()):
         if loop.is_closed():
             bridge.reap()
 
 
 def _at_exit() -> None:
-    """Closes all nodes and clients at once at the exit of the program. Nothing is applied any more,
-    and no thread may return from the library into an interpreter that is being finalized."""
+    """Closes all nodes and clients immediately at process exit.
+
+    No more commands are applied, and no thread may return from the library into a finalizing interpreter.
+    """
     for bridge in list(_bridges.values()):
         bridge.abandon()
     join_all(EXIT_TIMEOUT)
@@ -53,7 +56,7 @@ def _after_fork_in_child() -> None:
     TOKENS.after_fork_in_child()
     for bridge in list(_bridges.values()):
         bridge.forked()
-    # This also keeps `_at_exit` from closing anything: the nodes are the parent's.
+    # This also stops `_at_exit` from closing the nodes, which belong to the parent.
     _bridges.clear()
     forget_all()
 

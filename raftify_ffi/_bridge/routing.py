@@ -1,8 +1,7 @@
-"""The sources of records: the nodes and clients of one event loop, by the number that the library has
-given them.
+"""Routes records to the nodes and clients of one event loop, by the source number that the library assigned.
 
-The records of a node may arrive before its start call has returned its number. They are kept until
-then. Everything but `detach_all` is called on the thread of the event loop.
+A node's records may arrive before its start call has returned its number, and are buffered until then. Everything
+except `detach_all` is called on the event loop's thread.
 """
 
 from __future__ import annotations
@@ -26,26 +25,27 @@ class Source(Protocol):
         """Handles a record that is not the completion of a token."""
 
     def completed_with(self, error: RaftError) -> RaftError:
-        """Returns the error for a failed request, and may add to it what is known in this process."""
+        """Returns the error for a failed request, possibly with details known only to this process."""
 
     def close_hard(self) -> bool:
-        """Ends the node or client without an event loop, from any thread, and waits a few seconds
-        at most. Returns False if it could not be freed."""
+        """Closes the node or client without an event loop. Thread-safe, and blocks for a few seconds at most.
+        Returns False if it could not be freed.
+        """
 
     def forked(self) -> None:
-        """Called in a forked child, where nothing of the node or client can be used."""
+        """Called in a forked child, where the node or client is unusable."""
 
 
 class Sources:
-    """Gives each record to the node or client that it is about."""
+    """Delivers each record to the node or client it belongs to."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._by_number: dict[int, Source] = {}
-        #: The number of nodes that are being started. Only while there are any can records of an
-        #: unknown number belong to a node.
+        #: The number of nodes currently starting. A record from an unknown source can only belong to a node while this
+        #: is nonzero.
         self._starting = 0
-        #: The records of unknown numbers, by the number.
+        #: Records from unknown sources, by source number.
         self._unclaimed: dict[int, list[Record]] = {}
 
     def deliver(self, record: Record) -> None:
@@ -59,7 +59,7 @@ class Sources:
             elif kind == _LOG:
                 logs.hand_over(record[3])
         except Exception as error:
-            # A record that cannot be handled must not hold up the others.
+            # One failing record must not block the others.
             self._loop.call_exception_handler({"message": "raftify: a record could not be handled", "exception": error})
 
     def failure(self, source: int, status: int, data: bytes) -> RaftError:
@@ -69,19 +69,21 @@ class Sources:
         return error if owner is None else owner.completed_with(error)
 
     def starts(self) -> None:
-        """Notes that a node is being started."""
+        """Records that a node is starting."""
         self._starting += 1
 
     def attach(self, number: int, source: Source) -> None:
-        """Gives the records of that number to the source from now on. Records that came before the
-        number was known are handed over at once."""
+        """Routes the records with this number to `source`, and immediately delivers any that were buffered."""
         self._by_number[number] = source
         for record in self._unclaimed.pop(number, ()):
             source.on_record(record)
 
     def started(self) -> None:
-        """Notes that the start of a node is finished. If no other start is under way, records that
-        nobody has claimed are those of failed starts. Their log lines are still written."""
+        """Records that a start attempt has finished.
+
+        If no other start is in progress, any unclaimed records come from failed starts. Their log lines are still
+        written.
+        """
         self._starting -= 1
         if self._starting == 0:
             unclaimed, self._unclaimed = self._unclaimed, {}
