@@ -1,8 +1,7 @@
-//! The part of a log's writer that every engine needs: it stops for good at the first failure.
+//! The fail-stop wrapper around every engine's writer: the first failure stops it permanently.
 //!
-//! Invariants: after the first failed write nothing is written any more, not even the mark of a
-//! clean stop (S10, first failure is the last). Nor is anything written once another process has
-//! the directory.
+//! Invariants: nothing is written after a failed write, not even the clean-shutdown marker (S10, first failure is
+//! the last). Nothing is written once another process holds the directory lock.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use crate::log_state::LogWrite;
 /// The reason why a batch was not written.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The batch was refused before anything was written, so it may be tried again.
+    /// The batch was rejected before anything was written, so it can be retried.
     Refused(Error),
     Broken(Error),
 }
@@ -27,17 +26,17 @@ impl From<Error> for Failure {
 
 /// An engine's own writer, which makes one batch durable.
 pub(crate) trait Store: Send {
-    /// Writes all of `writes` in one transaction with one sync, or nothing of them.
+    /// Writes all of `writes` atomically, in one transaction with one sync.
     fn commit(&mut self, writes: &[LogWrite]) -> Result<(), Failure>;
 
-    /// Leaves the mark that the log was stopped in order.
+    /// Writes the clean-shutdown marker.
     fn mark_clean(&mut self) -> Result<()>;
 }
 
 pub(crate) struct FailStop<S: Store> {
     store: S,
     lock: Arc<DirectoryLock>,
-    /// The first failure. Every later write is refused with the same error.
+    /// The first failure. Every later write fails with the same error.
     poison: Option<Error>,
 }
 
@@ -72,7 +71,7 @@ impl<S: Store> LogWriter for FailStop<S> {
 
 impl<S: Store> Drop for FailStop<S> {
     fn drop(&mut self) {
-        // A log that has failed gets no mark of a clean stop, whatever is on the disk.
+        // Never mark a failed log as cleanly shut down, regardless of what is on disk.
         if self.poison.is_none() && self.lock.keep().is_ok() {
             let _ = self.store.mark_clean();
         }

@@ -1,4 +1,4 @@
-//! The layout of a node's directory on disk, and the small files beside the log.
+//! The on-disk layout of a node's directory, and the small files stored next to the log.
 //!
 //! ```text
 //! <node directory>/lock          held while the node runs (see `lock`)
@@ -10,9 +10,9 @@
 //!                  log.new/      a log that is just being made; renamed to log/ when whole
 //!                  snapshots/    see `crate::snapshots`
 //! ```
-//! Invariants: `log/` appears only when its founding records are durable inside, so a half-made log
-//! is never opened. A directory that holds other files but no `log/` belongs to another program and
-//! is left alone.
+//! Invariants: `log/` appears only once its initial records are durable, so a partially created log is never
+//! opened. A directory that has other files but no `log/` is assumed to belong to another application and is left
+//! untouched.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -34,11 +34,11 @@ const LMDB_LOCK_FILE: &str = "lock.mdb";
 const DURABLE_FILE: &str = "durable";
 const CLEAN_FILE: &str = "clean";
 
-/// The advice that ends every message about damage.
+/// The advice appended to every corruption error.
 pub(crate) const REMEDY: &str =
     "this node must not go on with it: remove it from the cluster, empty its directory and let it join again; an older copy of the directory lacks what the node has promised since, and is refused. If a majority has lost its data, keep the directory and see raftify_cli recover --help";
 
-/// The advice for a log without room. The node has stopped by then, so it cannot take a snapshot.
+/// The advice for a log that is out of space. The node has already stopped, so it cannot take a snapshot.
 pub(crate) const FREE_SPACE: &str =
     "free space on this disk or enlarge it, then start the node again; do not delete files in the node's directory";
 pub(crate) const RAISE_QUOTA: &str = "raise disk_quota, then start the node again";
@@ -47,7 +47,7 @@ pub(crate) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Error {
     Error::storage(ErrorCode::CorruptData, path, format_args!("{what}; {REMEDY}"))
 }
 
-/// Takes the advice about damage off an error, for files that are not those of a running node.
+/// Strips the corruption advice from an error. Use it for files that do not belong to a running node.
 pub(crate) fn without_remedy(mut error: Error) -> Error {
     if let Some(what) = error.message.strip_suffix(REMEDY) {
         error.message = what.trim_end_matches([';', ' ']).to_owned();
@@ -63,14 +63,14 @@ pub(crate) fn too_new(path: &Path, format: u32) -> Error {
     )
 }
 
-/// Returns the error of a failed write. Its outcome is unknown: nobody can say which part of the
-/// write has reached the disk.
+/// Builds the error for a failed write. The outcome is unknown, because any part of the write may have reached the
+/// disk.
 pub(crate) fn write_error(path: &Path, attempted: &str, source: &std::io::Error) -> Error {
     outcome_unknown(Error::io(path, attempted, source))
 }
 
-/// Marks the error of a write that was begun: its outcome is unknown, and the node has to stop
-/// (S10, first failure is the last).
+/// Marks an error as having interrupted a write: the outcome is unknown, and the node must stop (S10, first failure
+/// is the last).
 pub(crate) fn outcome_unknown(mut error: Error) -> Error {
     error.committed = Committed::Unknown;
     if error.code == ErrorCode::Storage {
@@ -79,12 +79,12 @@ pub(crate) fn outcome_unknown(mut error: Error) -> Error {
     error
 }
 
-/// Checks that a file still has its name. This is asked after a sync, before the write is
-/// acknowledged: the content of a deleted file is gone when this process ends.
+/// Checks that a file has not been unlinked. Call this after a sync and before acknowledging the write, because the
+/// content of an unlinked file is lost when the process exits.
 pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
     let open = file.metadata().map_err(|e| write_error(path, "look at the file", &e))?;
-    // Some file systems do not count the names of a file. There the path decides: it must still
-    // lead to this file.
+    // Some file systems do not report link counts, so fall back to checking that the path still refers to this
+    // file.
     if open.nlink() > 0
         || std::fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino()))
     {
@@ -94,21 +94,21 @@ pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
     Err(Error { committed: Committed::Unknown, ..Error::storage(ErrorCode::WrongDirectory, path, what) })
 }
 
-/// Returns the bytes that may still be written to the file system of `path`, and its total size.
-/// `None`: the file system does not say, like a tmpfs without a limit, whose size is 0.
+/// Returns the available and total bytes of the file system that contains `path`. Returns `None` if it does not
+/// report them; for example, an unlimited tmpfs has size 0.
 pub(crate) fn disk_space(path: &Path) -> Option<(u64, u64)> {
     let stat = rustix::fs::statvfs(path).ok().filter(|stat| stat.f_blocks > 0)?;
     let unit = if stat.f_frsize == 0 { stat.f_bsize } else { stat.f_frsize };
     Some((stat.f_bavail.saturating_mul(unit), stat.f_blocks.saturating_mul(unit)))
 }
 
-/// Returns the bytes that a log leaves free on a disk of this size. They are for the snapshot without which
-/// it cannot be compacted.
+/// Returns how many bytes the log leaves free on a disk of this size. The space is reserved for the snapshot that
+/// compaction requires.
 pub(crate) fn disk_reserve(size: u64) -> u64 {
     (size / 8).min(8 << 20)
 }
 
-/// Returns the engine that keeps the log in `log_dir`. The files there decide, never a setting.
+/// Detects the engine of the log in `log_dir` from its files. Settings are never consulted.
 pub(crate) fn engine_of(log_dir: &Path) -> Result<LogEngine> {
     match (log_dir.join(DATA_FILE).is_file(), is_segment_log(log_dir)) {
         (true, false) => Ok(LogEngine::Lmdb),
@@ -118,8 +118,8 @@ pub(crate) fn engine_of(log_dir: &Path) -> Result<LogEngine> {
     }
 }
 
-/// Notes durably that the log was stopped in order at commit `number`. Any later commit has a
-/// higher number, which makes the note void.
+/// Durably records a clean shutdown at commit `number`. Any later commit has a higher number, which invalidates the
+/// marker.
 pub(crate) fn mark_clean(log_dir: &Path, number: u64) -> Result<()> {
     let marker = NumberFile::open(NumberFile::clean(log_dir))?;
     marker.write(number)?;
@@ -132,12 +132,12 @@ pub(crate) fn mark_clean(log_dir: &Path, number: u64) -> Result<()> {
 pub(crate) enum Contents {
     /// The directory does not exist, or holds only a log that was never finished.
     Nothing,
-    /// The directory holds a whole log.
+    /// The directory holds a fully created log.
     Log,
 }
 
-/// Tells whether a directory holds a log, and changes nothing. The error `WrongDirectory` says what
-/// was found instead of a log.
+/// Reports whether a directory holds a log, without modifying it. If it holds something else, fails with a
+/// `WrongDirectory` error that describes the contents.
 pub(crate) fn classify(directory: &Path) -> Result<Contents> {
     let listing = match std::fs::read_dir(directory) {
         Ok(listing) => listing,
@@ -176,11 +176,11 @@ pub(crate) fn classify(directory: &Path) -> Result<Contents> {
     ))
 }
 
-/// Makes a directory with its parents. Each new name is durable in its parent when this returns.
-/// The name of a directory that exists already is synced by the code that opens its log.
+/// Creates a directory and any missing parents, syncing each new entry in its parent. If the directory already
+/// exists, its entry is synced later, when the log is opened.
 ///
-/// Only the owner can access the new directory. Parents get the usual permissions, because other
-/// programs may share them.
+/// Only the owner can access the new directory. Parents get the default permissions, because other applications may
+/// share them.
 pub(crate) fn make_directory(directory: &Path) -> Result<()> {
     make_directory_with(directory, private::create_dir)
 }
@@ -203,9 +203,8 @@ fn make_directory_with(directory: &Path, create: fn(&Path) -> std::io::Result<()
     }
 }
 
-/// Makes the names in a directory durable. Some file systems cannot sync a directory and say that
-/// the call is invalid (shared folders of virtual machines). There the names are as durable as they
-/// get.
+/// Syncs a directory's entries. Some file systems, such as the shared folders of virtual machines, reject this with
+/// `EINVAL`. That error is ignored, since nothing more can be done.
 pub(crate) fn sync_directory(directory: &Path) -> Result<()> {
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     match File::open(directory).and_then(|d| d.sync_all()) {
@@ -218,53 +217,53 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
     path.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Makes the name of an existing directory durable (S5, sync before believing). An earlier process
-/// may have made this directory and been killed before its name was durable; that process made no
-/// other directory after it. If the directory above may not be read, or is read-only, it belongs to
-/// somebody else, who also answers for the name.
+/// Syncs the entry of an existing directory in its parent (S5, sync before believing). An earlier process may have
+/// created this directory and been killed before syncing the entry, in which case it created no further
+/// directories. If the parent is unreadable or read-only, it belongs to another owner, who is responsible for the
+/// entry.
 fn sync_name(directory: &Path) -> Result<()> {
     let Some(above) = directory.parent() else { return Ok(()) };
     let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
     let synced = File::open(above).and_then(|directory| directory.sync_all());
     synced.or_else(|e| match e.kind() {
-        // A read-only file system refuses every sync.
+        // A read-only file system rejects every sync.
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::InvalidInput => Ok(()),
         _ => Err(Error::io(above, "sync the directory", &e)),
     })
 }
 
-/// Brings a file to what the disk really holds (S5, sync before believing). Everything written is
-/// synced. With `forget_cache`, meant for an unclean stop, the cached pages are dropped: a sync
-/// that failed before the crash leaves data in the page cache that never reached the disk.
+/// Syncs a file so that reads reflect what is actually on disk (S5, sync before believing). Set `forget_cache`
+/// after an unclean shutdown to also drop the cached pages: a sync that failed before the crash can leave data in
+/// the page cache that never reached the disk.
 pub(crate) fn settle(file: &File, path: &Path, forget_cache: bool) -> Result<()> {
     file.sync_all().map_err(|e| Error::io(path, "sync the file", &e))?;
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     if forget_cache {
-        // This is only advice to the system. Where it is ignored the check reads the cache, as it
-        // must on other systems.
+        // This is only a hint. If the kernel ignores it, the check reads from the cache, as it does on other
+        // platforms.
         let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
     }
     Ok(())
 }
 
-/// Writes LMDB's lock file in full before LMDB opens it. LMDB maps this file for writing, and a
-/// hole in it on a full disk would be a SIGBUS.
+/// Fully writes LMDB's lock file before LMDB opens it. LMDB maps the file writable, so a hole in it would cause a
+/// SIGBUS on a full disk.
 pub(crate) fn prepare_lmdb_lock(log_dir: &Path) -> Result<()> {
     /// The size that LMDB asks for with its default number of readers.
     const SIZE: usize = 8192;
     let path = log_dir.join(LMDB_LOCK_FILE);
     let write = || -> std::io::Result<()> {
         let file = private::file().write(true).create(true).truncate(false).open(&path)?;
-        // No other process has this file open, because the directory lock is held. LMDB builds the
-        // content anew as its only user.
+        // We hold the directory lock, so no other process has this file open. As its only user, LMDB reinitializes
+        // the content.
         file.write_all_at(&[0; SIZE], 0)?;
         file.set_len(SIZE as u64)
     };
     write().map_err(|e| Error::io(&path, "prepare LMDB's lock file", &e))
 }
 
-/// A file that holds one running number: `durable` or `clean`. A write is one small overwrite in
-/// place. A torn write leaves no valid number.
+/// A file that stores one commit number, such as `durable` or `clean`. Each write is a small in-place overwrite. A
+/// torn write leaves no valid number.
 #[derive(Debug)]
 pub(crate) struct NumberFile {
     file: File,
@@ -282,7 +281,7 @@ impl NumberFile {
         log_dir.join(CLEAN_FILE)
     }
 
-    /// Returns the number of the newest commit that was durable, as far as the two files know.
+    /// Returns the newest durable commit number recorded in either file.
     pub(crate) fn newest(log_dir: &Path) -> Option<u64> {
         Self::read(&Self::durable(log_dir)).max(Self::read(&Self::clean(log_dir)))
     }

@@ -1,5 +1,5 @@
-//! Fuzz targets for input from the disk ([`crate::fuzzing`] says what is promised). Those for
-//! segments are in `segment::fuzzing`.
+//! Fuzz targets for on-disk data. See [`crate::fuzzing`] for the properties that they check, and `segment::fuzzing`
+//! for the segment targets.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::fmt::Debug;
@@ -14,8 +14,8 @@ use crate::fuzzing::{bounded, PER_BYTE, ROOM};
 
 pub use super::segment::fuzzing::segment_logs;
 
-/// Decodes the value of one record. The first byte chooses its kind, and the others are the bytes
-/// that its checksum covers.
+/// Decodes the value of one record. The first input byte selects the kind of record, and the rest is the
+/// checksummed content.
 pub fn log_records(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
     match kind % 5 {
@@ -56,15 +56,15 @@ fn entry(body: &[u8]) {
     }
 }
 
-/// The files of an LMDB log as its node left them, and the state that it held.
+/// The files of a closed LMDB log, and the state that they contain.
 struct Left {
     data: Vec<u8>,
     durable: Vec<u8>,
     state: String,
 }
 
-/// Makes an LMDB log with branch pages, values on pages of their own, and a list of free pages.
-/// Most of its pages are older than its newest commit.
+/// Builds an LMDB log with branch pages, overflow pages and a free list. Most of its pages predate its newest
+/// commit.
 fn left() -> &'static Left {
     static LEFT: OnceLock<Left> = OnceLock::new();
     LEFT.get_or_init(|| {
@@ -82,8 +82,7 @@ fn left() -> &'static Left {
     })
 }
 
-/// Checks an LMDB log with some changed bytes. The input names places, and the bits that are
-/// flipped there.
+/// Checks a corrupted LMDB log. The input specifies offsets and the bits to flip at each.
 pub fn lmdb_logs(bytes: &[u8]) {
     let Left { data, durable, state } = left();
     let mut damaged = data.clone();
@@ -96,8 +95,7 @@ pub fn lmdb_logs(bytes: &[u8]) {
     std::fs::create_dir(&log_dir).unwrap();
     std::fs::write(log_dir.join(files::DATA_FILE), &damaged).unwrap();
     std::fs::write(log_dir.join("durable"), durable).unwrap();
-    // The memory may be enough for the log's content, entries as text included, and for each page
-    // once.
+    // Allow enough memory for the log's content, including entries rendered as text, plus one copy of each page.
     let most = 16 * damaged.len() + ROOM;
     let _ = bounded(most, || inspect(dir.path(), 0, 1000));
     assert!(!bounded(most, || is_raftify_py(&log_dir)));

@@ -1,9 +1,8 @@
-//! Shows a log as JSON, also while its node runs. The files are read with pread only. This module
-//! takes no lock, writes nothing, and opens no file that carries a lock (closing it would give up
-//! the lock of a node in this process).
+//! Dumps a log as JSON, even while its node is running. This module reads only with pread. It takes no lock, writes
+//! nothing, and never opens a lock file, since closing one would release the lock of a node in this process.
 //!
-//! Each engine keeps the answer consistent in its own way (`lmdb_view`, `segment::inspect`). The
-//! small records are of one moment. The entries are read in parts, so they may be a little younger.
+//! Each engine has its own way to keep the result consistent (`lmdb_view`, `segment::inspect`). The small records
+//! come from a single point in time. Entries are read in batches, so they may be slightly newer.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -21,21 +20,25 @@ use crate::core::{in_session, Context, EntryKind};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 
-/// Number of entries read as one part.
+/// The number of entries read per batch.
 const PART: u64 = 64;
-/// Bytes of data in one answer, roughly. `next_index` names the first entry that was left out.
+/// The approximate limit on data bytes in one result. `next_index` is the first entry omitted.
 const MAX_DATA: u64 = 64 << 20;
 
-/// Shows the log in `directory`: a node's directory, or a `log_dir` that holds exactly one. At most
-/// `limit` entries are shown, beginning at `from` (0: the first there is). `next_index` says where
-/// to go on, or is null.
+/// Describes the log in `directory`, which is either a node's directory or a `log_dir` that contains exactly one.
+/// Includes up to `limit` entries starting at `from`, where 0 means the first available entry.
 ///
-/// Keys: `identity {node_id, directory, cluster_id, incarnation}`,
-/// `hard_state {term, vote, commit}`, `snapshot {index, term, size, sessions, has_file}` (bytes of
-/// the state, and of the table of client sessions) or null,
-/// `membership {index, voters, learners, members {id: addr}}`, `first_index`, `last_index`,
-/// `entries` (each `{index, term, type, kind, time_us, proposer, session, size, data, context}`,
-/// bytes in hex; see [`entry_json`]), `next_index`.
+/// The result has these keys:
+///
+/// - `identity {node_id, directory, cluster_id, incarnation}`
+/// - `hard_state {term, vote, commit}`
+/// - `snapshot {index, term, size, sessions, has_file}`, or null. `size` and `sessions` are the sizes in bytes of
+///   the state and of the client session table.
+/// - `membership {index, voters, learners, members {id: addr}}`
+/// - `first_index` and `last_index`
+/// - `entries`, each `{index, term, type, kind, time_us, proposer, session, size, data, context}`, with bytes in
+///   hex. See [`entry_json`].
+/// - `next_index`: the index to continue from, or null.
 pub fn inspect(directory: &Path, from: u64, limit: u64) -> Result<Json> {
     let mut view = open_view(&find(directory)?)?;
     let Small { identity, hard_state, cluster, snapshot, first: first_index, last } = view.small()?;
@@ -79,7 +82,7 @@ pub(crate) fn open_view(log_dir: &Path) -> Result<Box<dyn View>> {
     })
 }
 
-/// Finds the log that is meant by `directory`: the log of this node, or of the only node below it.
+/// Finds the log in `directory`, or in the only node directory directly below it.
 pub(crate) fn find(directory: &Path) -> Result<PathBuf> {
     let wrong = |what: &str| Err(Error::storage(ErrorCode::WrongDirectory, directory, what));
     let holds_log = |node: &Path| {
@@ -89,8 +92,7 @@ pub(crate) fn find(directory: &Path) -> Result<PathBuf> {
             Err(e) => return Err(Error::io(&log_dir, "list the directory", &e)),
             Ok(_) => {}
         }
-        // A log whose data file is gone is damaged, not absent. The number files beside it are
-        // still there.
+        // If the number files exist but the data file is missing, the log is corrupt rather than absent.
         let held_log = || files::NumberFile::newest(&log_dir).is_some();
         Ok(log_dir.join(files::DATA_FILE).is_file() || is_segment_log(&log_dir) || held_log())
     };
@@ -135,10 +137,10 @@ fn membership_json(index: u64, cluster: &ClusterState) -> Json {
     json!({"index": index, "voters": cluster.voters, "learners": cluster.learners, "members": members})
 }
 
-/// Shows one entry as JSON. `type` is raft's name for the entry, `kind` this library's. Only a
-/// `command` holds the program's own data, so a decoder is given no other kind. `time_us` (of the
-/// leader's clock, since 1970) and `proposer` are null for entries that raft itself appended.
-/// `session {number, sequence, first_open}` is there for a command that a client sent in a session.
+/// Renders one entry as JSON. `type` is the raft-rs entry type, and `kind` is this library's. Only a `command`
+/// contains application data, so no other kind is passed to a decoder. `time_us` (Unix time on the leader's clock)
+/// and `proposer` are null for entries that raft-rs appended itself. `session {number, sequence, first_open}` is
+/// set for commands that a client sent in a session.
 fn entry_json(entry: &Entry) -> Json {
     let entry_type = EntryType::from_i32(entry.entry_type);
     let name = match entry_type {
@@ -172,8 +174,7 @@ fn entry_json(entry: &Entry) -> Json {
         "type": name,
         "kind": kind,
         "time_us": ours.map(|context| context.time_us),
-        // The start is a random number that fills 64 bits. It is shown as text, because many
-        // readers of JSON would round the number.
+        // `start` is a random 64-bit number. Render it as a string, because many JSON parsers would round it.
         "proposer": ours.map(|context| json!({
             "node_id": context.origin.node,
             "start": format!("{:016x}", context.origin.start),

@@ -1,9 +1,9 @@
-//! Reads the state of an LMDB log from its file. Every record is read once, in key order, before
-//! LMDB maps the file.
+//! Loads the state of an LMDB log from its file. Every record is read once, in key order, before LMDB maps the
+//! file.
 //!
-//! Invariants checked here: each record proves itself (CRC, format, key). The entries are exactly
-//! `floor..=last` without a gap, and their terms never fall. The commit index lies between the
-//! compacted entries and the last entry (S7, commit at start).
+//! Invariants checked here: each record has a valid CRC, format and key. The entries are exactly `floor..=last`,
+//! with no gaps, and their terms never decrease. The commit index is between the compacted entries and the last
+//! entry (S7, commit at start).
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -26,7 +26,7 @@ pub(crate) struct Loaded {
     pub bounds: Bounds,
 }
 
-/// Turns the fault of a record into an error that names the file.
+/// Converts a record's `Fault` into an error that names the file.
 pub(crate) fn record_error(path: &Path, index: Option<u64>, fault: Fault) -> Error {
     let error = match (fault, index) {
         (Fault::TooNew(format), _) => too_new(path, format.into()),
@@ -39,8 +39,8 @@ pub(crate) fn record_error(path: &Path, index: Option<u64>, fault: Fault) -> Err
     }
 }
 
-/// Checks the file at its `newest` commit and reads the log from it. With `deep`, payloads that lie
-/// on pages of their own are checked too. Payloads within the tree's pages are always checked.
+/// Validates the file at its `newest` commit and loads the log. Inline payloads are always verified. If `deep` is
+/// set, payloads on overflow pages are verified too.
 pub(crate) fn load(pages: &PageFile, newest: &Newest, deep: bool) -> Result<Loaded> {
     let mut loader = Loader {
         hard_state: newest.hard_state.clone(),
@@ -171,8 +171,8 @@ impl Loader {
     }
 }
 
-/// Whether the parts of a log fit together. Above all, the commit index must cover everything that
-/// counts as applied and not pass the last entry (S7, commit at start).
+/// Whether the parts of a log are consistent. In particular, the commit index must cover everything that counts as
+/// applied, and must not exceed the last entry (S7, commit at start).
 pub(crate) fn is_consistent(state: &LogState) -> bool {
     let snapshot = state.snapshot.as_ref().map_or(0, |s| s.index);
     let compacted = state.first_index.saturating_sub(1);

@@ -1,12 +1,11 @@
-//! The lock of a node's directory: one node of one process may use it at a time.
+//! The directory lock, which ensures that only one node, in one process, uses a directory at a time.
 //!
-//! A POSIX record lock keeps other processes out. Unlike a flock it does not live on in forked
-//! workers. It does not keep out other nodes of the same process, so the directories that this
-//! process holds (`locked_directories`) are looked up first.
+//! A POSIX record lock excludes other processes. Unlike a flock, it is not inherited by forked workers. It does not
+//! exclude other nodes in the same process, so a per-process list (`locked_directories`) is checked first.
 //!
-//! Closing *any* descriptor of the file gives up a POSIX lock. So nothing else in the crate may
-//! open the file `lock`. The program around it may do so (a backup of its `log_dir`), so the lock
-//! is taken again before each write and with each tick ([`DirectoryLock::keep`]).
+//! Closing *any* descriptor for the file releases a POSIX lock, so nothing else in this crate may open the `lock`
+//! file. The host application might, for example to back up its `log_dir`. The lock is therefore reacquired before
+//! each write and on every tick ([`DirectoryLock::keep`]).
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -23,19 +22,18 @@ use crate::sys::private;
 /// Name of the lock file in a node's directory.
 pub(crate) const LOCK_FILE: &str = "lock";
 
-/// The lock of one directory, given up when dropped.
+/// The lock on one directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DirectoryLock {
-    /// `None` only while the lock is being dropped. The note of the descriptor's number
-    /// (`Inherited`) goes before the file is closed.
+    /// `None` only during drop. The descriptor is unregistered (`Inherited`) before the file is closed.
     file: Option<(Inherited, File)>,
     key: DirectoryKey,
     path: PathBuf,
 }
 
 impl DirectoryLock {
-    /// Takes the lock of an existing directory, without waiting. The error `DirectoryInUse` names
-    /// the directory and, if known, the process.
+    /// Locks an existing directory without blocking. If it is already locked, fails with a `DirectoryInUse` error
+    /// that names the directory and, if known, the process.
     pub fn acquire(directory: &Path) -> Result<Self> {
         let meta = std::fs::metadata(directory).map_err(|e| Error::io(directory, "look at the directory", &e))?;
         let key = (meta.dev(), meta.ino());
@@ -62,8 +60,8 @@ impl DirectoryLock {
         ))
     }
 
-    /// Takes the lock again, in case it was lost. The error `DirectoryInUse` means that another
-    /// process has the lock by now, and that nothing more may be written.
+    /// Reacquires the lock in case it was lost. `DirectoryInUse` means that another process now holds it, and
+    /// nothing more may be written.
     pub fn keep(&self) -> Result<()> {
         match (&self.file, self.path.parent()) {
             (Some((_, file)), Some(directory)) => take(file, directory).map_err(|mut error| {
@@ -87,15 +85,14 @@ impl DirectoryLock {
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
         let mut turn = turn();
-        // The file is closed before another node may take the directory. Closing it later would
-        // give up *that node's* lock.
+        // Close the file before another node can lock the directory. Closing it later would release *that node's*
+        // lock.
         self.file = None;
         turn.remove(self.key);
     }
 }
 
-/// Takes the lock of this open file without waiting. Nothing changes if this process has the lock
-/// already.
+/// Locks an open file without blocking. Does nothing if this process already holds the lock.
 fn take(file: &File, directory: &Path) -> Result<()> {
     match rustix::fs::fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),

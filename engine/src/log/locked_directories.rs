@@ -1,31 +1,31 @@
-//! The list of directories that nodes of this process hold.
+//! The list of directories locked by nodes in this process.
 //!
-//! Lives here: the list, and the turn that lets one thread at a time change it. May not live here:
-//! the lock that keeps other processes out.
+//! This module contains the list and the spin lock (`Turn`) that guards it. The lock that excludes other processes
+//! is in `lock`.
 //!
-//! Invariants: the list is also right in a forked child. The child has a copy of this memory but
-//! holds none of these directories, and must not wait for a thread that it does not have. So
-//! everything is tagged with a process id: an entry counts in its own process alone, and the turn
-//! of another process is over. Hence the list is made of atomic numbers. A mutex of the standard
-//! library that was locked during the fork could never be opened again in the child.
+//! Invariants: the list stays correct in a forked child. The child inherits a copy of this memory, but holds none
+//! of the directories, and must not wait for a thread that exists only in the parent. So everything is tagged with
+//! a process id: an entry counts only in the process that added it, and a turn held by another process counts as
+//! released. This is why the list is built from atomics. A standard mutex that was locked during the fork could
+//! never be unlocked in the child.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Device and inode of a directory, which stay the same under another name.
+/// A directory's device and inode numbers, which identify it regardless of its path.
 pub(super) type DirectoryKey = (u64, u64);
 
-/// The mark of a free slot and a free turn. No process has this id.
+/// Marks a free slot or a free turn. No process has this id.
 const NOBODY: u32 = 0;
-/// The pause before a thread asks for the turn again. A turn takes a few system calls, and none of
-/// them waits for another process.
+/// How long a thread sleeps before trying to take the turn again. A turn lasts for a few system calls, none of
+/// which waits for another process.
 const PATIENCE: Duration = Duration::from_micros(50);
 
 static DIRECTORIES: LockedDirectories<4096> = LockedDirectories::new();
 
 struct Slot {
-    /// The process that holds the directory. This field is written last and cleared first, so that
-    /// a turn cut off by a fork leaves no half of an entry.
+    /// The process that holds the directory. It is written last and cleared first, so a fork in the middle of a
+    /// turn never leaves a partial entry.
     process: AtomicU32,
     device: AtomicU64,
     inode: AtomicU64,
@@ -36,13 +36,12 @@ struct LockedDirectories<const N: usize> {
     slots: [Slot; N],
 }
 
-/// Waits until no other thread of this process has the turn, and takes it.
+/// Acquires the turn, waiting while another thread in this process holds it.
 pub(super) fn turn() -> Turn<'static> {
     DIRECTORIES.wait(std::process::id())
 }
 
-/// The right to read and change the list. No other thread of the process has it until this is
-/// dropped.
+/// A guard that gives one thread exclusive access to the list until it is dropped.
 pub(super) struct Turn<'a> {
     turn: &'a AtomicU32,
     slots: &'a [Slot],
@@ -58,8 +57,8 @@ impl<const N: usize> LockedDirectories<N> {
 
     fn wait(&self, process: u32) -> Turn<'_> {
         let mut seen = NOBODY;
-        // The turn is taken if it is free, or if it is marked with another process: the one that
-        // this process was forked from.
+        // Take the turn if it is free, or if it is tagged with another process, which must be the one that we were
+        // forked from.
         while let Err(now) = self.turn.compare_exchange(seen, process, Ordering::Acquire, Ordering::Relaxed) {
             seen = now;
             if now == process {

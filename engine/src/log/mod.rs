@@ -1,14 +1,12 @@
-//! The durable log of a node: the traits [`LogWriter`] and [`LogReader`], and the engines behind
-//! them.
+//! A node's durable log: the [`LogWriter`] and [`LogReader`] traits, and the engines that implement them.
 //!
-//! Lives here: the two traits, the record codec, the LMDB log, the segment log. The simulated log
-//! lives in `engine/sim`.
-//! May not live here: any rule of Raft. A log stores what the core says, all of a [`LogWrite`] or
-//! nothing of it.
+//! This module contains the two traits, the record codec, the LMDB log and the segment log. The simulated log is in
+//! `engine/sim`. Raft logic does not belong here: a log stores what the core tells it to, applying each
+//! [`LogWrite`] atomically.
 //!
-//! Invariants: entries are contiguous. An append at index `i` first removes every entry at or above
-//! `i`, in the same transaction. A batch of writes is one transaction with one sync. After the
-//! first error nothing is written any more (S10, first failure is the last).
+//! Invariants: entries are contiguous. An append at index `i` first removes every entry at or above `i`, in the
+//! same transaction. A batch of writes is one transaction with one sync. Nothing is written after the first error
+//! (S10, first failure is the last).
 
 #[cfg(test)]
 mod crash_tests;
@@ -52,7 +50,7 @@ mod tests;
 mod traits;
 mod view;
 
-/// Reads LMDB files with pread, those of other programs too.
+/// Reads LMDB files with pread, including those written by other applications.
 pub mod lmdb_reading {
     pub use super::lmdb_file::PageFile;
     pub use super::lmdb_meta::{Root, Tree};

@@ -1,9 +1,8 @@
-//! Makes or opens the log of a node: the steps that both engines share, in the order that S5 (sync
-//! before believing) demands.
+//! Creates or opens a node's log. These are the steps common to both engines, in the order required by S5 (sync
+//! before believing).
 //!
-//! To open a log means: look at the directory, lock it, see which engine's log it holds, and let
-//! that engine sync and check it. A new log is made under another name and renamed when everything
-//! in it is durable.
+//! Opening a log inspects the directory, locks it, detects the engine, and has that engine sync and validate the
+//! log. A new log is created under a temporary name and renamed once all of it is durable.
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -21,32 +20,31 @@ use crate::core::SessionNotes;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log_state::{ClusterRecord, Identity, LogState, SnapshotMeta};
 
-/// The records with which a new log begins.
+/// The initial records of a new log.
 #[derive(Clone, Debug)]
 pub struct NewLog {
     pub identity: Identity,
     pub cluster: ClusterRecord,
     /// The hard state, whose commit index is raised to the snapshot's index.
     pub hard_state: HardState,
-    /// The founding snapshot of an initial member, right after which the log goes on. `None` for a
-    /// node that waits until it is joined to a cluster.
+    /// The bootstrap snapshot of an initial member; the log starts right after it. `None` for a node that is
+    /// waiting to join a cluster.
     pub snapshot: Option<SnapshotMeta>,
 }
 
-/// An opened log: its state and its two halves. The directory stays locked until both halves are
+/// An open log: its state, writer and reader. The directory stays locked until both the writer and the reader are
 /// dropped.
 pub struct OpenedLog {
     pub state: LogState,
     pub writer: Box<dyn LogWriter>,
     pub reader: Box<dyn LogReader>,
-    /// The lock of the directory. The node renews it ([`DirectoryLock::keep`]) also while nothing
-    /// is written.
+    /// The directory lock. The node renews it with [`DirectoryLock::keep`] even when it is not writing.
     pub lock: Weak<DirectoryLock>,
-    /// Whether this call made the log.
+    /// Whether this call created the log.
     pub created: bool,
-    /// Whether the node had been stopped in order. Otherwise it crashed, was killed, or lost power.
+    /// Whether the node last shut down gracefully, as opposed to crashing, being killed or losing power.
     pub clean: bool,
-    /// Notes on the entries of sessions up to [`LogOptions::machine_applied`]. An LMDB log makes none.
+    /// Notes on the session entries up to [`LogOptions::machine_applied`]. Always `None` for an LMDB log.
     pub session_notes: Option<SessionNotes>,
 }
 
@@ -56,18 +54,16 @@ impl std::fmt::Debug for OpenedLog {
     }
 }
 
-/// Opens the log of a node in `directory`, or makes it if there is none; only then `new` is called.
-/// Blocks while the disk works and the log is checked.
+/// Opens the log in `directory`. If there is none, calls `new` and creates one. Blocks on disk I/O and validation.
 ///
-/// Errors: `WrongDirectory` (the directory belongs to another node, or something else lies there),
-/// `DirectoryInUse`, `CorruptData`, `FormatTooNew`, `DiskFull`, `Storage`, and what `new` returns.
+/// Fails with `WrongDirectory` if the directory belongs to another node or contains something else. Other errors
+/// are `DirectoryInUse`, `CorruptData`, `FormatTooNew`, `DiskFull`, `Storage`, and any error from `new`.
 pub fn open_or_create(
     directory: &Path,
     options: &LogOptions,
     new: impl FnOnce() -> Result<NewLog>,
 ) -> Result<OpenedLog> {
-    // The directory is looked at before the lock file is made, so that another program's directory
-    // gets no lock file.
+    // Inspect the directory first, so that we never create a lock file in another application's directory.
     files::classify(directory)?;
     files::make_directory(directory)?;
     let lock = Arc::new(DirectoryLock::acquire(directory)?);
@@ -84,11 +80,11 @@ pub fn open_or_create(
     Ok(OpenedLog { state, writer, reader, lock: held, created, clean, session_notes })
 }
 
-/// Builds the log under another name and renames it when everything in it is durable.
+/// Builds the log under a temporary name, and renames it once all of it is durable.
 fn create(directory: &Path, options: &LogOptions, new: &NewLog) -> Result<()> {
     let fresh = directory.join(files::NEW_LOG_DIR);
     match std::fs::remove_dir_all(&fresh) {
-        // An earlier process did not finish this log, and nobody was ever told of it.
+        // An earlier process left this log unfinished, so it was never used.
         Ok(()) => {}
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
         Err(e) => return Err(Error::io(&fresh, "remove an unfinished log", &e)),
@@ -118,9 +114,8 @@ fn create(directory: &Path, options: &LogOptions, new: &NewLog) -> Result<()> {
 
 const FIRST_COMMIT: u64 = 1;
 
-/// Checks the log in `directory` down to every payload, and returns the state of the log.
-/// `raftify_cli import` checks in this way what it has written. The node must not run. Only the
-/// lock file is written.
+/// Verifies the log in `directory`, including every payload, and returns its state. `raftify_cli import` uses this
+/// to verify its output. The node must not be running. Only the lock file is written.
 pub fn check(directory: &Path) -> Result<LogState> {
     if files::classify(directory)? == Contents::Nothing {
         return Err(Error::storage(ErrorCode::WrongDirectory, directory, "there is no log in this directory"));

@@ -1,4 +1,4 @@
-//! The options with which a log is opened, and the log that an engine returns.
+//! The options for opening a log, and the result that an engine returns.
 
 use std::path::Path;
 
@@ -13,24 +13,23 @@ use crate::log_state::LogState;
 /// The options for opening a node's directory.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// The id of the node. The directory of any other node is refused with `WrongDirectory`.
+    /// The node's id. Opening another node's directory fails with `WrongDirectory`.
     pub node_id: NodeId,
-    /// Bytes that the log may take on disk. `None`: only the disk sets a limit. Writes that delete
-    /// or compact may go a little above the quota.
+    /// The maximum size of the log on disk in bytes, or `None` for no quota. Writes that delete or compact may
+    /// exceed it slightly.
     pub disk_quota: Option<u64>,
-    /// The engine for a log that is made now. An existing log is opened with the engine that made
-    /// it.
+    /// The engine to use for a new log. An existing log is opened with the engine that created it.
     pub engine: LogEngine,
-    /// Bytes of one segment once a log has grown: 64 KiB to 1 GiB, and never more than an eighth of
-    /// `disk_quota` (but at least 64 KiB). A log of more than 128 such segments gets larger ones.
+    /// The segment size in bytes once the log has grown, from 64 KiB to 1 GiB. It is capped at an eighth of
+    /// `disk_quota`, but never below 64 KiB. A log with more than 128 such segments gets larger ones.
     pub segment_size: u64,
-    /// The random number of this start of the node, which the directory remembers (S21, older
-    /// copies). `None`: no node is started.
+    /// The random id of this start of the node, which is recorded in the directory (S21, older copies). `None` if
+    /// no node is being started.
     pub start: Option<u64>,
-    /// Whether to open also a directory that is known to have gone back in time.
+    /// Whether to open a directory even if it is known to be an older copy.
     pub accept_older_copy: bool,
-    /// The index up to which a state machine that keeps its own state has every command. The entries
-    /// of sessions up to there are noted while the log is checked.
+    /// The applied index of a durable state machine. Session entries up to this index are collected while the log
+    /// is validated.
     pub machine_applied: Option<u64>,
 }
 
@@ -48,8 +47,7 @@ impl LogOptions {
         }
     }
 
-    /// Refuses the directory of another node, and one that is known to have gone back in time (S21,
-    /// older copies).
+    /// Rejects a directory that belongs to another node, or that is known to be an older copy (S21, older copies).
     pub(crate) fn must_own(&self, directory: &Path, found: &LogState) -> Result<()> {
         if found.identity.node_id == self.node_id {
             let went_back = &found.identity.past.went_back;
@@ -69,7 +67,7 @@ impl LogOptions {
     }
 }
 
-/// A log as its engine has opened it.
+/// An open log, as returned by its engine.
 pub(crate) struct EngineLog {
     pub state: LogState,
     pub writer: Box<dyn LogWriter>,

@@ -1,5 +1,5 @@
-//! The files in which a node's directory remembers the outcomes of its commands (S17, divergence).
-//! Older versions of this library leave the files alone that they do not know.
+//! The files in a node's directory that record command outcomes (S17, divergence). Older versions of the library
+//! ignore any of these files that they do not recognize.
 //!
 //! ```text
 //! log/diverged  index of the command at which this node diverged from the others; 0: none
@@ -24,7 +24,7 @@ fn read_index(log_dir: &Path, file: &str) -> Option<u64> {
     NumberFile::read(&log_dir.join(file)).filter(|index| *index > 0)
 }
 
-/// Writes the index of a command durably; 0 stands for no command.
+/// Durably writes the index of a command. 0 means none.
 fn write_index(log_dir: &Path, file: &str, index: u64) -> Result<()> {
     let marker = NumberFile::open(log_dir.join(file))?;
     marker.write(index)?;
@@ -32,26 +32,26 @@ fn write_index(log_dir: &Path, file: &str, index: u64) -> Result<()> {
     sync_directory(log_dir)
 }
 
-/// Returns the index of the command at which the state of this node became another than that of the
-/// other nodes, if the node has not started since.
+/// Returns the index of the command at which this node's state diverged from the other nodes, unless the node has
+/// restarted since.
 pub(crate) fn diverged_at(log_dir: &Path) -> Option<u64> {
     read_index(log_dir, DIVERGED_FILE)
 }
 
-/// Returns the index of the command at which this node diverged before an earlier start. Its new
-/// outcome may be wrong again.
+/// Returns the index of the command at which this node diverged in an earlier run. Applying it again may produce
+/// the wrong outcome again.
 pub(crate) fn suspect(log_dir: &Path) -> Option<u64> {
     read_index(log_dir, SUSPECT_FILE)
 }
 
-/// Notes durably that the node diverged at the command at `index`.
+/// Durably records that the node diverged at the command at `index`.
 pub(crate) fn mark_diverged(log_dir: &Path, index: u64) -> Result<()> {
     write_index(log_dir, DIVERGED_FILE, index)
 }
 
-/// Notes durably that the node that diverged at `index` starts from a state before that command. If
-/// the process dies between the two writes, the next start does this again. A version that does not
-/// know `suspect` finds no divergence, and starts.
+/// Durably records that a node that diverged at `index` is restarting from a state before that command. If the
+/// process dies between the two writes, the next start repeats them. A version that does not know about `suspect`
+/// sees no divergence and starts normally.
 pub(crate) fn mark_restarted(log_dir: &Path, index: u64) -> Result<()> {
     write_index(log_dir, SUSPECT_FILE, index)?;
     write_index(log_dir, DIVERGED_FILE, 0)
@@ -61,8 +61,8 @@ pub(crate) fn clear_suspect(log_dir: &Path) -> Result<()> {
     write_index(log_dir, SUSPECT_FILE, 0)
 }
 
-/// Makes the files `diverged` and `suspect` while there is room, so that they can still be written
-/// on a full disk. A node also works without these files.
+/// Creates the `diverged` and `suspect` files in advance, so that they can be written even on a full disk. Errors
+/// are ignored, because a node works without these files.
 pub(crate) fn prepare(log_dir: &Path) {
     for file in [DIVERGED_FILE, SUSPECT_FILE] {
         if !log_dir.join(file).exists() {
@@ -71,8 +71,7 @@ pub(crate) fn prepare(log_dir: &Path) {
     }
 }
 
-/// A file that holds a few bytes under a checksum and is overwritten in place. After a torn write
-/// it counts as empty.
+/// A small checksummed file that is overwritten in place. After a torn write, it reads as empty.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     path: PathBuf,
@@ -99,7 +98,7 @@ impl Page {
         read().unwrap_or_default()
     }
 
-    /// Writes `content`, or nothing at all if there is no room for it.
+    /// Writes `content`. If it does not fit, writes an empty page instead.
     pub(crate) fn write(&self, content: &[u8], durable: bool) -> Result<()> {
         let content = if content.len() <= Self::ROOM { content } else { &[] };
         let mut body = u32::try_from(content.len()).unwrap_or(0).to_le_bytes().to_vec();

@@ -1,8 +1,8 @@
-//! The state that a log will have after a batch of writes, worked out without any file.
+//! Computes, without I/O, the state that a log will have after a batch of writes.
 //!
-//! Lives here: the rules for the order and consistency of writes (contiguous entries, terms and a
-//! commit index that never fall; S7, commit at start). May not live here: transactions and bytes. A
-//! refused write means that the caller is wrong; nothing may be written after it.
+//! This module enforces the ordering and consistency rules for writes: entries are contiguous, and terms and the
+//! commit index never decrease (S7, commit at start). Transactions and encoding belong elsewhere. A rejected write
+//! indicates a bug in the caller, and nothing may be written after it.
 
 use raft::eraftpb::HardState;
 
@@ -14,7 +14,7 @@ use crate::log_state::{ClusterRecord, Identity, LogWrite, SnapshotMeta};
 /// One step of a write that changes the stored entries. The steps of a write are done in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Deletes everything, small records too.
+    /// Deletes everything, including the small records.
     Clear,
     /// Deletes the entries `from..to`.
     Delete { from: u64, to: u64 },
@@ -22,7 +22,7 @@ pub(crate) enum Step {
     Append,
 }
 
-/// The state of a log, as it is or as it will be after the writes taken so far.
+/// The state of a log, including the effect of all writes taken so far.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingState {
     pub identity: Identity,
@@ -64,7 +64,7 @@ impl PendingState {
         }
     }
 
-    /// Takes one write into this state, and returns the steps that it needs.
+    /// Applies one write to this state, and returns the steps needed to store it.
     pub(crate) fn take(&mut self, write: &LogWrite) -> Result<Vec<Step>, String> {
         let mut steps = Vec::new();
         if let Some(identity) = &write.identity {
@@ -99,8 +99,7 @@ impl PendingState {
             self.take_hard_state(hard_state)?;
         }
         if let Some(cluster) = &write.cluster {
-            // The snapshot of the same write may have brought a newer configuration already. An
-            // older one is ignored.
+            // The snapshot in this write may already have supplied a newer configuration. Ignore an older one.
             if cluster.index >= self.cluster.index {
                 self.cluster = ClusterRecord::clone(cluster);
                 self.change(Meta::Cluster);
@@ -112,10 +111,9 @@ impl PendingState {
         Ok(steps)
     }
 
-    /// Corrects the commit index after the last write of a batch. The commit index is at or above
-    /// everything that counts as applied (S7, commit at start). It is never beyond the last entry,
-    /// because raft would not open such a log again; the node learns the higher commit index anew
-    /// from the leader.
+    /// Clamps the commit index after the last write of a batch. It must cover everything that counts as applied
+    /// (S7, commit at start). It must not exceed the last entry, because raft-rs would fail to reopen such a log;
+    /// the node relearns the higher commit index from the leader.
     pub(crate) fn settle(&mut self) -> Result<(), String> {
         let compacted = self.bounds.first.saturating_sub(1);
         let applied = self.snapshot.as_ref().map_or(0, |s| s.index).max(self.cluster.index).max(compacted);
@@ -152,7 +150,7 @@ impl PendingState {
                 new.term, new.vote, old.term, old.vote
             ));
         }
-        // A commit index that was raised for S7 (commit at start) does not fall again.
+        // The commit index may have been raised for S7 (commit at start). Never lower it.
         let commit = new.commit.max(old.commit);
         self.hard_state = HardState { term: new.term, vote: new.vote, commit };
         Ok(())

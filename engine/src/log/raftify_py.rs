@@ -1,5 +1,5 @@
-//! Recognises data directories of raftify-py, so that no node begins without their data by mistake.
-//! The crate `raftify-interop` reads them.
+//! Detects raftify-py data directories, so that a node does not accidentally start without their data. The
+//! `raftify-interop` crate reads them.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use crate::error::Result;
 /// The names of the two tables that raftify-py has in its LMDB file.
 const TABLES: [&str; 2] = ["entries", "meta"];
 
-/// Whether raftify-py kept a node's log in this very directory. The answer is no for a file that
-/// cannot be read or belongs to another program.
+/// Whether this exact directory contains a raftify-py log. Returns false if the file is unreadable or belongs to
+/// another application.
 pub(crate) fn is_raftify_py(directory: &Path) -> bool {
     directory.join(DATA_FILE).is_file() && has_its_tables(directory).unwrap_or(false)
 }

@@ -1,11 +1,11 @@
-//! The encoding of the log's records: their keys, their values, and the checksums that prove them.
+//! Encodes, decodes and validates log records: their keys, values and checksums.
 //!
-//! Lives here: encoding, decoding, checking. May not live here: files, transactions, rules of Raft.
+//! File I/O, transactions and Raft logic do not belong here.
 //!
-//! Invariants: every value begins `[format u8][header length u8][2 bytes][CRC32C u32]`, in every
-//! format there will ever be. The CRC covers the key and the header (for small records: the whole
-//! value). So it is checked before the format number is believed, and a record found under another
-//! record's key is damage. An entry's payload has a CRC of its own inside that header.
+//! Invariants: in this and every future format, a value starts with
+//! `[format u8][header length u8][2 bytes][CRC32C u32]`. The CRC covers the key and the header, or the key and the
+//! entire value for small records. So it can be verified before the format number is trusted, and a record stored
+//! under the wrong key is detected as corrupt. An entry's payload has its own CRC in the header.
 
 use bytes::Bytes;
 use raft::eraftpb::HardState;
@@ -18,17 +18,17 @@ use crate::roll_call::Past;
 
 /// Highest format this version reads, and the one it writes.
 pub(crate) const FORMAT: u8 = 1;
-/// The format of a record about a cluster whose state machine has had several versions (S22,
-/// versions). It is laid out like the first one. An older release would leave the versions out, so
-/// it has to refuse the record.
+/// The record format for a cluster whose state machine has had more than one version (S22, versions). The layout is
+/// the same as in format 1. The higher number makes older releases reject the record instead of dropping the
+/// versions.
 const WITH_VERSIONS: u8 = 2;
-/// The same for a cluster whose library format is above 1 (S24, library format), or whose log still
-/// has to jump after a recovery (S23, rebuilt clusters).
+/// Like `WITH_VERSIONS`, for a cluster whose library format is above 1 (S24, library format), or whose log index
+/// still has to jump after a recovery (S23, rebuilt clusters).
 const WITH_FORMATS: u8 = 3;
 
 const PREFIX_META: u8 = 1;
 const PREFIX_ENTRY: u8 = 2;
-/// The prefix under which a [`Proof`] is sealed. No key of the database has it.
+/// The key prefix used to checksum a [`Proof`]. No key in the database uses it.
 pub(super) const PREFIX_PROOF: u8 = 3;
 const COMMON: usize = 8;
 /// Header of an entry: the common part, index, term, context length, data length, payload CRC.
@@ -37,9 +37,9 @@ pub(crate) const ENTRY_HEADER: usize = COMMON + 28;
 /// The reason why a record cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The bytes are not what was written.
+    /// The record is corrupt.
     Damaged(String),
-    /// The record is whole, but has the format number of a newer version.
+    /// The record is intact, but was written in a newer format.
     TooNew(u8),
 }
 
@@ -47,10 +47,9 @@ fn damaged<T>(what: impl Into<String>) -> Result<T, Fault> {
     Err(Fault::Damaged(what.into()))
 }
 
-/// The small records beside the entries. Their keys sort before those of all entries, so that new
-/// entries are appended at the end of the tree. The bounds and the hard state change with nearly
-/// every commit, so they have no record here: LMDB's log keeps them in a [`Proof`], a segment log
-/// in each frame.
+/// The small metadata records stored alongside the entries. Their keys sort before all entry keys, so new entries
+/// are appended at the end of the tree. The bounds and the hard state are not among them, because they change with
+/// almost every commit: the LMDB log stores them in a [`Proof`], and the segment log in each frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Meta {
@@ -67,7 +66,7 @@ impl Meta {
     }
 }
 
-/// The record that a key names.
+/// A parsed record key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Key {
     Meta(Meta),
@@ -91,11 +90,10 @@ pub(crate) fn parse_key(key: &[u8]) -> Option<Key> {
     }
 }
 
-/// The part of the log that exists, and the running number of the commit that wrote these bounds
-/// (S8, LMDB pages are checked).
+/// The index range of the log, and the sequence number of the commit that wrote it (S8, LMDB pages are checked).
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct Bounds {
-    /// Rises by one with each commit of the database.
+    /// Increases by one with each database commit.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// First index that can be read.
@@ -107,17 +105,17 @@ pub(crate) struct Bounds {
     /// Last index; `first - 1` when there is no entry.
     #[prost(uint64, tag = "4")]
     pub last: u64,
-    /// The lowest index that still lies in the tree. Entries from here up to `first - 1` are
-    /// compacted away, and are deleted in small steps.
+    /// The lowest index still stored in the tree. Entries in `floor..first` have been compacted and are deleted
+    /// incrementally.
     #[prost(uint64, tag = "5")]
     pub floor: u64,
 }
 
-/// The record beside the meta page of each commit of an LMDB log. It proves that the whole commit
-/// is there, and holds what changes with every commit: the bounds and the hard state.
+/// The record stored next to the meta page of each LMDB commit. It proves that the commit is complete, and holds
+/// the data that changes with every commit: the bounds and the hard state.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Proof {
-    /// LMDB's number of the commit.
+    /// LMDB's transaction id for the commit.
     pub txn: u64,
     /// CRC32C of the pages that the commit wrote (see `lmdb_changes`).
     pub pages: u32,
@@ -215,8 +213,8 @@ fn put_u32(bytes: &mut [u8], at: usize, number: u32) {
 fn crc_of(key: &[u8], covered: &[u8]) -> u32 {
     let (head, tail) = covered.split_at(covered.len().min(4));
     let parts = [key, head, tail.get(4..).unwrap_or_default()];
-    // Short parts are gathered first: for something as short as an entry's header, three checksum
-    // calls take three times as long as one.
+    // Concatenate short parts first. For input as short as an entry header, three checksum calls take three times
+    // as long as one.
     let mut together = [0; 48];
     let mut free = together.as_mut_slice();
     for part in parts {
@@ -237,7 +235,7 @@ fn seal(key: &[u8], body: &impl prost::Message) -> Vec<u8> {
     seal_bytes(key, &body.encode_to_vec())
 }
 
-/// Encodes a small record that has this state of the cluster.
+/// Encodes a small record that contains `cluster`, in the format that this cluster state requires.
 fn seal_cluster(key: &[u8], body: &impl prost::Message, cluster: &ClusterState) -> Vec<u8> {
     let format = match cluster.machine_versions() {
         _ if cluster.format().number > 1 || cluster.resume_index != 0 => WITH_FORMATS,
@@ -371,7 +369,7 @@ pub(crate) fn decode_snapshot(value: &[u8]) -> Result<SnapshotMeta, Fault> {
     })
 }
 
-/// The header of an entry, read after its own CRC was found right.
+/// An entry header whose CRC has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryHeader {
     pub index: u64,
@@ -383,14 +381,14 @@ pub(crate) struct EntryHeader {
 }
 
 impl EntryHeader {
-    /// Bytes of the whole value.
+    /// The size of the entire value in bytes.
     pub(crate) fn value_len(&self) -> u64 {
         (ENTRY_HEADER as u64).saturating_add(self.context_len.into()).saturating_add(self.data_len.into())
     }
 }
 
-/// Appends the header of an entry, without its checksums, and its context. Fails for an entry that
-/// the format cannot hold, and then leaves `out` as it was.
+/// Appends an entry's header, without checksums, and its context. If the entry exceeds the format's limits, fails
+/// and leaves `out` unchanged.
 fn open_entry(entry: &Entry, out: &mut Vec<u8>) -> Result<(), Fault> {
     let (Ok(context_len), Ok(data_len), Ok(entry_type)) =
         (u32::try_from(entry.context.len()), u32::try_from(entry.data.len()), u8::try_from(entry.entry_type))
@@ -407,8 +405,8 @@ fn open_entry(entry: &Entry, out: &mut Vec<u8>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Puts the checksums into the header of an entry. `value` holds the header, the context, and as
-/// much of the data as lies there. `rest` holds the remaining data.
+/// Fills in the checksums in an entry's header. `value` contains the header, the context and any inline data.
+/// `rest` is the remaining data.
 pub(super) fn prove_entry(index: u64, value: &mut [u8], rest: &[u8]) {
     if let Some((header, payload)) = value.split_at_mut_checked(ENTRY_HEADER) {
         put_u32(header, 32, checksum::crc32c_append(checksum::crc32c(payload), rest));
@@ -416,8 +414,8 @@ pub(super) fn prove_entry(index: u64, value: &mut [u8], rest: &[u8]) {
     }
 }
 
-/// Appends the value of one entry to `out`. Fails for an entry that the format cannot hold, and
-/// then leaves `out` as it was.
+/// Appends an entry's encoded value to `out`. If the entry exceeds the format's limits, fails and leaves `out`
+/// unchanged.
 pub(crate) fn append_entry(entry: &Entry, out: &mut Vec<u8>) -> Result<(), Fault> {
     let start = out.len();
     open_entry(entry, out)?;
@@ -426,8 +424,8 @@ pub(crate) fn append_entry(entry: &Entry, out: &mut Vec<u8>) -> Result<(), Fault
     Ok(())
 }
 
-/// Appends the value of one entry without its data, which the caller puts right behind it. The
-/// checksums cover the data. Fails as [`append_entry`] does.
+/// Appends an entry's encoded value without its data, which the caller must append next. The checksums do cover the
+/// data. Fails like [`append_entry`].
 pub(crate) fn append_entry_head(entry: &Entry, out: &mut Vec<u8>) -> Result<(), Fault> {
     let start = out.len();
     open_entry(entry, out)?;
@@ -441,19 +439,18 @@ pub(crate) fn encode_entry(entry: &Entry, out: &mut Vec<u8>) -> Result<(), Fault
     append_entry(entry, out)
 }
 
-/// Whether this value has the shape of an entry, not of a small record. Nothing in it has been
-/// checked.
+/// Whether this value looks like an entry rather than a small record. Does not validate it.
 pub(crate) fn may_be_entry(value: &[u8]) -> bool {
     value.get(1).is_some_and(|length| usize::from(*length) == ENTRY_HEADER)
 }
 
-/// Returns the index that the value of an entry states. Nothing in the value has been checked.
+/// Returns the index stored in an entry's value, without validating it.
 pub(crate) fn stored_index(value: &[u8]) -> Option<u64> {
     u64_at(value, 8)
 }
 
-/// Checks and reads the header of the entry stored under `index`. `value` may be cut off anywhere
-/// behind the header.
+/// Validates and decodes the header of the entry stored under `index`. `value` may be truncated anywhere after the
+/// header.
 pub(crate) fn decode_entry_header(index: u64, value: &[u8]) -> Result<EntryHeader, Fault> {
     let length = value.get(1).copied().map_or(0, usize::from);
     let Some(header) = value.get(..length).filter(|h| h.len() >= COMMON) else {
@@ -496,13 +493,13 @@ pub(crate) fn check_payload<'v>(header: &EntryHeader, value: &'v [u8]) -> Result
     payload.split_at_checked(header.context_len as usize).ok_or_else(|| Fault::Damaged("an entry is cut off".into()))
 }
 
-/// Returns context and data of an entry, given its whole value. The value has been checked.
+/// Returns the context and data of an entry. `value` must be complete and already validated.
 pub(crate) fn payload<'v>(header: &EntryHeader, value: &'v [u8]) -> (&'v [u8], &'v [u8]) {
     let payload = value.get(ENTRY_HEADER..).unwrap_or_default();
     payload.split_at_checked(header.context_len as usize).unwrap_or_default()
 }
 
-/// Checks everything about the entry stored under `index`, and appends it to `out`.
+/// Fully validates the entry stored under `index`, and appends it to `out`.
 pub(crate) fn gather_entry(index: u64, value: &[u8], out: &mut Entries) -> Result<(), Fault> {
     let header = decode_entry_header(index, value)?;
     let (context, data) = check_payload(&header, value)?;

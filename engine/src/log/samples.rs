@@ -1,4 +1,4 @@
-//! The samples from which tests make logs.
+//! Sample data for building logs in tests.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -42,7 +42,7 @@ pub(super) fn meta(index: u64, term: u64) -> SnapshotMeta {
     }
 }
 
-/// Returns the beginning of an initial member's log: a founding snapshot at index 1.
+/// Returns the initial records of an initial member's log, with a bootstrap snapshot at index 1.
 pub(super) fn founding(node_id: u64) -> NewLog {
     NewLog {
         identity: identity(node_id),

@@ -1,5 +1,4 @@
-//! The trait through which `inspect` reads a log while its node may be writing, the same for every
-//! engine.
+//! The engine-independent trait that `inspect` uses to read a log while its node may be writing.
 
 use raft::eraftpb::HardState;
 
@@ -17,10 +16,10 @@ pub(crate) struct Small {
     pub last: u64,
 }
 
-/// A log that is read while its writer may be at work.
+/// A read-only view of a log that may be written concurrently.
 pub(crate) trait View {
     fn small(&mut self) -> Result<Small>;
 
-    /// Returns the entries `low..high`; none if they have been compacted meanwhile.
+    /// Returns the entries `low..high`, or none if they have since been compacted.
     fn entries(&mut self, low: u64, high: u64) -> Result<Vec<Entry>>;
 }

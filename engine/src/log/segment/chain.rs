@@ -1,12 +1,12 @@
-//! Finds the segments that make up the log, and their order, from the newest one backwards.
+//! Finds and orders the live segments of the log by following their links back from the newest one.
 //!
 //! ```text
 //!   free      live: oldest ... newest            free: written again elsewhere at open
 //!   [ 3 ]     [ 5 ] <- [ 6 ] <- [ 8 ]            [ 7 ]
 //!                 previous   previous
 //! ```
-//! Generations rise. A segment names the one before it, and each frame names the oldest segment
-//! that is needed. Names, sizes and times of files say nothing.
+//! Generations increase along the chain. Each segment records its predecessor, and each frame records the oldest
+//! segment that is still needed. File names, sizes and timestamps carry no meaning.
 
 use crate::error::Result;
 use crate::log::files::corrupt;
@@ -23,12 +23,12 @@ pub(crate) struct Link {
     pub first: FrameHeader,
 }
 
-/// The end of the whole frames in a segment.
+/// The end of the intact frames in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct End {
     pub last: FrameHeader,
     pub crc: u32,
-    /// The place behind the last whole frame.
+    /// The offset just past the last intact frame.
     pub offset: u64,
     /// The reason why no frame follows.
     pub why: String,
@@ -42,8 +42,8 @@ pub(crate) struct Chain {
     pub free: Vec<SegmentFile>,
 }
 
-/// Goes through the frames of one segment, as long as each continues the one before, and shows all
-/// of them to `visit`. The inner error says why there is no frame at all.
+/// Calls `visit` for each frame of a segment, stopping at the first one that does not follow from its predecessor.
+/// If the segment has no valid frame at all, the inner error says why.
 pub(crate) fn frames(
     file: &SegmentFile,
     mut visit: impl FnMut(&super::frame::Frame<'_>, u64) -> Result<()>,
@@ -84,7 +84,7 @@ pub(crate) fn frames(
     }
 }
 
-/// Returns the header of a segment's first frame, if that frame is whole.
+/// Returns the header of a segment's first frame, if that frame is intact.
 fn head(file: &SegmentFile) -> Result<Option<FrameHeader>> {
     let mut walk = Walk::new(file);
     Ok(walk.frame(0)?.ok().map(|frame| frame.header).filter(|header| header.first_of_segment))
@@ -127,8 +127,8 @@ impl Chain {
     }
 }
 
-/// Takes out the segment of the highest generation among those that are wanted and begin with a
-/// whole frame.
+/// Removes and returns the segment with the highest generation that matches `wanted` and starts with an intact
+/// frame.
 fn take(free: &mut Vec<(Option<Claim>, SegmentFile)>, wanted: impl Fn(&Claim) -> bool) -> Result<Option<Link>> {
     for n in (0..free.len()).rev() {
         let Some((Some(claim), file)) = free.get(n) else { continue };

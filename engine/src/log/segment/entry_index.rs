@@ -1,17 +1,16 @@
-//! The places of all entries on the disk. They take eight bytes of memory for each entry, and
-//! writer and reader share them.
+//! The in-memory index of entry locations on disk, shared by the writer and the reader. It takes eight bytes per
+//! entry.
 //!
-//! Invariants: the places belong to consecutive indexes, and the generations of their segments
-//! never fall. A segment that a reader has been handed stays the same file with the same content
-//! until the reader lets go of it (see `pool`). The lock is held only for work in memory, never for
-//! the disk.
+//! Invariants: the locations belong to consecutive log indexes, and their segment generations never decrease. A
+//! segment that was handed to a reader remains the same file, with the same content, until the reader releases it
+//! (see `pool`). The lock is never held during disk I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::segment_file::SegmentFile;
 
-/// The place where the value of one entry begins.
+/// The position on disk of an entry's encoded value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryLocation {
     /// Generation of the segment.
@@ -19,7 +18,7 @@ pub(crate) struct EntryLocation {
     pub offset: u32,
 }
 
-/// The places of the entries from index `first` on.
+/// The locations of consecutive entries, starting at index `first`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryLocations {
     first: u64,
@@ -49,8 +48,8 @@ impl EntryLocations {
         self.locations.range(skip..).copied()
     }
 
-    /// Makes `index` the index of the next entry. All places at or above it are removed. If it
-    /// would leave a gap, all places are removed.
+    /// Makes `index` the next index, removing all locations at or above it. If that would leave a gap, removes all
+    /// locations.
     pub(crate) fn cut(&mut self, index: u64) {
         if index > self.next() || index < self.first {
             self.locations.clear();
@@ -64,7 +63,7 @@ impl EntryLocations {
         self.locations.push_back(location);
     }
 
-    /// Removes the places of the entries below `first`.
+    /// Removes the locations of the entries below `first`.
     pub(crate) fn drop_below(&mut self, first: u64) {
         let gone = usize::try_from(first.saturating_sub(self.first)).unwrap_or(usize::MAX).min(self.locations.len());
         self.locations.drain(..gone);
@@ -74,18 +73,16 @@ impl EntryLocations {
         }
     }
 
-    /// Returns the first index that lies in `segment` or a later one; the next index if there is
-    /// none.
+    /// Returns the first index stored in `segment` or a later segment, or the next index if there is none.
     pub(crate) fn begin_of(&self, segment: u32) -> u64 {
         self.first.saturating_add(self.locations.partition_point(|location| location.segment < segment) as u64)
     }
 }
 
-/// The places that a reader is handed at once.
+/// A batch of locations handed to a reader.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
-    /// A number that rises whenever entries are replaced. Parts with different numbers do not
-    /// belong together.
+    /// A counter that increases whenever entries are replaced. Parts with different counts must not be combined.
     pub cuts: u64,
     /// Index of the next entry that will be written.
     pub next: u64,
@@ -108,8 +105,7 @@ impl EntryIndex {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // The index is whole even after a panic, because each change is a few steps that cannot
-        // panic.
+        // Poisoning is safe to ignore: every update consists of a few steps that cannot panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -117,8 +113,7 @@ impl EntryIndex {
         self.lock().locations.get(index)
     }
 
-    /// Returns the places of `low..high`, at most `limit` of them; none if the log does not hold
-    /// `low`.
+    /// Returns up to `limit` locations for `low..high`, or none if the log does not contain `low`.
     pub(crate) fn part(&self, low: u64, high: u64, limit: usize) -> Part {
         let inner = self.lock();
         let wanted = usize::try_from(high.saturating_sub(low)).unwrap_or(usize::MAX).min(limit);
@@ -133,8 +128,7 @@ impl EntryIndex {
         part
     }
 
-    /// Takes over the entries of a durable frame, and the bounds after it. Returns the segments
-    /// that are free now.
+    /// Updates the index with the entries and bounds of a durable frame. Returns the segments that became free.
     pub(crate) fn apply(&self, change: &Change<'_>) -> Vec<Arc<SegmentFile>> {
         let mut inner = self.lock();
         inner.segments.entry(change.generation).or_insert_with(|| change.file.clone());
@@ -162,7 +156,7 @@ impl EntryIndex {
 pub(crate) struct Change<'b> {
     pub generation: u32,
     pub file: &'b Arc<SegmentFile>,
-    /// The place in its segment where the frame begins.
+    /// The offset of the frame in its segment.
     pub offset: u32,
     pub entries: &'b [(u64, u32)],
     pub first: u64,

@@ -1,5 +1,5 @@
-//! Decodes and checks frames. A frame is one batch of writes with the checksum that proves it.
-//! Frames are made in `frame_builder`.
+//! Decodes and validates frames. A frame is one batch of writes, covered by one checksum. See `frame_builder` for
+//! encoding.
 //!
 //! ```text
 //!  0 magic u32        4 generation u32   8 CRC32C u32     12 length of the body u32
@@ -11,10 +11,10 @@
 //! 96 body: records, each [kind u8, 0 0 0, length u32, bytes]; filled up with zeros to a multiple of 8
 //! ```
 //!
-//! Invariants: the CRC covers all of header and body but itself. It stands at this place in every
-//! format there will ever be, so it is checked before the format number is believed. The CRC of the
-//! frame before links all frames to a chain (S9, segment frames). Every frame holds the whole hard
-//! state, and the bounds of the log after this frame.
+//! Invariants: the CRC covers the header and the body, except for the CRC field itself. Its offset is fixed for all
+//! future formats, so it is verified before the format number is trusted. Each frame includes the CRC of its
+//! predecessor, which links the frames into a chain (S9, segment frames). Every frame stores the full hard state
+//! and the resulting bounds of the log.
 
 use crate::checksum;
 use crate::log::record::{u32_at, u64_at, Fault, Meta};
@@ -24,9 +24,9 @@ pub(crate) const FORMAT: u8 = 1;
 /// The first bytes of every frame. Frames begin at multiples of `ALIGN`.
 pub(crate) const MAGIC: u32 = 0x4D47_5352;
 pub(crate) const ALIGN: usize = 8;
-/// Bytes before the body.
+/// The size of the frame header in bytes.
 pub(crate) const HEADER: usize = 96;
-/// Bytes before the content of a record of the body.
+/// The size in bytes of the header of each record in the body.
 pub(super) const RECORD_HEADER: usize = 8;
 
 pub(super) const CRC_AT: usize = 8;
@@ -38,39 +38,37 @@ pub(super) const KIND_ENTRIES: u8 = 18;
 /// The header of a frame: everything but its records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
-    /// Generation of the segment. It rises with each segment that is begun, and is never used
-    /// twice.
+    /// The generation of the segment. It increases with each new segment and is never reused.
     pub generation: u32,
-    /// Whether the frame stands at the beginning of its segment. Then its records include all small
-    /// records there are.
+    /// Whether this is the first frame of its segment. If so, it includes all of the log's small records.
     pub first_of_segment: bool,
-    /// Rises by one with each frame.
+    /// The sequence number, which increases by one with each frame.
     pub number: u64,
-    /// Low half of the directory's random number. A frame with another number belongs to another
-    /// directory, and does not count here.
+    /// The low half of the directory's random id. A frame with a different id belongs to another directory and is
+    /// ignored.
     pub directory: u64,
-    /// CRC of the frame before this one, which may stand in another segment.
+    /// The CRC of the previous frame, which may be in another segment.
     pub before: u32,
     pub term: u64,
     pub vote: u64,
     pub commit: u64,
-    /// First index that can be read, the term before it, and the last index; after this frame.
+    /// The bounds after this frame: the first readable index, the term before it, and the last index.
     pub first: u64,
     pub prev_term: u64,
     pub last: u64,
     /// The oldest segment that the log needs after this frame.
     pub oldest: u32,
-    /// The segment before this one; 0: none.
+    /// The generation of the previous segment, or 0 if there is none.
     pub previous: u32,
 }
 
-/// The numbers at the beginning of a frame, before any of them has been checked.
+/// The leading fields of a frame header, not yet validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub generation: u32,
     pub number: u64,
     pub directory: u64,
-    /// Bytes of the whole frame.
+    /// The total size of the frame in bytes.
     pub len: u64,
 }
 
@@ -89,7 +87,7 @@ impl Claim {
     }
 }
 
-/// A frame whose checksum is right. Its place in the chain has not been checked.
+/// A frame with a valid checksum. Its position in the chain has not been verified.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame<'b> {
     pub header: FrameHeader,
@@ -102,7 +100,7 @@ pub(super) fn crc_of(frame: &[u8]) -> u32 {
     checksum::crc32c_append(checksum::crc32c(head), tail.get(4..).unwrap_or_default())
 }
 
-/// Checks the bytes of one whole frame.
+/// Validates and decodes one complete frame.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Frame<'_>, Fault> {
     let damaged = |what: &str| Err(Fault::Damaged(what.into()));
     let (Some(claim), Some((head, body))) = (Claim::of(bytes), bytes.split_at_checked(HEADER)) else {
@@ -144,21 +142,20 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Frame<'_>, Fault> {
 /// One record of a frame's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Record<'b> {
-    /// A small record, sealed as `crate::log::record` does it.
+    /// A small record, encoded and checksummed by `crate::log::record`.
     Small(Meta, &'b [u8]),
     /// Removes all entries. The next entry has this index.
     Clear(u64),
     /// Removes the entries from this index on.
     Cut(u64),
-    /// Adds entries, which lie one behind the other. The number is the place in the body where they
-    /// begin.
+    /// Appends consecutively stored entries. The number is the offset of the first one in the body.
     Entries(&'b [u8], usize),
 }
 
-/// Goes through the records of a body that has been checked. Ends after the first fault.
+/// Iterates over the records of a validated frame body. Stops after the first error.
 pub(crate) struct Records<'b> {
     rest: &'b [u8],
-    /// Bytes of the body before `rest`.
+    /// The offset of `rest` in the body.
     at: usize,
 }
 
@@ -198,7 +195,7 @@ impl<'b> Iterator for Records<'b> {
     }
 }
 
-/// Returns the number of zeros behind a record's content.
+/// Returns the number of padding bytes after a record's content.
 pub(super) fn padding(len: usize) -> usize {
     len.wrapping_neg() % ALIGN
 }

@@ -1,5 +1,4 @@
-//! Makes frames. The records are put one behind the other, and then the header in front of them is
-//! sealed by its CRC.
+//! Encodes frames. The records are appended first; the header and its CRC are filled in last.
 
 use crate::checksum;
 use crate::log::record::{Fault, Meta};
@@ -11,16 +10,16 @@ use super::frame::{
 };
 use super::pieces::Pieces;
 
-/// Builds one frame after the other in the same memory.
+/// Builds frames one at a time, reusing its buffers.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBuilder {
     bytes: Pieces,
-    /// Index and place within the frame of each entry, in the order in which they were put in.
+    /// The log index and frame offset of each entry, in insertion order.
     entries: Vec<(u64, u32)>,
 }
 
 impl FrameBuilder {
-    /// Memory kept from one frame to the next.
+    /// The most buffer capacity, in bytes, that is retained between frames.
     const KEPT: usize = 4 << 20;
 
     pub(crate) fn begin(&mut self) {
@@ -28,7 +27,7 @@ impl FrameBuilder {
         self.bytes.own().resize(HEADER, 0);
     }
 
-    /// Empties the builder, so that the data in its last frame are no longer kept alive.
+    /// Clears the builder, releasing its references to the data of the last frame.
     pub(crate) fn forget(&mut self) {
         self.entries.clear();
         self.entries.shrink_to(Self::KEPT / 16);
@@ -75,8 +74,8 @@ impl FrameBuilder {
         self.close(record).map_or_else(Self::too_large, Ok)
     }
 
-    /// Adds one record of entries. `append` puts the value of each entry behind the bytes that it
-    /// is given. `too_large` makes the error for entries that the format cannot hold.
+    /// Adds a record of entries. `append` appends each entry's value to the buffer that it receives. `too_large`
+    /// builds the error for entries that exceed the format's limits.
     pub(crate) fn entries<E>(
         &mut self,
         indexes: impl IntoIterator<Item = u64>,
@@ -97,8 +96,7 @@ impl FrameBuilder {
         self.bytes.len() as u64
     }
 
-    /// Finishes the frame for the place `at` in its file. Returns the frame with its CRC and its
-    /// entries.
+    /// Finishes the frame for writing at file offset `at`. Returns the frame with its CRC and entry offsets.
     pub(crate) fn seal(&mut self, header: &FrameHeader, at: u64) -> Result<Sealed<'_>, Fault> {
         let Ok(body) = u32::try_from(self.bytes.len().saturating_sub(HEADER)) else { return Self::too_large() };
         let mut head = Vec::with_capacity(HEADER);
@@ -139,16 +137,15 @@ impl FrameBuilder {
 /// A record that is being written.
 #[derive(Clone, Copy)]
 struct Record {
-    /// The place of its header among the frame's own bytes.
+    /// The offset of the record's header in the copied bytes (`Pieces::own`).
     header: usize,
-    /// The place in the frame where the record begins.
+    /// The offset of the record in the frame.
     start: usize,
 }
 
-/// Returns the number of zeros that belong behind a frame of `len` bytes at `at`. A frame that is
-/// the first to reach a page is filled up to the end of that page, so that no part of the page has
-/// to be read from the disk before it is written. A frame within the page of the frame before needs
-/// no zeros.
+/// Returns the number of zeros to write after a frame of `len` bytes at offset `at`. The first frame to reach a
+/// page is padded to the end of that page, so the kernel does not have to read the page from disk before writing
+/// it. A frame that ends in the same page as its predecessor needs no padding.
 fn rest_of_page(at: u64, len: usize) -> usize {
     let into = usize::try_from(at % PAGE as u64).unwrap_or_default();
     let end = into.saturating_add(len);
@@ -161,12 +158,12 @@ fn rest_of_page(at: u64, len: usize) -> usize {
 /// A frame ready to be written.
 #[derive(Clone, Debug)]
 pub(crate) struct Sealed<'b> {
-    /// Bytes of the frame.
+    /// The size of the frame in bytes.
     pub len: u64,
-    /// The frame and the zeros behind it.
+    /// The frame, followed by its zero padding.
     pub parts: Vec<&'b [u8]>,
     pub crc: u32,
-    /// Index and place within the frame of each entry.
+    /// The log index and frame offset of each entry.
     pub entries: &'b [(u64, u32)],
 }
 

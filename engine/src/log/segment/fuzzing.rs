@@ -1,4 +1,4 @@
-//! The fuzz target for segments ([`crate::fuzzing`] says what is promised).
+//! The fuzz target for segments. See [`crate::fuzzing`] for the properties that it checks.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use arbitrary::{Result, Unstructured};
@@ -12,18 +12,16 @@ use crate::log::open::check;
 use crate::log::record::{self, Meta};
 use crate::log::{files, inspect, samples};
 
-/// The most bytes of the segment. A log reads it in parts of 1 MiB.
+/// The maximum segment size in bytes. The log reads segments in 1 MiB blocks.
 const MOST: usize = 256 << 10;
-/// Bytes of memory that reading any log takes, whatever it holds. Most of it is the part that is
-/// being read.
+/// The fixed memory cost in bytes of reading any log. Most of it is the read buffer.
 const LOOK: usize = 4 << 20;
 
-/// Checks a log of one segment. Its frames are whole, and each continues the one before, except
-/// where the input says otherwise.
+/// Checks a single-segment log. Its frames are intact and correctly chained, unless the input dictates otherwise.
 pub fn segment_logs(bytes: &[u8]) {
     let _ = (frame::decode(bytes), Claim::of(bytes), records(bytes).count());
     let mut segment = Vec::new();
-    // When the input ends, the frames made so far are the log.
+    // If the input runs out, use the frames generated so far.
     let _ = frames(&mut Unstructured::new(bytes), &mut segment);
     segment.resize(segment.len().next_multiple_of(4096) + 4096, 0);
 
@@ -34,7 +32,7 @@ pub fn segment_logs(bytes: &[u8]) {
     let most = PER_BYTE * segment.len() + LOOK;
     let _ = bounded(most, || inspect(dir.path(), 0, 1000));
     let Ok(found) = bounded(most, || check(dir.path())) else { return };
-    // A node must be able to start with a log that was found whole, and to write to it.
+    // A log that passes the check must be possible to open and write to.
     let mut log = samples::open(LogEngine::Segment, dir.path()).unwrap();
     assert_eq!(format!("{:?}", log.state), format!("{found:?}"));
     let entries = log.reader.entries(found.first_index, u64::MAX, u64::MAX).unwrap();
@@ -47,7 +45,7 @@ pub fn segment_logs(bytes: &[u8]) {
     }
 }
 
-/// Returns a number near this one, or now and then any number.
+/// Returns a number close to `number`, or occasionally an arbitrary one.
 fn near(input: &mut Unstructured<'_>, number: u64) -> Result<u64> {
     match input.int_in_range(0..=15u8)? {
         15 => input.arbitrary(),
@@ -97,7 +95,7 @@ fn frames(input: &mut Unstructured<'_>, segment: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// Adds one record, and changes the frame's header as that record demands.
+/// Adds one record and updates the frame header to match.
 fn put_record(input: &mut Unstructured<'_>, frame: &mut FrameBuilder, header: &mut FrameHeader) -> Result<()> {
     match input.int_in_range(0..=7u8)? {
         0 => {

@@ -1,10 +1,9 @@
-//! Reads a segment log while its writer may be at work. Takes no lock and writes nothing.
+//! Reads a segment log that may be written concurrently. Takes no lock and writes nothing.
 //!
-//! The answers are consistent, because the whole chain is walked, and every frame proves itself and
-//! its place in the chain. A segment that was recycled meanwhile breaks the chain, and then
-//! everything is read again. An entry is believed only while its segment still begins with the same
-//! frame. The chain must reach the commit that was durable before the walk began (S9, segment
-//! frames).
+//! Results are consistent because the entire chain is walked, and each frame's checksum and link are verified. If a
+//! segment is recycled during the walk, the chain breaks and the walk restarts. An entry is trusted only if its
+//! segment still starts with the same frame. The chain must reach the commit that was durable before the walk began
+//! (S9, segment frames).
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +18,7 @@ use super::frame::{Claim, HEADER};
 use super::open::{read, Found};
 use super::reader::Block;
 
-/// The number of tries to walk the chain before damage is believed.
+/// How many times to walk the chain before reporting corruption.
 const TRIES: usize = 100;
 
 pub(crate) struct SegmentView {
@@ -39,8 +38,7 @@ impl SegmentView {
         Ok(SegmentView { log_dir: log_dir.to_path_buf(), found: found? })
     }
 
-    /// Reads entries at the places that were found. Returns `None` if their segment has been
-    /// recycled meanwhile.
+    /// Reads entries from their known locations. Returns `None` if their segment has since been recycled.
     fn try_entries(&self, low: u64, high: u64) -> Result<Option<Vec<Entry>>> {
         let mut entries = Entries::default();
         let mut block = Block::new(u64::MAX);
@@ -64,11 +62,11 @@ impl SegmentView {
     }
 }
 
-/// Reads the log, and checks that it does not end too early (S9, segment frames). The check is the
-/// one made at open, but it allows for writes that happen meanwhile.
+/// Reads the log and checks that it is not truncated (S9, segment frames). This is the same check as at open,
+/// except that it tolerates concurrent writes.
 fn look(log_dir: &Path) -> Result<Found> {
-    // The numbers are read before the walk. The writer notes a commit there only when all of it can
-    // be read, and the numbers only grow.
+    // Read the commit numbers before the walk. They only increase, and the writer records a commit only once it is
+    // fully readable.
     let marker = NumberFile::read(&NumberFile::clean(log_dir));
     let durable = NumberFile::read(&NumberFile::durable(log_dir)).max(marker);
     let found = read(log_dir, false, false)?;
@@ -77,8 +75,8 @@ fn look(log_dir: &Path) -> Result<Found> {
         return Ok(found);
     }
     let Some((later, error)) = found.successor(log_dir)? else { return Ok(found) };
-    // The later frame was either written since, or lies behind damage. Only a frame that was
-    // written since can be reached now.
+    // The later frame was either written after our walk, or comes after a corrupt region. A second walk reaches it
+    // only in the first case.
     let again = read(log_dir, false, false)?;
     if again.number() < later {
         return Err(error);

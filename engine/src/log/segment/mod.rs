@@ -1,5 +1,5 @@
-//! The segment log. It keeps the log in recycled files of a fixed size. Each batch of writes is one
-//! checksummed frame, which is written with one sync.
+//! The segment log, which stores the log in recycled, fixed-size files. Each batch of writes becomes one
+//! checksummed frame and costs one sync.
 //!
 //! ```text
 //!  log/00000004.seg     [frame 81: all small records, entries 40..43][frame 82][frame 83]..[old content]
@@ -13,16 +13,18 @@
 //!           hard state, bounds of the log, oldest segment needed, segment before][records of the batch]
 //! ```
 //!
-//! Lives here: the format (`frame`, `frame_builder`), single files (`segment_file`), finding the
-//! files that make up the log (`chain`), reading them (`walk`, `replay`), the places of the entries
-//! (`entry_index`), and the two halves of the log. May not live here: the rules of the log itself
-//! (`super::pending_state`), and that failures are final (`crate::log::fail_stop`).
+//! This module contains the format (`frame`, `frame_builder`), individual files (`segment_file`), discovery of the
+//! live segments (`chain`), reading (`walk`, `replay`), the index of entry locations (`entry_index`), and the
+//! writer and reader. The log's consistency rules belong in `super::pending_state`, and fail-stop handling in
+//! `crate::log::fail_stop`.
 //!
-//! Invariants (S9, segment frames): a batch is one frame in one segment, written and synced at
-//! once. The whole log can be read from its live segments, oldest to newest; each begins with all
-//! small records. Behind the last whole frame there is at most one torn frame. A whole frame with a
-//! higher number anywhere means that the frames between have been damaged. A segment is overwritten
-//! only when no durable state needs it and no reader holds it.
+//! Invariants (S9, segment frames):
+//!
+//! - A batch is one frame in one segment, written and synced as a unit.
+//! - The entire log can be read from its live segments, oldest to newest. Each one starts with all small records.
+//! - At most one torn frame follows the last intact frame. An intact frame with a higher number, in any segment,
+//!   means that the frames in between are corrupt.
+//! - A segment is overwritten only when no durable state needs it and no reader holds it.
 
 mod chain;
 mod entry_index;
@@ -47,6 +49,6 @@ pub(crate) use inspect::SegmentView;
 pub(crate) use open::{check, create, open};
 pub(crate) use segment_file::is_segment_log;
 
-/// Bytes of a segment, once the log has grown. This is large enough that a new segment is seldom
-/// begun, and small enough that the newest one is quickly written again at each open.
+/// The segment size in bytes once the log has grown. It is large enough to make rollovers rare, and small enough to
+/// rewrite the newest segment quickly at every open.
 pub(crate) const SEGMENT_SIZE: u64 = 16 << 20;

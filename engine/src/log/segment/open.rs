@@ -1,12 +1,10 @@
-//! Makes and opens segment logs. To open a log means: find its segments, check it to its last
-//! frame, and write the content of its newest segment again elsewhere (S5, sync before believing;
-//! S9, segment frames).
+//! Creates and opens segment logs. Opening a log finds its segments, validates every frame, and copies the content
+//! of the newest segment to another one (S5, sync before believing; S9, segment frames).
 //!
-//! A crash leaves at most one torn frame, the one that was being written. It may also leave a frame
-//! that can be read from the page cache and is not on the disk. So the content of the newest
-//! segment is written as one frame into another segment and synced, before anybody sees the log.
-//! The old segment stays as it is until then. A free segment is used for this only if the frame
-//! that gave it up is known to be durable.
+//! A crash leaves at most one torn frame: the one being written. It can also leave a frame that is readable from
+//! the page cache but never reached the disk. So before the log is used, the content of the newest segment is
+//! written to another segment as a single frame, and synced. The old segment is untouched until then. A free
+//! segment is reused for the copy only if the frame that freed it is known to be durable.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -39,8 +37,7 @@ use super::shared::{header_of, small_record, SegmentShared};
 use super::walk::{fault, Walk};
 use super::writer::{ActiveSegment, SegmentWriter};
 
-/// Makes a log of one segment with one frame in the empty directory `fresh`. The log is durable
-/// when this returns.
+/// Creates a log with one segment and one frame in the empty directory `fresh`. The log is durable on return.
 pub(crate) fn create(
     fresh: &Path,
     options: &LogOptions,
@@ -88,8 +85,8 @@ pub(crate) struct Found {
     pub session_notes: Option<SessionNotes>,
 }
 
-/// Reads the log in `log_dir` from its oldest segment on, and checks every frame of it. The bytes
-/// behind the last whole frame are not looked at.
+/// Reads the log in `log_dir`, starting at its oldest segment, and validates every frame. Ignores the bytes after
+/// the last intact frame.
 pub(crate) fn read(log_dir: &Path, write: bool, deep: bool) -> Result<Found> {
     replay(log_dir, write, Replay::new(deep))
 }
@@ -108,9 +105,8 @@ fn replay(log_dir: &Path, write: bool, mut replay: Replay) -> Result<Found> {
         }
         let newest = chain.links.last().is_some_and(|last| last.first.generation == link.first.generation);
         if !newest {
-            // The node waits until all of this segment is read, so the system should read ahead.
-            // That would be wasted on the newest segment, which is empty behind its last frame, and
-            // on free segments, which hold nothing of the log.
+            // Startup waits for this entire segment to be read, so enable readahead. It would be wasted on the
+            // newest segment, which is empty after its last frame, and on free segments, which hold no live data.
             read_ahead(link.file.file());
         }
         let end = frames(&link.file, |frame, offset| {
@@ -118,7 +114,7 @@ fn replay(log_dir: &Path, write: bool, mut replay: Replay) -> Result<Found> {
             taken.map_err(|fault| record_error(link.file.path(), None, at(offset, fault)))
         })?;
         let end = end.map_err(|why| fault(&link.file, 0, why))?;
-        // From now on the segment is read only for entries that a follower lacks.
+        // From here on, the segment is read only for entries that a follower is missing.
         read_no_further(link.file.file());
         before = Some((&link.file, end));
     }
@@ -145,7 +141,7 @@ impl Found {
         self.loaded.bounds.number
     }
 
-    /// Fails if anything but one torn frame follows the last whole frame (S9, segment frames).
+    /// Fails if the last intact frame is followed by anything more than one torn frame (S9, segment frames).
     fn must_end_here(&self, log_dir: &Path, durable: Option<u64>, search: bool) -> Result<()> {
         self.must_reach(log_dir, durable)?;
         match search {
@@ -154,15 +150,15 @@ impl Found {
         }
     }
 
-    /// Fails if the log ends before the commit `durable`, which was durable here.
+    /// Fails if the log ends before commit `durable`, which is known to have been synced.
     pub(crate) fn must_reach(&self, log_dir: &Path, durable: Option<u64>) -> Result<()> {
         let Some(durable) = durable.filter(|durable| *durable > self.number()) else { return Ok(()) };
         let what = format_args!("commit {durable} was durable here: writes have been lost");
         Err(self.ends_too_early(log_dir, what))
     }
 
-    /// Looks for a whole, later frame that the log does not lead to. Returns its number, and the
-    /// error that this frame means unless it has just been written.
+    /// Searches for an intact later frame that the chain does not reach. Returns its number, and the error to
+    /// report unless the frame turns out to be newly written.
     pub(crate) fn successor(&self, log_dir: &Path) -> Result<Option<(u64, Error)>> {
         let directory = self.end.last.directory;
         let tail = self.newest().map(|newest| (newest, self.end.offset));
@@ -183,18 +179,18 @@ impl Found {
     }
 }
 
-/// Checks everything that can be checked. The caller holds the directory's lock.
+/// Runs every available integrity check. The caller must hold the directory lock.
 pub(crate) fn check(log_dir: &Path) -> Result<LogState> {
     let found = read(log_dir, false, true)?;
     found.must_end_here(log_dir, NumberFile::newest(log_dir), true)?;
     Ok(found.loaded.state)
 }
 
-/// Opens the log in `directory`, whose lock is held.
+/// Opens the log in `directory`. The caller must hold the directory lock.
 pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLock>) -> Result<EngineLog> {
     let log_dir = directory.join(files::LOG_DIR);
-    // The clean mark is read before any sync. If its page never reached the disk, it must not vouch
-    // for the data.
+    // Read the clean-shutdown marker before any sync. If its page never reached the disk, it must not vouch for the
+    // data.
     let marker = NumberFile::read(&NumberFile::clean(&log_dir));
     let durable = NumberFile::read(&NumberFile::durable(&log_dir)).max(marker);
     let mut checked = Replay::new(false);
@@ -215,8 +211,8 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     SegmentFile::remove_unfinished(&log_dir)?;
 
     let durable_file = NumberFile::open(NumberFile::durable(&log_dir))?;
-    // The segments that the last frame gave up are free only if one of the number files says that
-    // this frame was synced.
+    // The segments freed by the last frame can be reused only if one of the number files confirms that the frame
+    // was synced.
     let known_durable = durable == Some(number);
     if let Some(start) = options.start {
         found.loaded.state.identity.past.begin(start);
@@ -238,19 +234,19 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     })
 }
 
-/// A log whose newest segment has been written again, and is durable.
+/// A log whose newest segment has been rewritten and synced.
 struct Rewritten {
     state: LogState,
     pending: PendingState,
     index: EntryIndex,
     tail: ActiveSegment,
     pool: Pool,
-    /// Segments that the pool may have, once the number of the new frame is in the file `durable`.
+    /// Segments to return to the pool once the new frame's number is recorded in the `durable` file.
     free: Vec<Arc<SegmentFile>>,
 }
 
-/// Writes the log's content of the newest segment into another segment (S5, sync before believing).
-/// There it is one frame, which takes the place of the old segment in the chain.
+/// Copies the live content of the newest segment to another segment, as a single frame (S5, sync before believing).
+/// The copy replaces the old segment in the chain.
 fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bool) -> Result<Rewritten> {
     let Found { loaded, mut locations, chain, .. } = found;
     let Chain { mut links, free } = chain;
@@ -275,7 +271,7 @@ fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bo
     frame.entries(from..bounds.last.saturating_add(1), wrong, |index, out| {
         let location =
             locations.get(index).ok_or_else(|| wrong(Fault::Damaged(format!("entry {index} is missing"))))?;
-        // The value is read a second time, so it is checked a second time.
+        // This is a second read from disk, so verify the value again.
         let value = block.value(&old.file, location, index)?;
         let header = record::decode_entry_header(index, value).map_err(wrong)?;
         record::check_payload(&header, value).map_err(wrong)?;
@@ -309,7 +305,7 @@ fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bo
     let safe = free.iter().position(|file| known_durable && file.len() >= needed);
     let file = match safe {
         Some(n) => free.swap_remove(n),
-        // This may go above the quota, because the old segment is free right after.
+        // This may exceed the quota, which is acceptable because the old segment is freed right afterwards.
         None => pool.make(needed.max(old.file.len().min(limit)))?,
     };
     file.write_durably_in_parts(&sealed.parts, 0)?;

@@ -1,8 +1,7 @@
-//! The bytes of a frame. Most of them are copied into one buffer. Large data between them are not
-//! copied, but stay where the log has them.
+//! The buffer for a frame's bytes. Most bytes are copied into one allocation, but large payloads are referenced in
+//! place.
 //!
-//! Invariant: each piece that is not copied is kept with the number of copied bytes before it, in
-//! rising order.
+//! Invariant: each referenced piece is stored with the number of copied bytes that precede it, in ascending order.
 
 use bytes::Bytes;
 
@@ -18,7 +17,7 @@ pub(crate) struct Pieces {
 }
 
 impl Pieces {
-    /// Removes all bytes. No buffer keeps more memory than `memory` bytes.
+    /// Clears the contents and shrinks each buffer to at most `memory` bytes.
     pub(super) fn clear(&mut self, memory: usize) {
         self.kept.clear();
         self.kept.shrink_to(memory / size_of::<(usize, Bytes)>());
@@ -27,7 +26,7 @@ impl Pieces {
         self.own.shrink_to(memory);
     }
 
-    /// Returns the number of all bytes.
+    /// Returns the total length, including referenced pieces.
     pub(super) fn len(&self) -> usize {
         self.own.len().saturating_add(self.kept_bytes)
     }

@@ -1,11 +1,15 @@
-//! The segments that are ready for use. Recycled ones are used first. New ones are made ahead of
-//! need, on a thread of their own.
+//! The pool of segments that are ready for use. Recycled segments are used first. New ones are preallocated on a
+//! background thread.
 //!
-//! Invariants: a write with entries leaves one ready segment behind, so that the log can still be
-//! compacted on a full disk or at its quota. A segment that somebody still reads is not handed out.
-//! The pool is bounded, and surplus segments are deleted on another thread. If a frame fits into no
-//! ready segment and there is no room for a new one, ready segments are deleted to make room. A
-//! refusal is found before anything is written, and changes nothing.
+//! Invariants:
+//!
+//! - A write that appends entries leaves one ready segment in reserve, so the log can still be compacted when the
+//!   disk is full or the quota is reached.
+//! - A segment that a reader still holds is never handed out.
+//! - The pool is bounded. Surplus segments are deleted on a background thread.
+//! - If a frame fits in no ready segment and there is no space for a new one, ready segments are deleted to make
+//!   room.
+//! - A write is rejected before anything is written, and the rejection changes nothing.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -21,62 +25,61 @@ use crate::sys::threads;
 
 use super::segment_file::SegmentFile;
 
-/// Size of a log's first segments. Later ones are a quarter of the log, up to `segment_size`. In a
-/// large log they are a 128th of it.
+/// The size of a log's first segments. Later segments are a quarter of the log's size, up to `segment_size`. In a
+/// large log they are 1/128 of its size.
 const FIRST_SIZE: u64 = 1 << 20;
 const SMALLEST_SIZE: u64 = 64 << 10;
 const LARGEST_SIZE: u64 = 1 << 30;
-/// The number of segments of a log before its new ones become larger than `segment_size`.
+/// Once a log has this many segments, new ones grow beyond `segment_size`.
 const SEGMENTS: u64 = 128;
-/// The largest size that segments grow to in a large log. There is a limit because the content of
-/// the newest segment is gathered in memory at each open.
+/// The maximum size that segments grow to in a large log. It is capped because the newest segment is loaded into
+/// memory at every open.
 const LARGEST_GROWN: u64 = 256 << 20;
-/// The most ready segments that are usually kept. More are kept, up to `MOST_EVER`, while the log
-/// fills more than that from one compaction to the next, since it will need them again. With large
-/// frames only as many are kept as the log fills, because each segment is large then, and a new one
-/// is soon made.
+/// The usual limit on ready segments. If the log fills more segments than this between compactions, it will need
+/// them again, so the pool keeps up to `MOST_EVER`. With large frames the pool keeps only as many as the log fills,
+/// because such segments are large and quick to create.
 const MOST: usize = 6;
 const MOST_EVER: usize = 64;
-/// The number of segments that are made ahead: one to use, one in reserve.
+/// The number of preallocated segments: one to use and one in reserve.
 const AHEAD: usize = 2;
-/// From this size on, frames are written as fast as the disk takes bytes. For them a new segment is
-/// only allocated. To fill it with zeros before would cost as much writing again, and save each
-/// frame little (measured with zeros: half as many 16 KiB commands a second while a log grows).
+/// Frames of at least this size are limited by disk bandwidth, so their segments are allocated but not zero-filled.
+/// Zero-filling would double the bytes written and save little per frame. (Measured: it halves the throughput of 16
+/// KiB commands while the log grows.)
 const LARGE_FRAME: u64 = 512 << 10;
-/// Many frames smaller than this go into one segment, and each costs much more in a segment that is
-/// only allocated. So the log waits, once, until the whole segment has been written with zeros.
+/// A segment holds many frames smaller than this, and each is much slower to write if the segment is only
+/// allocated. For such frames, the log waits once for the entire segment to be zero-filled.
 const SMALL_FRAME: u64 = 64 << 10;
 
-/// Returns the most bytes of a segment: the size that is wished for (64 KiB to 1 GiB), but at least
-/// eight segments must fit into the quota.
+/// Returns the segment size limit: the requested size (64 KiB to 1 GiB), reduced so that at least eight segments
+/// fit in the quota.
 pub(crate) fn size_limit(segment_size: u64, quota: Option<u64>) -> u64 {
     let wished = segment_size.clamp(SMALLEST_SIZE, LARGEST_SIZE);
     quota.map_or(wished, |quota| wished.min(quota / 8).max(SMALLEST_SIZE)) & !4095
 }
 
-/// Returns the bytes of a new log's first segment.
+/// Returns the size in bytes of a new log's first segment.
 pub(crate) fn first_size(limit: u64, needed: u64) -> u64 {
     FIRST_SIZE.min(limit).max(needed.next_multiple_of(4096))
 }
 
-/// A thread that works on the disk, and the throttle by which it can be hurried.
+/// A background I/O thread, and the throttle that controls its speed.
 type Paced<T> = (JoinHandle<T>, Arc<IoThrottle>);
 
 pub(crate) struct Pool {
     log_dir: PathBuf,
     ready: VecDeque<Arc<SegmentFile>>,
     making: Option<Paced<Result<SegmentFile>>>,
-    /// Surplus segments. Another thread deletes them, because the log must not wait for that.
+    /// Surplus segments. They are deleted in the background so that log writes do not wait.
     surplus: Vec<Arc<SegmentFile>>,
     deleting: Option<Paced<(u64, u64)>>,
     next_slot: u64,
-    /// The number of segments taken since some were last given back. `span` is the most that were
-    /// taken between two compactions, and a few more. It falls by one with each compaction that
-    /// needed less than half.
+    /// `taken` counts the segments taken since any were last returned. `span` is the peak count between two
+    /// compactions, plus a small margin. It decreases by one for each compaction cycle that used less than half of
+    /// it.
     taken: usize,
     span: usize,
-    /// Bytes of the frame for which the last segment was taken. A ready segment into which this
-    /// frame would not fit is of no use to the frames that follow.
+    /// The size of the frame for which the last segment was taken. Ready segments smaller than this are assumed to
+    /// be too small for the following frames as well.
     needed: u64,
     /// Bytes of all segments in the directory, except those that are being deleted.
     held: u64,
@@ -87,8 +90,8 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Makes an empty pool. Segments of `held` bytes lie in the directory, in slots below
-    /// `next_slot`, and none of them is ready yet.
+    /// Creates a pool with no ready segments. The directory already contains `held` bytes of segments, in slots
+    /// below `next_slot`.
     pub(crate) fn new(log_dir: &Path, next_slot: u64, held: u64, limit: u64, quota: Option<u64>) -> Self {
         Pool {
             log_dir: log_dir.to_path_buf(),
@@ -107,7 +110,7 @@ impl Pool {
         }
     }
 
-    /// Takes a segment for a frame of `needed` bytes. With `reserve` another one stays ready.
+    /// Takes a segment for a frame of `needed` bytes. If `reserve` is set, another segment is left ready.
     pub(crate) fn take(&mut self, needed: u64, reserve: bool) -> Result<Arc<SegmentFile>, Failure> {
         self.needed = needed;
         let keep = usize::from(reserve);
@@ -128,8 +131,8 @@ impl Pool {
         Ok(file)
     }
 
-    /// Returns the bytes of the next new segment. A small log gets small ones, so that it takes
-    /// little more room than it holds. A frame like the last one must fit.
+    /// Returns the size of the next new segment. A small log gets small segments, to limit wasted space. The
+    /// segment is always large enough for a frame of `needed` bytes.
     fn next_size(&self) -> u64 {
         let ready = self.ready.iter().map(|file| file.len()).fold(0, u64::saturating_add);
         let live = self.held.saturating_sub(ready);
@@ -138,19 +141,19 @@ impl Pool {
         wished.clamp(FIRST_SIZE.min(self.limit), self.most_bytes(live)).max(least)
     }
 
-    /// Returns the most bytes of a new segment. Each segment is an open file. So a log that has to
-    /// grow as large as a large state gets larger segments, not thousands of them.
+    /// Returns the maximum size of a new segment. Each segment uses a file descriptor, so a log that has to grow as
+    /// large as a large state gets bigger segments instead of thousands of them.
     fn most_bytes(&self, live: u64) -> u64 {
         self.limit.max((live / SEGMENTS).next_multiple_of(4096).min(LARGEST_GROWN))
     }
 
-    /// Returns the number of ready segments into which a frame like the last one does not fit.
+    /// Returns the number of ready segments that are smaller than `needed`.
     fn too_small(&self) -> usize {
         self.ready.iter().filter(|file| file.len() < self.needed).count()
     }
 
-    /// Whether enough segments are ready, and at least one of them can take a frame like the last
-    /// one. The others may be smaller, because writes that make room are small.
+    /// Whether enough segments are ready, including at least one that fits a frame of `needed` bytes. The others
+    /// may be smaller, because writes that free space are small.
     fn is_ahead(&self) -> bool {
         self.ready.len() >= AHEAD.max(self.too_small().saturating_add(1))
     }
@@ -158,8 +161,7 @@ impl Pool {
     fn grow(&mut self, needed: u64, reserve: bool) -> Result<Arc<SegmentFile>> {
         let size = self.next_size();
         if self.may_grow(size).is_err() {
-            // Room is made first by finishing the deletions, and then by deleting ready segments
-            // that are too small.
+            // Free space by finishing pending deletions first, then by deleting ready segments that are too small.
             self.finish_deleting();
             self.make_room(self.lack(size, disk_space(&self.log_dir)), needed, reserve);
             self.may_grow(size)?;
@@ -168,7 +170,7 @@ impl Pool {
         self.make_at(size, &if needed < SMALL_FRAME { IoThrottle::hurried() } else { IoThrottle::least() })
     }
 
-    /// Makes a new segment at once, whatever the quota says.
+    /// Creates a segment immediately, ignoring the quota.
     pub(crate) fn make(&mut self, size: u64) -> Result<Arc<SegmentFile>> {
         self.make_at(size, &IoThrottle::hurried())
     }
@@ -186,16 +188,14 @@ impl Pool {
         slot
     }
 
-    /// Finds the segment that has been ready longest, among those that no reader holds and into
-    /// which the frame fits.
+    /// Finds the oldest ready segment that fits the frame and is not held by a reader.
     fn usable(&self, needed: u64) -> Option<usize> {
-        // Only the pool could give the segment to a new holder, so a count of one stays one.
+        // Only the pool could create a new reference, so a count of one cannot change under us.
         self.ready.iter().position(|file| Arc::strong_count(file) == 1 && file.len() >= needed)
     }
 
-    /// Returns the number of ready segments to keep. More than the least number are kept only if
-    /// the disk has as much space free again. A snapshot needs that space more, because without one
-    /// the log cannot be compacted.
+    /// Returns how many ready segments to keep. The pool exceeds the minimum only if the disk has more free space
+    /// than the ready segments occupy. Snapshots have priority for that space, because compaction depends on them.
     fn most(&self, space: Option<(u64, u64)>) -> usize {
         let ready = self.ready.iter().map(|file| file.len()).fold(0, u64::saturating_add);
         let ample = space.is_none_or(|(free, _)| free > ready);
@@ -207,9 +207,8 @@ impl Pool {
         }
     }
 
-    /// Gives up ready segments when the disk has become short of space, or when the log needs fewer
-    /// or larger ones. Of the segments that are too small only one is of use, as the reserve. It
-    /// should be one that nobody reads.
+    /// Discards ready segments when disk space is low, or when the log needs fewer or larger ones. Only one
+    /// undersized segment is worth keeping, as the reserve, and preferably one that no reader holds.
     fn let_go(&mut self, space: Option<(u64, u64)>) {
         loop {
             let too_many = (self.ready.len() > self.most(space)).then(|| self.ready.len().saturating_sub(1));
@@ -222,23 +221,22 @@ impl Pool {
         }
     }
 
-    /// Puts a segment among those to be deleted.
+    /// Queues a segment for deletion.
     fn give_up(&mut self, file: Arc<SegmentFile>) {
         self.held = self.held.saturating_sub(file.len());
         self.leaving = self.leaving.saturating_add(file.len());
         self.surplus.push(file);
     }
 
-    /// Deletes ready segments into which this frame does not fit, the smallest first, until `lack`
-    /// bytes are free. If all of them together are not enough, none is deleted.
+    /// Deletes ready segments that are too small for this frame, smallest first, until `lack` bytes are freed.
+    /// Deletes nothing if all of them together would not be enough.
     fn make_room(&mut self, lack: u64, needed: u64, reserve: bool) {
-        // A segment that is still read makes no room before its last reader is done. For the count
-        // see `usable`.
+        // Deleting a segment frees no space while a reader holds it. See `usable` about the reference count.
         let idle = self.ready.iter().filter(|file| file.len() < needed && Arc::strong_count(file) == 1);
         let mut idle: Vec<(u64, u64)> = idle.map(|file| (file.len(), file.slot())).collect();
         idle.sort_unstable();
         let (mut room, mut gone) = (0u64, Vec::new());
-        // The smallest segment is enough as the reserve, because writes that make room are small.
+        // The smallest segment suffices as the reserve, because writes that free space are small.
         for (len, slot) in idle.into_iter().skip(usize::from(reserve)) {
             if room >= lack {
                 break;
@@ -256,8 +254,8 @@ impl Pool {
         self.finish_deleting();
     }
 
-    /// Returns by how many bytes a segment of this size exceeds the room that the quota and the
-    /// disk have left. `space` holds the free bytes of the disk, and all its bytes.
+    /// Returns how many bytes must be freed for a segment of `size` to fit both the quota and the disk. `space` is
+    /// the disk's free and total bytes.
     fn lack(&self, size: u64, space: Option<(u64, u64)>) -> u64 {
         self.over_quota(size).max(space.map_or(0, |space| short(size, space)))
     }
@@ -291,8 +289,8 @@ impl Pool {
         }
     }
 
-    /// Starts to make a segment, if too few are ready and there is room. A failure shows only when
-    /// the segment is needed.
+    /// Starts creating a segment in the background, if too few are ready and there is space. A failure only
+    /// surfaces when the segment is needed.
     pub(crate) fn prepare(&mut self) {
         let size = self.next_size();
         if self.is_ahead() || self.making.is_some() || self.may_grow(size).is_err() {
@@ -306,8 +304,8 @@ impl Pool {
         self.making = thread.ok().map(|thread| (thread, throttle));
     }
 
-    /// Hurries the segment that is being made, if it will be the next one. This is called once the
-    /// segment in use is half full.
+    /// Speeds up the segment being created, if it is the next one to be used. Called once the active segment is
+    /// half full.
     pub(crate) fn hurry(&self) {
         if let Some((_, throttle)) = self.making.as_ref().filter(|_| !self.is_ahead()) {
             throttle.hurry();
@@ -327,7 +325,7 @@ impl Pool {
         }
     }
 
-    /// Takes back a segment that no longer belongs to the log. It is kept ready, or deleted by
+    /// Returns a segment that the log no longer needs to the pool. It is either kept ready or deleted by
     /// [`Pool::clear_surplus`].
     pub(crate) fn give(&mut self, file: Arc<SegmentFile>) {
         if self.taken > 0 {
@@ -338,8 +336,7 @@ impl Pool {
         let size = self.limit.min(FIRST_SIZE);
         let fits = file.len() >= size && file.len() <= self.most_bytes(self.held).saturating_mul(4);
         let within = self.quota.is_none_or(|quota| self.held <= quota);
-        // A segment that is somewhat smaller than a new one would be is still better than a new
-        // one.
+        // Reusing a somewhat smaller segment is still better than creating a new one.
         let useful = !self.is_ahead() || file.len() >= self.next_size() / 2;
         let space = disk_space(&self.log_dir);
         if fits && useful && self.ready.len() < self.most(space) && (within || self.ready.is_empty()) {
@@ -349,8 +346,8 @@ impl Pool {
         }
     }
 
-    /// Deletes the surplus segments, on a thread of its own. Each deletion may take milliseconds,
-    /// and one compaction gives up many segments at once.
+    /// Deletes the surplus segments on a background thread. Each deletion can take milliseconds, and one compaction
+    /// frees many segments.
     pub(crate) fn clear_surplus(&mut self) {
         if self.deleting.as_ref().is_some_and(|(thread, _)| thread.is_finished()) {
             self.finish_deleting();
@@ -364,12 +361,12 @@ impl Pool {
         let its_pace = Arc::clone(&throttle);
         match threads::spawn("raftify-segment", move || delete(&surplus, &its_pace)) {
             Ok(thread) => self.deleting = Some((thread, throttle)),
-            // The files stay, and the next open finds them.
+            // The files remain until the next open finds them.
             Err(_) => self.deleted(0, bytes),
         }
     }
 
-    /// Deletes all surplus segments, and returns when that is done.
+    /// Deletes all surplus segments, blocking until they are gone.
     fn finish_deleting(&mut self) {
         if let Some((thread, throttle)) = self.deleting.take() {
             throttle.hurry();
@@ -381,25 +378,25 @@ impl Pool {
         self.deleted(gone, left);
     }
 
-    /// Corrects the numbers after a deletion. A segment that cannot be deleted stays and counts.
+    /// Updates the accounting after a deletion. Segments that could not be deleted still count as held.
     fn deleted(&mut self, gone: u64, left: u64) {
         self.leaving = self.leaving.saturating_sub(gone.saturating_add(left));
         self.held = self.held.saturating_add(left);
     }
 }
 
-/// Returns how many bytes a disk lacks for `by` bytes more and the reserve. The disk has `free`
-/// bytes free, of `size`.
+/// Returns how many more free bytes the disk needs to fit `by` bytes plus the reserve. `free` and `size` are the
+/// disk's free and total bytes.
 fn short(by: u64, (free, size): (u64, u64)) -> u64 {
     by.saturating_add(disk_reserve(size)).saturating_sub(free)
 }
 
-/// Deletes files. Returns the bytes that are free now, and the bytes that could not be freed.
+/// Deletes `files`. Returns the number of bytes freed and the number that could not be freed.
 fn delete(files: &[Arc<SegmentFile>], throttle: &IoThrottle) -> (u64, u64) {
     files.iter().fold((0, 0), |(gone, left), file| match file.remove() {
         Ok(()) => {
-            // A count of one stays one, as in `usable`. The space of a segment that is still read
-            // is given back by its last reader.
+            // As in `usable`, a count of one cannot change. If a reader still holds the segment, its space is
+            // released when the last reader drops it.
             if Arc::strong_count(file) == 1 {
                 give_back(file.file(), throttle);
             }
@@ -411,7 +408,7 @@ fn delete(files: &[Arc<SegmentFile>], throttle: &IoThrottle) -> (u64, u64) {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        // The directory must not change any more once its lock is given up.
+        // Finish background work now: the directory must not change after its lock is released.
         if let Some((_, throttle)) = &self.making {
             throttle.cut_short();
         }

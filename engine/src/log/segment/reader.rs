@@ -1,9 +1,9 @@
-//! The reading half of the segment log. It takes the places of entries from the index, reads them
-//! with pread, and checks each entry by its own checksum.
+//! The reader of the segment log. It looks up entries in the index, reads them with pread, and verifies each
+//! entry's checksum.
 //!
-//! Invariants: all entries of one answer were in the log at the same time, when the first of them
-//! was looked up. A block that was read since then holds all of them that lie in it. Their segments
-//! are held while they are read, so the bytes are those that the index meant.
+//! Invariants: all entries in one result were in the log at the moment the first one was looked up. So a block read
+//! after that moment contains every one of them that falls in its range. Segments are held during the read, so
+//! their bytes still match the index.
 
 use std::sync::Arc;
 
@@ -17,10 +17,9 @@ use super::entry_index::EntryLocation;
 use super::segment_file::SegmentFile;
 use super::shared::SegmentShared;
 
-/// The number of entries whose places are taken from the index at once. After each such part other
-/// threads may have the processor.
+/// How many locations are fetched from the index at a time. The thread yields after each batch.
 const PART: usize = 512;
-/// The least and the most bytes that are read at once. It depends on how long the answer may be.
+/// The minimum and maximum size of one read. The actual size depends on the size limit of the result.
 const SMALLEST_BLOCK: u64 = 4 << 10;
 const LARGEST_BLOCK: u64 = 1 << 20;
 
@@ -69,7 +68,7 @@ impl LogReader for SegmentReader {
     }
 }
 
-/// A stretch of one segment in memory: entries that lie side by side are read together.
+/// A buffered range of one segment, so that adjacent entries are fetched with a single read.
 #[derive(Debug)]
 pub(crate) struct Block {
     slot: u64,
@@ -79,19 +78,19 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// Makes an empty block for answers of about `size` bytes.
+    /// Creates an empty block for results of about `size` bytes.
     pub(crate) fn new(size: u64) -> Self {
         let mut block = Block { slot: 0, at: 0, bytes: Vec::new(), size: 0 };
         block.must_give(size);
         block
     }
 
-    /// Notes how many bytes of data the answer still lacks. The next read takes little more than that.
+    /// Sets how many more bytes of data the result needs. The next read fetches slightly more than that.
     fn must_give(&mut self, bytes: u64) {
         self.size = bytes.saturating_add(bytes / 8).clamp(SMALLEST_BLOCK, LARGEST_BLOCK);
     }
 
-    /// Returns the whole value of entry `index`, whose header has been checked.
+    /// Returns the complete value of entry `index`, after validating its header.
     pub(crate) fn value(&mut self, file: &SegmentFile, location: EntryLocation, index: u64) -> Result<&[u8]> {
         let at = u64::from(location.offset);
         let damage = |fault| record_error(file.path(), Some(index), fault);

@@ -1,9 +1,7 @@
-//! Reads the state of a segment log from its frames. Each frame is carried out, in the order in
-//! which they were written.
+//! Reconstructs the state of a segment log by replaying its frames in write order.
 //!
-//! Invariants checked here: the header of a frame follows from its records and the frames before
-//! it. Entries are contiguous. Their terms never fall, and neither do the term and the commit index
-//! of the hard state.
+//! Invariants checked here: each frame's header is consistent with its records and with the preceding frames.
+//! Entries are contiguous. Entry terms never decrease, nor do the term and commit index of the hard state.
 
 use std::collections::VecDeque;
 
@@ -23,18 +21,18 @@ fn damaged<T>(what: impl Into<String>) -> Result<T, Fault> {
 
 #[derive(Default)]
 pub(crate) struct Replay {
-    /// Whether the payloads of entries are compared with their own checksums, too.
+    /// Whether to also verify the payload checksum of each entry.
     deep: bool,
     identity: Option<Identity>,
     cluster: Option<ClusterRecord>,
     snapshot: Option<SnapshotMeta>,
     locations: EntryLocations,
-    /// Bytes of data of each entry in `locations`.
+    /// The data size in bytes of each entry in `locations`.
     sizes: VecDeque<u32>,
     /// (index, term) at which each term begins, covering at least all of `locations`.
     terms: Vec<(u64, u64)>,
     last: Option<FrameHeader>,
-    /// Notes on the entries of sessions, if anybody wants them.
+    /// Collects notes on session entries, if the caller asked for them.
     pub(crate) session_notes: Option<SessionNotes>,
 }
 
@@ -43,10 +41,10 @@ impl Replay {
         Replay { deep, ..Replay::default() }
     }
 
-    /// Carries out a frame that stands at `offset` of its segment.
+    /// Applies the frame found at `offset` in its segment.
     pub(crate) fn frame(&mut self, frame: &Frame<'_>, offset: u64) -> Result<(), Fault> {
         let header = frame.header;
-        // The first frame may go on from earlier entries, of which nothing is known yet.
+        // The first frame may continue from earlier entries that we know nothing about.
         let mut known = self.last.is_some();
         let body_at = offset.saturating_add(HEADER as u64);
         for record in records(frame.body) {
@@ -151,7 +149,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns the state of the log after the last frame, and the places of its entries.
+    /// Returns the state of the log after the last frame, and the locations of its entries.
     pub(crate) fn finish(self) -> Result<(Loaded, EntryLocations), Fault> {
         let (Some(header), Some(identity), Some(cluster)) = (self.last, self.identity, self.cluster) else {
             return damaged("one of the log's own records is missing");

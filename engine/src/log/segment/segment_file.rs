@@ -1,10 +1,9 @@
-//! One segment on the disk: a file of a fixed size. Where there is time for it, all its bytes are
-//! written once before it is used.
+//! A segment on disk: a fixed-size file that is zero-filled before use when time allows.
 //!
-//! Invariants: a file with a segment's name is allocated to its last byte. (It is made under
-//! another name, synced, and renamed.) So a frame in it changes neither size nor allocation, and
-//! one fdatasync makes the frame durable. A segment is never cut or grown. When it is used again,
-//! its content is replaced from the beginning.
+//! Invariants: any file with a segment name is fully allocated, because it is created under a temporary name,
+//! synced, and then renamed. Writing a frame therefore changes neither its size nor its allocation, and one
+//! fdatasync makes the frame durable. A segment is never truncated or extended. When it is reused, it is
+//! overwritten from the start.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -20,7 +19,7 @@ use crate::sys::private;
 
 const SUFFIX: &str = ".seg";
 const UNFINISHED: &str = ".new";
-/// Bytes that are written and synced as one part.
+/// The chunk size in bytes for frames that are written and synced in parts.
 const AT_ONCE: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -28,13 +27,13 @@ pub(crate) struct SegmentFile {
     file: File,
     path: PathBuf,
     len: u64,
-    /// The number in the file's name, which says nothing of its content.
+    /// The number in the file name. It is unrelated to the content.
     slot: u64,
 }
 
 impl SegmentFile {
-    /// Makes a file of `len` zeros. As soon as `throttle` cuts the writing short, the rest is only
-    /// allocated. If this fails, nothing stays behind.
+    /// Creates a file of `len` zero bytes. If `throttle` cuts the zero-filling short, the rest is only allocated.
+    /// On failure, the unfinished file is removed.
     pub(crate) fn create(log_dir: &Path, slot: u64, len: u64, throttle: &IoThrottle) -> Result<Self> {
         let unfinished = log_dir.join(format!("{slot:08}{UNFINISHED}"));
         let made = Self::fill(&unfinished, len, throttle).and_then(|file| {
@@ -52,9 +51,9 @@ impl SegmentFile {
         made
     }
 
-    /// Writes real zeros, where an allocation alone would do. Without them each block has to be
-    /// marked as written when a frame first reaches it, which costs that sync a second journal
-    /// write (measured: two to four times the time with small frames, a fifth more with 1 MiB).
+    /// Writes actual zeros instead of only allocating. Otherwise the file system has to mark each block as written
+    /// when a frame first reaches it, which adds a second journal write to that sync. (Measured: two to four times
+    /// as slow for small frames, and 20% slower for 1 MiB frames.)
     fn fill(path: &Path, len: u64, throttle: &IoThrottle) -> Result<File> {
         let failed = |e: std::io::Error| Error::io(path, "allocate a new segment", &e);
         let mut options = private::file();
@@ -74,7 +73,7 @@ impl SegmentFile {
         Ok(direct.into_file())
     }
 
-    /// Opens an existing segment. `write` is false for a look that must change nothing.
+    /// Opens an existing segment, read-only unless `write` is set.
     fn open(path: PathBuf, slot: u64, write: bool) -> Result<Self> {
         let failed = |e: std::io::Error| Error::io(&path, "open the segment", &e);
         let file = private::file().read(true).write(write).open(&path).map_err(failed)?;
@@ -97,7 +96,7 @@ impl SegmentFile {
         Ok(found)
     }
 
-    /// Removes the unfinished segments that a crash has left. They were never used.
+    /// Removes unfinished segments left by a crash. They were never used.
     pub(crate) fn remove_unfinished(log_dir: &Path) -> Result<()> {
         let listing = std::fs::read_dir(log_dir).map_err(|e| Error::io(log_dir, "list the directory", &e))?;
         for path in listing.flatten().map(|item| item.path()).filter(|path| slot_of(path, UNFINISHED).is_some()) {
@@ -126,9 +125,8 @@ impl SegmentFile {
         self.file.read_exact_at(buffer, at).map_err(|e| Error::io(&self.path, "read the segment", &e))
     }
 
-    /// Writes `parts` one behind the other, and syncs them. After an error nobody knows what is on
-    /// the disk, and no second sync would tell (S5, sync before believing; S10, first failure is
-    /// the last).
+    /// Writes `parts` consecutively and syncs them. After an error the on-disk state is unknown, and a second sync
+    /// would not reveal it (S5, sync before believing; S10, first failure is the last).
     pub(crate) fn write_durably(&self, parts: &[&[u8]], at: u64) -> Result<()> {
         write_all_at(&self.file, parts, at)
             .and_then(|()| log_syncs::sync_data(&self.file))
@@ -136,8 +134,8 @@ impl SegmentFile {
         files::still_there(&self.file, &self.path)
     }
 
-    /// Writes and syncs a large frame part by part. Other logs on this disk have their turn in
-    /// between; otherwise their syncs would wait for the end of the whole frame.
+    /// Writes and syncs a large frame in chunks, so that the syncs of other logs on this disk do not have to wait
+    /// for the entire frame.
     pub(crate) fn write_durably_in_parts(&self, parts: &[&[u8]], mut at: u64) -> Result<()> {
         for part in parts.iter().flat_map(|part| part.chunks(AT_ONCE)) {
             self.write_durably(&[part], at)?;
@@ -151,14 +149,14 @@ impl SegmentFile {
     }
 }
 
-/// The most pieces that one system call takes (`IOV_MAX`).
+/// The maximum number of buffers in one system call (`IOV_MAX`).
 const CALL_PIECES: usize = 1024;
 
 fn write_all_at(file: &File, parts: &[&[u8]], mut at: u64) -> io::Result<()> {
     for group in parts.chunks(CALL_PIECES) {
         let pieces: Vec<IoSlice<'_>> = group.iter().map(|part| IoSlice::new(part)).collect();
-        // A frame is usually one piece. Several pieces are written with one call, which nearly
-        // always takes all of them. The rest follows piece by piece.
+        // A frame is usually a single buffer. Multiple buffers go out in one vectored write, which is rarely short.
+        // Any remainder is written one buffer at a time.
         let mut written = match &pieces[..] {
             [_] => 0,
             _ => rustix::io::retry_on_intr(|| rustix::io::pwritev(file, &pieces, at))?,
@@ -180,7 +178,7 @@ fn slot_of(path: &Path, suffix: &str) -> Option<u64> {
     (digits.len() >= 8 && digits.bytes().all(|b| b.is_ascii_digit())).then(|| digits.parse().ok()).flatten()
 }
 
-/// Whether a directory holds a segment log, which is so if there is any segment in it.
+/// Whether a directory holds a segment log, that is, at least one segment.
 pub(crate) fn is_segment_log(log_dir: &Path) -> bool {
     std::fs::read_dir(log_dir)
         .is_ok_and(|listing| listing.flatten().any(|item| slot_of(&item.path(), SUFFIX).is_some()))

@@ -1,5 +1,4 @@
-//! The state that the writer and the reader of a segment log share, and the parts that all frames
-//! have in common.
+//! State shared by the writer and reader of a segment log, and helpers for the parts common to all frames.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,20 +10,20 @@ use crate::log::pending_state::PendingState;
 use crate::log::record::{self, Meta};
 use crate::log_state::Identity;
 
-/// The places of the entries, and the directory. The directory is given up last.
+/// The entry index and the directory. The directory lock is dropped last.
 pub(super) struct SegmentShared {
     pub(super) index: EntryIndex,
     pub(super) log_dir: PathBuf,
     pub(super) _lock: Arc<DirectoryLock>,
 }
 
-/// Returns the directory's number in the short form that frames carry.
+/// Returns the directory's id in the truncated form that frames store.
 pub(super) fn directory_number(identity: &Identity) -> u64 {
     identity.directory.0 as u64
 }
 
-/// Returns the header of a frame after which the log is in this state. The caller fills in the
-/// frame's place in segments and chain.
+/// Returns the header for a frame that leaves the log in state `pending`. The caller fills in the segment and chain
+/// fields.
 pub(super) fn header_of(pending: &PendingState) -> FrameHeader {
     FrameHeader {
         number: pending.bounds.number,

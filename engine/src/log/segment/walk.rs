@@ -1,5 +1,4 @@
-//! Reads the frames of one segment in large blocks, either one frame after the other or wherever
-//! one may lie.
+//! Reads the frames of one segment through a large buffer, either sequentially or by scanning for them.
 
 use memchr::memmem;
 
@@ -10,8 +9,7 @@ use crate::log::record::Fault;
 use super::frame::{self, Claim, Frame, ALIGN, HEADER, MAGIC};
 use super::segment_file::SegmentFile;
 
-/// Bytes that are read at once. To check them takes some 0.3 ms, and between two blocks other
-/// threads may have the processor.
+/// The size of one read in bytes. Checking a block takes about 0.3 ms, and the thread yields between blocks.
 const BLOCK: usize = 1 << 20;
 
 #[cfg(test)]
@@ -23,7 +21,7 @@ std::thread_local! {
 pub(crate) struct Walk<'f> {
     file: &'f SegmentFile,
     block: Vec<u8>,
-    /// The place in the segment where the block begins.
+    /// The offset of the block in the segment.
     at: u64,
 }
 
@@ -32,13 +30,13 @@ impl<'f> Walk<'f> {
         Walk { file, block: Vec::new(), at: 0 }
     }
 
-    /// Returns the `len` bytes at `offset`; `None` if the segment ends before.
+    /// Returns the `len` bytes at `offset`, or `None` if they extend past the end of the segment.
     pub(crate) fn bytes(&mut self, offset: u64, len: u64) -> Result<Option<&[u8]>> {
         let Some(end) = offset.checked_add(len).filter(|end| *end <= self.file.len()) else { return Ok(None) };
         if offset < self.at || end > self.at.saturating_add(self.block.len() as u64) {
             std::thread::yield_now();
             let wanted = len.max(BLOCK as u64).min(self.file.len().saturating_sub(offset));
-            // What is in memory of these bytes is not read again.
+            // Reuse the bytes that are already buffered.
             let before = offset.checked_sub(self.at).and_then(|before| usize::try_from(before).ok());
             self.block.drain(..before.unwrap_or(usize::MAX).min(self.block.len()));
             let held = self.block.len();
@@ -56,7 +54,7 @@ impl<'f> Walk<'f> {
         Ok(self.block.get(from..).and_then(|rest| rest.get(..usize::try_from(len).unwrap_or(usize::MAX))))
     }
 
-    /// Returns the numbers of a frame that may begin at `offset`, unchecked.
+    /// Returns the unvalidated header fields of the frame at `offset`, if one appears to start there.
     pub(crate) fn claim(&mut self, offset: u64) -> Result<Option<Claim>> {
         Ok(self.bytes(offset, HEADER as u64)?.and_then(Claim::of))
     }
@@ -75,8 +73,8 @@ impl<'f> Walk<'f> {
         }
     }
 
-    /// Looks from `from` on for a whole frame of `directory` with a number above `above`. Returns
-    /// its place and its number.
+    /// Scans from offset `from` for an intact frame that belongs to `directory` and has a number greater than
+    /// `above`. Returns its offset and number.
     pub(crate) fn successor(&mut self, from: u64, directory: u64, above: u64) -> Result<Option<(u64, u64)>> {
         let magic = MAGIC.to_le_bytes();
         let mut at = from.next_multiple_of(ALIGN as u64);
@@ -99,7 +97,7 @@ impl<'f> Walk<'f> {
     }
 }
 
-/// Returns the numbers of the frame that may begin a segment, unchecked. Nothing else is read.
+/// Returns the unvalidated header fields of a segment's first frame, if any. Reads only the header.
 pub(crate) fn first_claim(file: &SegmentFile) -> Result<Option<Claim>> {
     let mut header = [0; HEADER];
     if file.len() < HEADER as u64 {

@@ -1,9 +1,8 @@
-//! The writing half of the segment log. A batch of writes becomes one frame with one write and one
-//! sync.
+//! The writer of the segment log. Each batch becomes one frame, with one write and one sync.
 //!
-//! Invariants: a frame lies in one segment. The first frame of a segment holds all small records,
-//! so that the log can be read from any segment on. A segment is given back only after the frame
-//! that no longer needs it is durable.
+//! Invariants: a frame never spans segments. The first frame of a segment contains all small records, so the log
+//! can be read starting at any segment. A segment returns to the pool only after the frame that frees it is
+//! durable.
 
 use std::sync::Arc;
 
@@ -21,13 +20,13 @@ use super::pool::Pool;
 use super::segment_file::SegmentFile;
 use super::shared::{small_record, SegmentShared};
 
-/// The segment that is being written, and the place of the next frame.
+/// The segment being written, and the position of the next frame.
 #[derive(Clone, Debug)]
 pub(crate) struct ActiveSegment {
     pub file: Arc<SegmentFile>,
     pub generation: u32,
     pub previous: u32,
-    /// The place behind the last frame, where the next one goes.
+    /// The offset of the next frame, just past the last one.
     pub offset: u64,
     /// CRC of the last frame.
     pub crc: u32,
@@ -64,7 +63,7 @@ impl SegmentWriter {
         )
     }
 
-    /// Puts the records of a frame together. With `all`, every small record there is goes into it.
+    /// Encodes the records of a frame. If `all` is set, includes every small record, even unchanged ones.
     fn encode(
         &mut self,
         writes: &[LogWrite],
@@ -109,7 +108,7 @@ impl SegmentWriter {
         self.shared.index.location(bounds.first).map_or(generation, |location| location.segment)
     }
 
-    /// Takes a new segment, because the frame does not fit into the present one.
+    /// Rolls over to a new segment when the frame does not fit in the active one.
     fn roll(&mut self, reserve: bool) -> Result<ActiveSegment, Failure> {
         let Some(generation) = self.tail.generation.checked_add(1) else {
             return Err(Failure::Broken(Error::storage(
@@ -179,8 +178,8 @@ impl Store for SegmentWriter {
         self.tail = tail;
         pending.all_stored();
         self.state = pending;
-        // The number is written after the sync of the frame, and is not synced itself: the commit
-        // that it names is durable already (S8, LMDB pages are checked).
+        // Record the number after the frame is synced. It needs no sync of its own, because the commit that it
+        // refers to is already durable (S8, LMDB pages are checked).
         self.durable.write(self.state.bounds.number).map_err(files::outcome_unknown)?;
         free.into_iter().for_each(|file| self.pool.give(file));
         self.pool.clear_surplus();
