@@ -46,7 +46,7 @@ class BlockingShared:
         same._runner = self._runner.within(timeout)
         return same
 
-    # ---- leases ------------------------------------------------------------------------------------------------------------------------
+    # ---- leases ------------------------------------------------------------------------------------------------------
 
     def lock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> BlockingLease[Lease]:
         """Returns a distributed lock. One thread in the whole cluster holds it at a time, in FIFO order.
@@ -90,7 +90,7 @@ class BlockingShared:
         """Returns the current holders and waiters of locks, elections and other leases, like `Shared.locks`."""
         return self._runner.run("locks()", lambda shared: shared.locks(name))
 
-    # ---- queues, dicts and small things ------------------------------------------------------------------------------------------------
+    # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
     def queue(self, name: str) -> BlockingQueue:
         """Returns a job queue: `queue.put("a letter")`, then `with queue.take() as job:`."""
@@ -117,7 +117,7 @@ class BlockingShared:
         """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
         return BlockingLimiter(self._runner, lambda shared: shared.limiter(name, rate, burst))
 
-    # ---- end ---------------------------------------------------------------------------------------------------------------------------
+    # ---- closing -----------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
         """Closes the client."""

@@ -32,7 +32,7 @@ from ._shared import SharedState
 
 S = TypeVar("S", bound="Shared")
 
-#: Where the parts of a state stand, by their names in `SharedState`.
+#: The path of each part of a state, by its field name in `SharedState`.
 Paths = dict[str, str | tuple[object, ...]]
 
 
@@ -48,7 +48,7 @@ class Shared:
         if unknown := sorted(parts.keys() - known):
             raise InvalidArgument(f"{unknown[0]}={parts[unknown[0]]!r}: the parts are {', '.join(known)}")
         self._cluster = cluster
-        #: The deadline that `within` has given.
+        #: The deadline set by `within`.
         self._limit: Timeout = DEFAULT
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
         self._releases = Releases()
@@ -57,7 +57,7 @@ class Shared:
         self._queues = QueueCalls(self._part("queues"), self._releases, cluster._abandoned)
 
     def _part(self, name: str) -> Place:
-        """Returns the part that stands in this field of `SharedState`."""
+        """Returns the part that corresponds to this field of `SharedState`."""
         return bounded(self._cluster.at(*self._paths.get(name, (name,))), self._limit)
 
     def within(self: S, timeout: float | None) -> S:
@@ -76,7 +76,7 @@ class Shared:
         same._limit = timeout
         return same
 
-    # ---- leases ------------------------------------------------------------------------------------------------------------------------
+    # ---- leases ------------------------------------------------------------------------------------------------------
 
     def lock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> Lease:
         """Returns a distributed lock. One task in the whole cluster holds it at a time, in FIFO order.
@@ -153,7 +153,7 @@ class Shared:
         """
         return await claimants(self._part("leases"), text_of("locks()", name))
 
-    # ---- queues, dicts and small things ------------------------------------------------------------------------------------------------
+    # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
     def queue(self, name: str) -> Queue:
         """Returns a job queue: `await queue.put("a letter")`, then `job = await queue.take()`."""
@@ -180,7 +180,7 @@ class Shared:
         """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
         return Limiter(self._part("limits"), name, rate, burst, self._limit)
 
-    # ---- end ---------------------------------------------------------------------------------------------------------------------------
+    # ---- closing -----------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Closes the connection that `connect` opened. A node or client that you passed to `on` stays open.

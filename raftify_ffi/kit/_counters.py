@@ -15,7 +15,7 @@ from ._common.values import text_of
 class Counters(Replicated):
     """The state machine behind `Counter`. Counters with the value 0 are not stored."""
 
-    #: The query whose changes the commands name.
+    #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("value",))
 
     numbers: dict[str, int]

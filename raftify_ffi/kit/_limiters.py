@@ -27,21 +27,21 @@ MAX_RATE: Final = 1_000_000
 Rate = Annotated[float, Meta(gt=0, le=MAX_RATE)]
 Count = Annotated[int, Meta(ge=1, le=1_000_000_000)]
 
-#: Times are whole nanoseconds, so that a burst is never one less because a sum was rounded.
+#: Times are integer nanoseconds, so that a rounding error never makes a burst one smaller.
 _SECOND: Final = 1_000_000_000
-#: The number of limits up to which none is forgotten.
+#: Idle limits are not pruned until there are more than this many limits.
 _FEW: Final = 1000
 
 
 class Limits(Replicated):
     """The state machine behind `Limiter`."""
 
-    #: There is no query, so that no command changes an answer.
+    #: There are no queries, so no command changes a result.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset[str]()
 
-    #: When everything that was let pass will be made up for. Before that the limit is in use.
+    #: By name: the time at which the limit's full burst is available again. Until then the limit is in use.
     free: dict[str, int]
-    #: The number of limits at which those are forgotten that are not in use.
+    #: Idle limits are pruned when the number of limits exceeds this.
     most: int
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class Limiter:
             NotAcquired: The wait would exceed the deadline set with `within`.
         """
         begun = time.monotonic()
-        while left := await self._take(count):  # nobody tells when there is room
+        while left := await self._take(count):  # poll, because there is no notification
             if self._limit is not None and time.monotonic() + left > begun + self._limit:
                 raise NotAcquired(
                     f"the limit {self.name} lets it pass in {left:g} s, and not within {self._limit:g} s",

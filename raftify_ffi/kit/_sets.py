@@ -20,7 +20,7 @@ class Members(Rows[str, bytes, None]):
 class Sets(Replicated):
     """The state machine behind `Set`. Empty sets are not stored."""
 
-    #: The queries whose changes the commands name.
+    #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("size", "contents"))
 
     members: Members
@@ -65,7 +65,7 @@ class Sets(Replicated):
         return list(self.members.keys(name))
 
 
-#: What a member of a set may be. Others would be equal in Python, and not in the state: 1 and 1.0.
+#: The allowed member types. Others could be equal in Python but distinct in the state, like 1 and 1.0.
 Member = str | int | bytes
 
 

@@ -84,7 +84,7 @@ class Alone:
                 "a new file each time"
             )
 
-    # ---- versions (S22) ----------------------------------------------------------------------------------------------------------------
+    # ---- versions (S22) ----------------------------------------------------------------------------------------------
 
     def lacks(self, version: int) -> str:
         """Returns the reason why a node of this program would take no calls in that version, or `""`."""

@@ -199,7 +199,7 @@ class Cluster(Generic[S]):
             raise InvalidArgument("the cluster was not started; write: async with Cluster(…) as cluster:")
         return self._relays
 
-    # ---- start and end -----------------------------------------------------------------------------------------------------------------
+    # ---- start and end -----------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Starts every stopped node, and waits for a leader."""
@@ -256,7 +256,7 @@ class Cluster(Generic[S]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    # ---- who is there ------------------------------------------------------------------------------------------------------------------
+    # ---- who is there ------------------------------------------------------------------------------------------------
 
     @property
     def nodes(self) -> list[Node[S]]:
@@ -319,7 +319,7 @@ class Cluster(Generic[S]):
             await asyncio.sleep(_LOOK)
         return leader
 
-    # ---- calls -------------------------------------------------------------------------------------------------------------------------
+    # ---- calls -------------------------------------------------------------------------------------------------------
 
     async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of a `Replicated` class on the leader.
@@ -370,7 +370,7 @@ class Cluster(Generic[S]):
                     raise
             await asyncio.sleep(_LOOK)
 
-    # ---- faults ------------------------------------------------------------------------------------------------------------------------
+    # ---- faults ------------------------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def partition(self, *groups: Sequence[int | Node[S]]) -> Iterator[None]:
@@ -397,7 +397,7 @@ class Cluster(Generic[S]):
         with self._links.cut(parts):
             yield
 
-    # ---- states ------------------------------------------------------------------------------------------------------------------------
+    # ---- states ------------------------------------------------------------------------------------------------------
 
     async def settle(self) -> None:
         """Waits until every running node has applied all committed commands, so that you can inspect each `store`.

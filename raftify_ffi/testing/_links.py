@@ -70,7 +70,7 @@ class Links:
         self._thread = threading.Thread(target=self._run, name="raftify-test-links", daemon=True)
         self._thread.start()
 
-    # ---- from the program --------------------------------------------------------------------------------------------------------------
+    # ---- from the program --------------------------------------------------------------------------------------------
 
     def add(self, node_id: int, listen_port: int) -> str:
         """Makes the relay of one more node, and returns the address that it tells the others."""
@@ -119,7 +119,7 @@ class Links:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
 
-    # ---- in the thread -----------------------------------------------------------------------------------------------------------------
+    # ---- in the thread -----------------------------------------------------------------------------------------------
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)

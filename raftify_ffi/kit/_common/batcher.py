@@ -1,5 +1,5 @@
-"""`Together`: calls that are made at the same time, as one call. Many small steps of the state cost little
-more than one, because most of that is the way there."""
+"""Batches concurrent requests into one call. Most of the cost of a small request is the round trip, so a batch costs
+little more than a single request."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ K = TypeVar("K", bound=Hashable)
 Q = TypeVar("Q")
 A = TypeVar("A")
 
-#: The most questions in one call, and the most bytes, because the cluster stands still meanwhile.
+#: The maximum number of requests and bytes in a batch, which blocks the cluster while it runs.
 _MOST: Final = 256
 _BYTES: Final = 1 << 18
-#: A call waits while this many times as many questions are under way, for at most so many seconds.
+#: A batch is held back while this many times as many requests are in flight, for at most `_LONGEST` seconds.
 _MANY: Final = 8
 _LONGEST: Final = 0.01
-#: Given to each caller of a batch that one of its questions has made fail.
+#: Returned to every caller of a batch that failed because of one of its requests.
 _RETRY_ALONE: Final[Any] = object()
 
 
 class _Call(Generic[Q, A]):
-    """Questions that go together, with the futures of those who ask."""
+    """A batch of requests, with their callers' futures."""
 
     __slots__ = ("futures", "is_due", "keys", "questions", "size", "task", "timer", "waiting", "was_sent")
 
@@ -37,21 +37,22 @@ class _Call(Generic[Q, A]):
         self.futures: list[asyncio.Future[A]] = []
         self.keys: set[Any] = set()
         self.size = 0
-        #: The number of those who have not given up.
+        #: The number of callers that have not been cancelled.
         self.waiting = 0
-        #: Whether it is looked at in the next turn of the event loop.
+        #: Whether an attempt to send it is scheduled for the next iteration of the event loop.
         self.is_due = False
         self.was_sent = False
         self.task: asyncio.Task[None] | None = None
-        #: Sends the call if it has waited long enough for others.
+        #: Sends the batch once it has been held back for the maximum time.
         self.timer: asyncio.TimerHandle | None = None
 
 
 class Traffic:
-    """The questions of one event loop that are under way to one cluster.
+    """Tracks the requests in flight from one event loop to one cluster.
 
-    A command's way through the log costs much more than a question. So a few questions wait while many others are
-    under way, and go with those that come when these are answered. Reads are cheap, and do not wait.
+    Replicating a command costs much more than adding a request to it. So a small batch is held back while many other
+    requests are in flight, and picks up the requests that follow their replies. Reads are cheap, and are never held
+    back.
     """
 
     def __init__(self, abandoned: AbandonedBatches | None) -> None:
@@ -59,18 +60,18 @@ class Traffic:
         #: Where batches with a cancelled write are registered. None for reads.
         self.abandoned = abandoned
         self.questions = 0
-        #: About the number of questions in the largest of the last calls.
+        #: The approximate size of the largest recent batch.
         self._crowd = 0
-        #: The calls that wait, with the function that sends each.
+        #: The batches that are held back, each with the function that sends it.
         self._waiting: dict[_Call[Any, Any], Callable[[], None]] = {}
 
     @property
     def is_one_by_one(self) -> bool:
-        """Whether nothing is under way, and one question came after the other lately."""
+        """Whether nothing is in flight, and recent requests were sequential."""
         return not self.questions and self._crowd <= 1
 
     def lets_wait(self, call: _Call[Any, Any], send: Callable[[], None]) -> bool:
-        """Returns whether a call has to wait. `send` is called when it may go."""
+        """Returns whether a batch must be held back. If so, `send` is called when it may be sent."""
         if self.abandoned is None or len(call.questions) * _MANY > self.questions:
             return False
         if call not in self._waiting:
@@ -79,45 +80,44 @@ class Traffic:
         return True
 
     def begins(self, call: _Call[Any, Any]) -> None:
-        """Notes that a call is sent."""
+        """Records that a batch is being sent."""
         if self._waiting.pop(call, None) is not None and call.timer is not None:
             call.timer.cancel()
 
     def answered(self, questions: int) -> None:
-        """Notes that so many questions were answered."""
+        """Records that this many requests have been answered."""
         self.questions -= questions
         self._crowd = max(questions, self._crowd // 2)
         if self._waiting and not self.loop.is_closed():
-            # Those who have their answers ask again in the next turn.
+            # The callers that got a reply make their next requests in the next iteration of the event loop.
             self.loop.call_soon(self._let_go, questions)
 
     def _let_go(self, questions: int) -> None:
-        """Sends the calls that have waited for these questions, and those that need not wait any more."""
+        """Sends the batches that were waiting for these requests, and any that no longer need to wait."""
         for call, send in self._waiting.items():
             if len(call.questions) * _MANY <= questions or len(call.questions) * _MANY > self.questions:
                 self.loop.call_soon(send)
 
 
 class Together(Generic[Q, A]):
-    """Questions about one thing, on one event loop.
+    """Batches the requests for one object, on one event loop.
 
-    Those of one turn of the event loop go together. If somebody asks one after the other, each goes at once.
-    `ask` makes a call of them, and returns the answers in the same order. If it fails by what one of them
-    asks, each goes by itself.
+    Requests made in the same iteration of the event loop form a batch. Sequential requests are sent immediately. `ask`
+    sends a batch, and returns the replies in order. If one request makes the batch fail, each is retried on its own.
     """
 
     def __init__(self, ask: Callable[[list[Q]], Awaitable[Iterable[A]]], traffic: Traffic) -> None:
         self._ask = ask
         self._traffic = traffic
         self.loop = self._traffic.loop
-        #: The call that takes more questions.
+        #: The batch that still accepts requests.
         self._open: _Call[Q, A] | None = None
-        #: The tasks of the calls that several questions share.
+        #: The tasks that send batches.
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def ask(self, question: Q, size: int = 0, keys: Collection[Any] = ()) -> A:
-        """Returns the answer. `size` is that of the question in bytes. Questions that share a key never go
-        together, but one after the other."""
+        """Sends a request of `size` bytes, and returns its reply. Requests that share a key go in successive batches,
+        never in the same one."""
         call = self._open
         if call is None and self._traffic.is_one_by_one:
             return await self._alone(question)
@@ -203,8 +203,9 @@ class Together(Generic[Q, A]):
 
 
 class ByName(Generic[K, Q, A]):
-    """Questions about things that have names. `ask` gets the name, too. `abandoned` belongs to the client or node,
-    and is None for reads. `beside` has other commands for the same cluster."""
+    """Batches requests by the name of their object, which is also passed to `ask`. `abandoned` belongs to the client or
+    node, and is None for reads. `beside` sends other commands to the same cluster, and shares its `Traffic` with this
+    one."""
 
     def __init__(
         self,
@@ -215,10 +216,9 @@ class ByName(Generic[K, Q, A]):
     ) -> None:
         self._ask = ask
         self._abandoned = abandoned
-        #: The thing that was asked last.
+        #: The most recently used name and its batcher.
         self._last: tuple[K, Together[Q, A]] | None = None
-        #: By name and event loop: the calls under way. Nothing is kept of other things that nobody uses at the
-        #: moment.
+        #: The batchers by name and event loop. The references are weak, so idle batchers are dropped.
         self._there: WeakValueDictionary[tuple[K, asyncio.AbstractEventLoop], Together[Q, A]] = WeakValueDictionary()
         self._traffic: WeakValueDictionary[asyncio.AbstractEventLoop, Traffic] = (
             WeakValueDictionary() if beside is None else beside._traffic
@@ -239,5 +239,6 @@ class ByName(Generic[K, Q, A]):
 
 
 def _is_for_all(error: RaftError) -> bool:
-    """Returns whether each question would have ended like this, or may have been done."""
+    """Returns whether the error applies to the whole batch: each request would have failed the same way, or may have
+    been applied."""
     return error.retryable or (error.committed is not False and not isinstance(error, Refused))

@@ -1,4 +1,4 @@
-"""A part of the cluster's state, from a member or from a client."""
+"""Helpers for calling a part of the cluster's state, from a node or a client."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Place = NodeAt | ClientAt
 
 
 def bounded(place: Place, limit: Timeout) -> Place:
-    """Returns the same part. Its calls have this deadline, unless they name another one."""
+    """Returns the same part, with `limit` as the default deadline of its calls."""
     if limit is DEFAULT:
         return place
     if isinstance(place, ClientAt):
@@ -30,7 +30,7 @@ def bounded(place: Place, limit: Timeout) -> Place:
 
 
 class Values(AsyncIterator[T], Generic[T]):
-    """The answers of a `Watch` as the values that users have given. An exception does not end it."""
+    """Decodes the results of a `Watch` into user values. Iteration can continue after an exception."""
 
     def __init__(self, watch: Watch[Any], read: Callable[[Any], T]) -> None:
         self._watch = watch

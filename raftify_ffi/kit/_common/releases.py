@@ -1,8 +1,8 @@
-"""`Releases`: what a program gives back to the cluster: locks, offices, places in a line, jobs.
+"""Tracks pending releases of locks, leadership, wait queue positions and jobs.
 
-Where the cluster takes longer, the program goes on, and the release does so in the background. At its end the
-program waits for that: if the leader was lost at the same moment, nobody else should have to wait until a lease
-has ended.
+If the cluster is slow, the application carries on and the release continues in the background. On shutdown, the
+application waits for pending releases, so that other clients need not wait for a lease to expire just because the
+leader was lost at that moment.
 """
 
 from __future__ import annotations
@@ -14,21 +14,20 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-#: The seconds for which the end of a body waits for its release.
+#: How many seconds the end of a block waits for its release.
 SOON: Final = 1.0
-#: The seconds for which the end of the program waits for all of them. A leader that was lost just now is replaced
-#: within that time.
+#: How many seconds shutdown waits for all releases. This is long enough to replace a leader that was just lost.
 _LAST: Final = 3.0
 
 
 class Releases:
-    """The releases that are under way or about to begin, on one event loop."""
+    """The releases that are in flight or about to start, on one event loop."""
 
     def __init__(self) -> None:
         self._under_way: set[asyncio.Future[Any]] = set()
 
     def begin(self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Makes a release in the background."""
+        """Starts a release in the background."""
         task = asyncio.get_running_loop().create_task(release)
         self._under_way.add(task)
         task.add_done_callback(self._under_way.discard)
@@ -36,8 +35,8 @@ class Releases:
 
     @contextmanager
     def coming(self) -> Iterator[None]:
-        """A context in which something ends that is released then. Where several tasks were cancelled together, the
-        program goes on after the first of them, and has to wait for the others."""
+        """Makes `finish` wait for a block that will lead to a release. When several tasks are cancelled together, the
+        application may resume after the first one ends, and must still wait for the others."""
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._under_way.add(ended)
         try:
@@ -48,7 +47,7 @@ class Releases:
                 ended.set_result(None)
 
     async def finish(self) -> None:
-        """Waits until there are none, or for some seconds."""
+        """Waits for all pending releases, for at most `_LAST` seconds."""
         loop = asyncio.get_running_loop()
         end = loop.time() + _LAST
         while self._under_way and (left := end - loop.time()) > 0:

@@ -1,4 +1,4 @@
-"""`Rows`: any number of small or large dicts in one field, for the parts that keep much."""
+"""`Rows`: many dicts of any size in a single field, for parts with a large state."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ V = TypeVar("V")
 
 
 class Rows(Replicated, Generic[N, K, V]):
-    """Rows of items. A row has a name, and an item has a key and a value that nothing can change.
+    """Named rows of ordered items. Each item has a key and an immutable value.
 
-    A dict of dicts would do the same, but a snapshot writes each value of a dict in one go, and a row may
-    have a million items. So the items of all rows stand in one dict, and each knows its neighbours.
+    A dict of dicts would work too, but a snapshot serializes each value of a dict in one step, and a row may have a
+    million items. So the items of all rows are stored in one dict, as doubly linked lists.
     """
 
-    #: By row and key: the value, and the keys of the items before and behind this one.
+    #: By row and key: the value, and the keys of the previous and next items.
     items: dict[tuple[N, K], tuple[V, K | None, K | None]]
-    #: By row: the first key, the last key, and the number of items. Rows without items are not there.
+    #: By row: the first key, the last key, and the number of items. Empty rows have no entry.
     ends: dict[N, tuple[K, K, int]]
 
     def __init__(self) -> None:
@@ -41,14 +41,14 @@ class Rows(Replicated, Generic[N, K, V]):
         return self.ends[row][0] if row in self.ends else None
 
     def keys(self, row: N) -> Iterator[K]:
-        """Yields the keys of a row in their order. The row must not change meanwhile."""
+        """Yields the keys of a row in order. The row must not change during iteration."""
         key = self.first(row)
         while key is not None:
             yield key
             key = self.items[row, key][2]
 
     def put(self, row: N, key: K, value: V, *, first: bool = False) -> None:
-        """Sets the value of an item. A new one comes to the end of the row, or to its beginning."""
+        """Sets the value of an item. A new item is appended to the row, or prepended if `first` is true."""
         items, ends = self.items, self.ends
         at = row, key
         item = items.get(at)
@@ -73,7 +73,7 @@ class Rows(Replicated, Generic[N, K, V]):
             ends[row] = head, key, count + 1
 
     def pop(self, row: N, key: K) -> V | None:
-        """Takes an item out, if it is there, and returns its value."""
+        """Removes an item if it exists, and returns its value."""
         items, ends = self.items, self.ends
         item = items.pop((row, key), None)
         if item is None:
@@ -96,7 +96,7 @@ class Rows(Replicated, Generic[N, K, V]):
 
 
 def pair(one: str, other: str) -> str:
-    """Returns one text for two, as a name of an alarm."""
+    """Encodes two strings as one, for use as an alarm name."""
     return f"{len(one)} {one}{other}"
 
 

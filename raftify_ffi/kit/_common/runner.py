@@ -1,7 +1,7 @@
-"""`connect_blocking`: what programs share, for those without an event loop.
+"""Support for the blocking handles of `connect_blocking`.
 
-The handles are those of `Shared`, which run on the event loop of the blocking client. Each process has its
-own: a forked child begins without any lease of its parent.
+They wrap the async handles of `Shared`, which run on the blocking client's event loop. Each process has its own
+`Shared`, so a forked child inherits none of its parent's leases.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ H = TypeVar("H")
 
 
 class Runner:
-    """Runs what handles do on the client's event loop."""
+    """Runs the operations of blocking handles on the client's event loop."""
 
     def __init__(self, client: BlockingClient, make: Callable[[RaftServiceClient], Shared]) -> None:
         self._client = client
         self._make = make
-        #: One that is never connected. It checks arguments.
+        #: A `Shared` that never connects. It is only used to validate arguments.
         self.checker = make(client._new())
-        #: By the process, because a forked child has a client of its own.
+        #: By process id, because a forked child has its own client.
         self._shared: dict[int, Shared] = {}
-        #: The deadline that `within` has given.
+        #: The deadline set by `within`.
         self._limit: Timeout = DEFAULT
         _runners.add(self)
 
     def run(self, what: str, work: Callable[[Shared], Awaitable[T]]) -> T:
-        """Returns or raises what `work` does. `what` names the call in messages."""
+        """Runs `work` and returns its result. `what` names the call in error messages."""
 
         def there(client: RaftServiceClient) -> Awaitable[T]:
             shared = self._shared.get(os.getpid())
@@ -53,7 +53,7 @@ class Runner:
         return self._client._run(what, there)
 
     def within(self, timeout: float | None) -> Runner:
-        """Returns one that gives each call a deadline, for the same client."""
+        """Returns a runner for the same client that gives each call a deadline."""
         milliseconds(timeout)
         same = copy(self)
         same._limit = timeout
@@ -61,8 +61,8 @@ class Runner:
         return same
 
     def finish(self, *, program_ends: bool = False) -> None:
-        """Ends what other threads wait for, and waits some seconds for locks, jobs and places in a line that are being
-        given back."""
+        """Cancels the calls that other threads are waiting for, then waits a few seconds for pending releases of locks,
+        jobs and wait queue positions."""
         thread, shared = self._client._threads.get(os.getpid()), self._shared.get(os.getpid())
         if thread is None or shared is None:
             return
@@ -77,14 +77,14 @@ class Runner:
             self._client._run("close()", give_back)
 
     def close(self) -> None:
-        """Closes the client. Before that it waits as `finish` does."""
+        """Calls `finish`, then closes the client."""
         try:
             self.finish()
         finally:
             self._client.close()
 
 
-#: Those whose program may end without a `close`.
+#: All live runners, in case the process exits without calling `close`.
 _runners: WeakSet[Runner] = WeakSet()
 
 
@@ -95,7 +95,7 @@ def _finish_all() -> None:
 
 
 def refuse_async(what: str, function: Callable[..., Any]) -> None:
-    """Raises `InvalidArgument` for an async function. Nothing awaits it here, so what it does would be lost."""
+    """Raises `InvalidArgument` for an async function. Nothing would await it here, so it would never run."""
     if inspect.iscoroutinefunction(function):
         name = getattr(function, "__name__", repr(function))
         raise InvalidArgument(
@@ -104,7 +104,7 @@ def refuse_async(what: str, function: Callable[..., Any]) -> None:
 
 
 def plain(what: str, result: T) -> T:
-    """Returns what a function of the user has returned. Raises `InvalidArgument` if it turns out to be async."""
+    """Returns the result of a user's function. Raises `InvalidArgument` if it is a coroutine."""
     if inspect.iscoroutine(result):
         result.close()
         raise InvalidArgument(
@@ -114,7 +114,7 @@ def plain(what: str, result: T) -> T:
 
 
 class BlockingHandle(Generic[H]):
-    """A handle of `Shared` for programs without an event loop. `make` makes the async one."""
+    """The base class of blocking handles. `make` creates the corresponding async handle."""
 
     def __init__(self, runner: Runner, make: Callable[[Shared], H]) -> None:
         make(runner.checker)  # raises if an argument is wrong
@@ -122,12 +122,12 @@ class BlockingHandle(Generic[H]):
         self._make = make
 
     def _run(self, what: str, work: Callable[[H], Awaitable[T]]) -> T:
-        """Returns or raises what `work` does with the async handle."""
+        """Runs `work` with the async handle, and returns its result."""
         return self._runner.run(what, lambda shared: work(self._make(shared)))
 
     def _begin(self, what: str, work: Callable[[H], Awaitable[T]], undo: Callable[[H, T], Awaitable[object]]) -> T:
-        """Does the same for work that has to be undone later. If the caller is interrupted when it was just
-        done, it is undone here."""
+        """Like `_run`, for work that must be undone later. If the caller is interrupted just as the work completes,
+        `undo` is called here."""
         done: list[T] = []
 
         async def begin(handle: H) -> T:
@@ -141,14 +141,15 @@ class BlockingHandle(Generic[H]):
         try:
             return self._run(what, begin)
         except BaseException:
-            # The event loop was told to cancel the work, and hears of this after that.
+            # The cancellation is already scheduled, so the event loop handles it before this call.
             with suppress(RaftError):
                 self._run(what, give_up)
             raise
 
 
 class BlockingValues(Iterator[T], Generic[H, T]):
-    """The values of an async iterator of a handle. An exception does not end it. A forked child begins anew."""
+    """A blocking wrapper for a handle's async iterator. Iteration can continue after an exception, and restarts in a
+    forked child."""
 
     def __init__(self, handle: BlockingHandle[H], begin: Callable[[H], AsyncIterator[T]]) -> None:
         self._handle = handle

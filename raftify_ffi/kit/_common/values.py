@@ -1,4 +1,4 @@
-"""The values that users give: what JSON can say, and bytes. The state has them as MessagePack."""
+"""Validates and encodes user values, which must be JSON-serializable or bytes. They are stored as MessagePack."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ..._replicated.codec.validation import contents
 
 T = TypeVar("T")
 
-#: A time as users may give it.
+#: The accepted forms of a duration.
 Span = float | str | timedelta
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9
@@ -33,7 +33,7 @@ _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def written(where: str, value: object) -> bytes:
-    """Returns the value as bytes. Raises `InvalidArgument` for one that would come back as something else."""
+    """Encodes a value. Raises `InvalidArgument` if it would not survive a round trip."""
     try:
         data = _encode(value)
         if type(value) not in _PLAIN:
@@ -54,7 +54,7 @@ def _check(value: object) -> None:
 
 
 def _instead(kind: type[Any]) -> str:
-    """Returns what to write in place of a value of this type, where that is known."""
+    """Returns a hint about what to store instead of a value of this type, if there is one."""
     if issubclass(kind, (date, time)):
         return "; write its isoformat()"
     if issubclass(kind, (Decimal, UUID)):
@@ -65,8 +65,8 @@ def _instead(kind: type[Any]) -> str:
 
 
 def value_of(data: bytes) -> Any:
-    """Returns the value that `written` wrote. What another program has put there in another form comes as
-    it is: it must not hold up a queue, or hide the other keys of a dict."""
+    """Decodes a value encoded by `written`. Data that another client stored in a different format is returned as is,
+    because it must not block a queue or hide the other keys of a dict."""
     try:
         return _decode(data)
     except (ValueError, RecursionError, msgspec.MsgspecError):
@@ -74,22 +74,22 @@ def value_of(data: bytes) -> Any:
 
 
 def text_of(where: str, text: object) -> str:
-    """Returns the text, such as a name. Raises `InvalidArgument` for anything else."""
+    """Returns `text` if it is a string, and raises `InvalidArgument` otherwise."""
     if not isinstance(text, str):
         raise InvalidArgument(f"{where}: {text!r} is no text")
     return text
 
 
 async def result_of(value: Awaitable[T]) -> T:
-    """Returns what a function of the user comes to. One that is not async counts, too: when that is known, it has done
-    its work, and an error would let it be done again."""
+    """Returns the result of a user's function, awaiting it if needed. Synchronous functions are accepted too: by this
+    point the work is done, and raising an error would cause it to be repeated."""
     if inspect.isawaitable(value):
         return await value
     return value
 
 
 def time_of(where: str, span: object, *, may_be_0: bool = False) -> float:
-    """Returns the seconds of a time that the state takes."""
+    """Converts a duration to seconds, and checks that it is in the range that the state machine accepts."""
     length = seconds_of(where, span)
     if not (0 < length <= MAX_DURATION_S or (may_be_0 and length == 0)):
         least = "0 seconds or more" if may_be_0 else "more than 0 seconds"
@@ -98,7 +98,7 @@ def time_of(where: str, span: object, *, may_be_0: bool = False) -> float:
 
 
 def seconds_of(where: str, span: object) -> float:
-    """Returns a time given as a number of seconds, as a `timedelta`, or as text: `90`, `1.5h`, `1h 30m`."""
+    """Converts a number, a `timedelta` or a string such as `90`, `1.5h` or `1h 30m` to seconds."""
     if isinstance(span, timedelta):
         return span.total_seconds()
     if isinstance(span, (int, float)) and not isinstance(span, bool):

@@ -1,4 +1,4 @@
-"""The wait of those who are far behind in a line."""
+"""Lets waiters far back in a wait queue share one watch until their turn is near."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from ..._model.watch import Watch
 if TYPE_CHECKING:
     from ..._replicated.context import Moment
 
-#: The number of places before its turn from which on somebody watches for it alone.
+#: Within this many positions of the head, a waiter watches for its own turn.
 _NEAR: Final = 64
 
 
 class Line(Protocol):
-    """A part with lines, in which somebody waits for a turn."""
+    """A part that has wait queues."""
 
     @property
     def raft(self) -> Moment: ...
@@ -24,28 +24,27 @@ class Line(Protocol):
 
 
 def head_of(line: Line, name: str) -> int:
-    """Returns the place of the first one in a line, for `head_moved`. It is 0 while nobody watches."""
+    """Returns the position of the head of a wait queue, for `head_moved`. It is 0 if there are no watchers."""
     return 0 if line.raft._changed is None else line.head(name, 0)
 
 
 def head_moved(line: Line, name: str, before: int) -> None:
-    """Names the answers to `head` that are others than before. Of those that are rounded down to large steps, most stay
-    the same."""
+    """Marks the results of `head` that have changed. Most of the coarsely rounded ones stay the same."""
     for level in range((before ^ head_of(line, name)).bit_length()):
         line.raft._changes("head", name, level)
 
 
 async def come_near(place: int, head: int, heads: Callable[[int], Watch[int]]) -> None:
-    """Returns when the first one in a line stands near this place. `heads(level)` watches where the first one
-    stands, rounded down to a multiple of 2 ** level.
+    """Waits until the head of a wait queue is near `place`. `heads(level)` watches the position of the head, rounded
+    down to a multiple of 2 ** level.
 
-    A command of the program's own class may change every answer, and the cluster asks itself each watched
-    query after it. So only those who are near their turn watch for it. The others watch how far the line has
-    come, which is the same query for many of them, and the more closely the nearer they are.
+    A command of the application's own class may change any result, so the cluster reruns every watched query after it.
+    To keep those queries few, only waiters near the head watch for their own turn. The others watch the position of the
+    head, which is one query for many waiters, and use finer rounding as they get closer.
     """
     left = place - head
     while left > _NEAR:
-        # It hears of the next step at the latest when it is the first one.
+        # The rounded position changes, at the latest, when this waiter reaches the head.
         level = left.bit_length() - 1
         watch = heads(level)
         while (left := place - await anext(watch)) >= 1 << level:

@@ -1,4 +1,4 @@
-"""Dicts, for threads."""
+"""Blocking handles for shared dicts."""
 
 from __future__ import annotations
 

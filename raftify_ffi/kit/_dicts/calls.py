@@ -1,5 +1,4 @@
-"""The reads and writes of dicts by the tasks of one program. Those of one dict that are made at the same time
-share a call (`kit/_common/batcher.py`)."""
+"""Sends a client's dict reads and writes. Concurrent ones for the same dict are batched (`kit/_common/batcher.py`)."""
 
 from __future__ import annotations
 
@@ -14,18 +13,18 @@ from .state import Dicts, Item
 
 
 class Write(NamedTuple):
-    """Keys to set, or to delete where the value is None, and the seconds after which some of them end."""
+    """The keys to set, or to delete if the value is None, and the TTLs in seconds of those that expire."""
 
     values: dict[str, bytes | None]
     ttls: dict[str, float]
 
 
-#: The name of a dict, and the deadline of its calls. Those with the same one go together.
+#: The name of a dict and the deadline of a call. Calls are batched only if both match.
 At = tuple[str, Timeout]
 
 
 class DictCalls:
-    """Reads keys, and writes them without conditions."""
+    """Sends reads and unconditional writes."""
 
     def __init__(self, place: Place, abandoned: AbandonedBatches) -> None:
         self.place = place

@@ -19,7 +19,7 @@ from .state import Dicts, Item
 
 T = TypeVar("T")
 
-#: The most seconds between two tries of a transaction, for each try before.
+#: The maximum backoff before a transaction is retried, in seconds per previous attempt.
 _PAUSE: Final = 0.01
 
 
@@ -193,7 +193,7 @@ class Transaction:
             data = self._values[key]
             return default if data is None else value_of(data)
         if key not in self._reads:
-            # Another task of this transaction may read the key meanwhile. The first answer counts.
+            # Another task of this transaction may read the key concurrently. The first result wins.
             self._reads.setdefault(key, await self._of._calls.read(self._of._at, key))
         item = self._reads[key]
         self._versions[key] = 0 if item is None else item.version
@@ -216,9 +216,9 @@ class Transaction:
         return await self._of._place.call(Dicts.write, self._of.name, self._values, self._versions, self._ttls)
 
     async def _ends(self, failure: Exception | None, tries: int) -> bool:
-        """Writes everything. Returns False if that has to begin again, because somebody else has changed what
-        was read. Otherwise raises the exception with which the work has failed, if it has. That does not count
-        if it has seen keys of different moments."""
+        """Commits the transaction. Returns False if it must be retried because another client changed a key that it
+        read. Otherwise raises `failure`, if any. A conflict takes precedence, since the work may have failed on an
+        inconsistent view of the keys."""
         if failure is not None:
             self._values, self._ttls = {}, {}
         if self._versions or self._values:
@@ -252,7 +252,7 @@ class Changes(AsyncIterator[Change]):
         return self._found.popleft()
 
     async def _read(self, since: int) -> bool:
-        """Reads the changes after that version, as far as there are some."""
+        """Reads the next changes after version `since`, and returns whether there were any."""
         place, name = self._of._place, self._of.name
         try:
             part = await patiently(partial(place.call, Dicts.changes_since, name, since))

@@ -1,11 +1,11 @@
-"""`Dicts`: dicts whose keys have versions, and a time to live if they are given one.
+"""The state machine for dicts, whose keys have versions and optional TTLs.
 
-Versions rise with every write and are never reused, even if a key is deleted and set again.
+Versions increase with every write and are never reused, even if a key is deleted and set again.
 
 In library format 1, a write and all its changes have the index of their log entry as their version. From format 2,
 every change has a version of its own, so a reader can resume after any of them. A write of several keys takes
-consecutive versions, and all its keys get the last one. That version is chosen so that its lowest set bit covers
-the others, which lets `if_version` recognise them without storing anything.
+consecutive versions, and all its keys get the last one. That version is chosen so that its lowest set bit covers the
+others, which lets `if_version` recognise them without storing anything.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from ..._replicated.formats import Added, added_in
 from .._common.rows import Rows, pair, unpair
 from .._common.values import Seconds
 
-#: The most changes that are kept, and the most bytes that their keys and values have together.
+#: The maximum number of retained changes, and the maximum total size of their keys and values.
 _CHANGES: Final = 10_000
 _BYTES: Final = 1 << 24
-#: The most changes in an answer, beside those of its last version, and the most bytes.
+#: The maximum number of changes and bytes in a reply. The changes of its last version may exceed these limits.
 _ANSWER: Final = 1000
 _ANSWER_BYTES: Final = 1 << 20
 
@@ -38,7 +38,7 @@ class Item(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A change of a key. The data are None if the key was deleted, or its time has ended."""
+    """A change of a key. `data` is None if the key was deleted or has expired."""
 
     name: str
     key: str
@@ -51,7 +51,7 @@ class Change(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """Changes of one dict, and the version up to which there are no others."""
+    """Changes of one dict, and the version up to which the list is complete."""
 
     changes: list[Change]
     version: int
@@ -71,17 +71,17 @@ class Items(Rows[str, str, Item]):
 class Dicts(Timed):
     """The state machine behind `Dict`. Empty dicts are not stored."""
 
-    #: The queries whose changes the commands name.
+    #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("data", "all_data", "newest"))
 
     items: Items
-    #: The newest changes of all dicts, by consecutive numbers, and the first of these numbers.
+    #: The recent changes of all dicts by sequence number, and the lowest of these numbers.
     changes: dict[int, Change]
     oldest: int
-    #: The number of bytes that these changes have.
+    #: The total size of these changes in bytes.
     size: int
-    #: By dict: the version of the newest change that is not kept any more, and of the newest one at all.
-    #: Dicts that are not there have the pair `gone`.
+    #: By dict: the version of its newest discarded change, and of its newest change. For a dict without an entry, both
+    #: are `gone`.
     versions: dict[str, tuple[int, int]]
     gone: int
     #: The range of versions that were assigned to single changes. Both are 0 before the first such write.
@@ -99,9 +99,11 @@ class Dicts(Timed):
     def write(
         self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, Seconds]
     ) -> int:
-        """Sets keys, and deletes those whose value is None, if all keys in `versions` have the versions there: 0
-        stands for a key that is not there. Otherwise nothing is changed. Returns the new version. Keys in
-        `ttls` are deleted after so many seconds, unless they are set again."""
+        """Sets keys, deletes those whose value is None, and returns the new version.
+
+        Nothing changes unless every key in `versions` has the given version, where 0 means that the key must not exist.
+        Keys in `ttls` expire after that many seconds, unless they are set again.
+        """
         for key, version in sorted(versions.items()):
             item = self.items.get(name, key)
             has = 0 if item is None else item.version
@@ -198,22 +200,22 @@ class Dicts(Timed):
         dict_name, key = unpair(name)
         self._write(dict_name, {key: None}, {})
 
-    # ---- changes -----------------------------------------------------------------------------------------
+    # ---- changes -----------------------------------------------------------------------------------------------------
 
     def _let_go(self, old: Change) -> int:
-        """Notes that a change is not kept any more, and returns its size."""
+        """Records that a change has been discarded, and returns its size."""
         _, newest = self.versions.get(old.name, (0, 0))
         if newest > old.version or self.items.count(old.name):
             self.versions[old.name] = old.version, newest
         else:
             self.versions.pop(old.name, None)
             self.gone = old.version
-            self.raft._changes_all()  # this is the version of all dicts that are not there
+            self.raft._changes_all()  # `gone` is the version of every absent dict
         return old.size
 
     @query
     def changes_since(self, name: str, version: int) -> Changes:
-        """Returns the changes of a dict after that version, all or the first ones."""
+        """Returns the changes of a dict after `version`, up to the size limit of a reply."""
         before, newest = self.versions.get(name, (self.gone, self.gone))
         if version < before:
             raise Refused(
@@ -236,10 +238,10 @@ class Dicts(Timed):
 
     @query
     def newest(self, name: str) -> int:
-        """Returns the version of the newest change of a dict. It is another number after each change."""
+        """Returns the version of a dict's newest change. The result differs after every change."""
         return self.versions.get(name, (0, self.gone))[1]
 
-    # ---- what is there -----------------------------------------------------------------------------------
+    # ---- contents ----------------------------------------------------------------------------------------------------
 
     @query
     def get(self, name: str, key: str) -> Item | None:
@@ -247,7 +249,7 @@ class Dicts(Timed):
 
     @query
     def find(self, name: str, keys: list[str]) -> list[Item | None]:
-        """Returns the values of the first of these keys: all, or as many as an answer should have."""
+        """Returns the items for these keys in order, stopping early at the size limit of a reply."""
         found, size = list[Item | None](), 0
         for key in keys:
             item = self.items.get(name, key)
@@ -259,7 +261,7 @@ class Dicts(Timed):
 
     @query
     def contents(self, name: str) -> Contents:
-        """Returns a whole dict, which is empty if there is none of that name."""
+        """Returns a whole dict, which is empty if it does not exist."""
         found = {}
         for key in self.items.keys(name):
             item = self.items.get(name, key)
@@ -269,13 +271,13 @@ class Dicts(Timed):
 
     @query
     def data(self, name: str, key: str) -> bytes | None:
-        """Returns the value of a key alone, for those who watch it."""
+        """Returns the value of a key without its version, for watchers."""
         item = self.items.get(name, key)
         return None if item is None else item.data
 
     @query
     def all_data(self, name: str) -> dict[str, bytes]:
-        """Returns the values of a dict alone."""
+        """Returns the values of a dict without their versions."""
         return {key: item.data for key, item in self.contents(name).items.items()}
 
     @query

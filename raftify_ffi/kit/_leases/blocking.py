@@ -1,4 +1,4 @@
-"""What a thread has for a while: locks, semaphores, elections, groups and barriers."""
+"""Blocking handles for locks, semaphores, elections, groups and barriers."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ class BlockingLease(BlockingHandle[L]):
             if kind is None:
                 raise LeaseLost(f"{claimed.terms.name} belongs to the process from which this one was forked")
             return
-        with suppress(RaftError):  # what is not released lapses
+        with suppress(RaftError):  # if the release fails, the lease expires
             self._run("a lease", lambda lease: lease._release(claimed))
         if kind is None and claimed.lost:
             raise claimed.error()
@@ -204,7 +204,7 @@ class BlockingGroup(BlockingHandle[Group]):
     def __exit__(self, *_: object) -> None:
         pid, group = self._joined.pop()
         if pid == os.getpid():
-            with suppress(RaftError):  # who does not leave is taken for gone after a while
+            with suppress(RaftError):  # if leaving fails, the membership expires
                 self._run("a group", lambda _: group.__aexit__())
 
     def members(self) -> list[str]:

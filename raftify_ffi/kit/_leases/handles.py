@@ -25,7 +25,7 @@ from .state import ANY, Claimant, Holder, Leases
 
 T = TypeVar("T")
 
-#: The seconds for which a claim lasts if the program does not renew it.
+#: The default TTL: how many seconds a claim lasts without renewal.
 TTL: Final = 10.0
 
 
@@ -39,7 +39,7 @@ def terms(
     together: int = 1,
     value: str | None = None,
 ) -> Terms:
-    """Returns the terms of a claim. Raises `InvalidArgument` for one that cannot work."""
+    """Builds the terms of a claim. Raises `InvalidArgument` if an argument is invalid."""
     if not isinstance(name, str):
         raise InvalidArgument(f"{kind}({name!r}): a name is text")
     length = seconds_of(f"{kind}({name!r})", ttl)
@@ -57,14 +57,14 @@ def terms(
 
 
 def count(kind: str, name: str, number: int) -> int:
-    """Returns the number. Raises `InvalidArgument` if it is none that works."""
+    """Returns `number` if it is a valid count, and raises `InvalidArgument` otherwise."""
     if isinstance(number, bool) or not isinstance(number, int) or not 1 <= number < ANY:
         raise InvalidArgument(f"{kind}({name!r}, {number!r}): use a whole number of 1 or more")
     return number
 
 
 async def claimants(leases: Place, name: str) -> list[Claimant]:
-    """Returns who holds a name or waits for it, or all of them."""
+    """Returns the holders and waiters of one lease, or of all leases if `name` is empty."""
     try:
         return await leases.call(Leases.claimants, name)
     except Refused as error:
@@ -87,7 +87,7 @@ class Lease:
         self._terms = terms
         self._timeout = seconds(timeout, None)
         self._is_patient = is_patient
-        #: The claims whose bodies run, with the scopes of these.
+        #: The claim and cancel scope of each running block.
         self._bodies: list[tuple[Claimed, CancelScope]] = []
 
     async def _claim(self, whose: object = None) -> Claimed:
@@ -115,8 +115,8 @@ class Lease:
             raise claimed.error() from error
 
     def _last_body(self) -> int:
-        """Returns the place of the body that ends: the last one of this task. A body that another task has
-        begun, as test fixtures do, is the last one of all."""
+        """Returns the index of the block that is ending: the last one that this task entered. If another task entered
+        it, as happens with test fixtures, it is the last block of any task."""
         task = asyncio.current_task()
         places = [place for place, (claimed, _) in enumerate(self._bodies) if claimed.whose is task]
         return places[-1] if places else -1
@@ -158,7 +158,7 @@ class Election(Lease):
                     return await result_of(work(term))
             except LeaseLost as error:
                 if error.lease != self._terms.name:
-                    raise  # `work` has lost something of its own
+                    raise  # `work` has lost a lease of its own
             was_elected = True
 
     def _candidacy(self, was_elected: bool) -> Election:
@@ -183,7 +183,7 @@ class Group:
     def __init__(self, keeper: Keeper, terms: Terms) -> None:
         self._keeper = keeper
         self._terms = terms
-        #: For each body: its last claim, and the task that stays.
+        #: For each running block: its latest claim, and the task that keeps it in the group.
         self._stays: list[tuple[list[Claimed], asyncio.Task[None]]] = []
 
     async def __aenter__(self) -> None:
@@ -196,7 +196,7 @@ class Group:
         await self._keeper.release(last[0])
 
     async def _stay(self, last: list[Claimed]) -> None:
-        """Joins again whenever the last claim has lapsed, until it is cancelled."""
+        """Rejoins the group whenever the latest claim expires, until cancelled."""
         try:
             while True:
                 lapsed = asyncio.Event()
@@ -206,7 +206,7 @@ class Group:
                 self._keeper.forget(last[0])
                 last[0] = await self._keeper.claim(self._terms, is_patient=True)
         except RaftError as error:
-            log_failure(error)  # the node or the client has ended
+            log_failure(error)  # the node or client is closed
 
     async def members(self) -> list[str]:
         """Returns the values of the current members, in the order in which they joined."""

@@ -45,7 +45,7 @@ class Terms:
     room: int = 1
     together: int = 1
     value: str = ""
-    #: The deadline that `Shared.within` gives.
+    #: The deadline set by `Shared.within`.
     limit: Timeout = DEFAULT
     #: Whether a holder that claims the name again shares its first claim.
     is_reentrant: bool = False
@@ -106,7 +106,7 @@ class Keeper:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    # ---- acquiring ---------------------------------------------------------------------------------------------------------------------
+    # ---- acquiring ---------------------------------------------------------------------------------------------------
 
     async def claim(
         self, terms: Terms, timeout: float | None = None, whose: object = None, *, is_patient: bool = False
@@ -194,7 +194,7 @@ class Keeper:
             pass
         return token
 
-    # ---- releasing ---------------------------------------------------------------------------------------------------------------------
+    # ---- releasing ---------------------------------------------------------------------------------------------------
 
     async def release(self, claimed: Claimed) -> None:
         """Ends the claim. If the cluster takes longer than a second, the release continues in the background."""
@@ -240,7 +240,7 @@ class Keeper:
             for one in claims:
                 one.had_it = one.owner not in lapsed
 
-    # ---- renewing ----------------------------------------------------------------------------------------------------------------------
+    # ---- renewing ----------------------------------------------------------------------------------------------------
 
     def _keep(self, claimed: Claimed) -> None:
         self._kept.setdefault(_magnitude(claimed.terms.ttl), {})[claimed.owner] = claimed

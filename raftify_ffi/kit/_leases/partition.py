@@ -16,7 +16,7 @@ from .handles import Group, Lease
 from .keeper import Keeper, Terms
 from .state import ANY
 
-#: Does the work for an item, given that and its token.
+#: Processes an item, given the item and its fencing token.
 Work = Callable[[str, int], Awaitable[object]]
 
 _SHOWN: Final = 100
@@ -56,7 +56,7 @@ class Partition:
                     for task in done & tasks.keys():
                         del tasks[task]
                         if not task.cancelled():
-                            task.result()  # raises: it ends in no other way
+                            task.result()  # always raises, because the task never returns
                     if change not in done:
                         continue
                     now = {item for item, member in divided(self._items, change.result()).items() if member == me}
@@ -80,12 +80,12 @@ class Partition:
                     await result_of(work(item, token))
             except LeaseLost as error:
                 if error.lease != terms.name:
-                    raise  # `work` has lost something of its own
+                    raise  # `work` has lost a lease of its own
 
 
 def divided(items: Collection[str], members: Collection[str]) -> dict[str, str]:
-    """Returns the member that has each item. All have the same number of items, or one more. Most items stay where
-    they are when a member comes or goes."""
+    """Assigns each item to a member. The members' shares differ by at most one item, and most items stay where they are
+    when a member joins or leaves."""
     found: dict[str, str] = {}
     load = dict.fromkeys(members, 0)
     if not load:

@@ -1,12 +1,12 @@
-"""`Leases`: everything that somebody has for a while. Locks, read-write locks, semaphores, elections, groups
-and barriers are all made of it (`handles.py`).
+"""The state machine for leases. Locks, read-write locks, semaphores, elections, groups and barriers are all built on it
+(`handles.py`).
 
-Each name has a line of claims, first come first served. A claim says how many may hold the name at once
-while it is one of them (`room`): 1 for a lock, any number for a reader. So those who hold a name are always
-the first in its line, and the next one has to fit to all of them.
+Each name has a FIFO queue of claims. A claim's `room` limits how many claims may hold the name while it is one of them:
+1 for a lock, unlimited for a reader. The holders are therefore always at the front of the queue, and the next claim is
+granted only if it is compatible with all of them.
 
-A claim ends when its owner releases it, or when the owner has not renewed it for its `ttl`. In the same
-entry the next ones are granted.
+A claim ends when its owner releases it, or has not renewed it for `ttl` seconds. The next claims are granted in the
+same log entry.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .._common.rows import Rows
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
 
-#: The room of a claim that lets any number hold the name beside it.
+#: The `room` of a claim that can share its name with any number of holders.
 ANY: Final = 1 << 62
 
 Count = Annotated[int, Meta(ge=1, le=ANY)]
@@ -30,17 +30,17 @@ Count = Annotated[int, Meta(ge=1, le=ANY)]
 
 @dataclass(frozen=True)
 class Claim:
-    """A claim of a name."""
+    """A request to hold a name, either waiting or granted."""
 
     name: str
     ttl: float
-    #: The most who may hold the name while this claim does.
+    #: The maximum number of holders while this claim is one of them.
     room: int
-    #: The number of claims that are granted at once, this one included.
+    #: The number of claims that must be granted together, including this one.
     together: int
-    #: Who it is, for others to read.
+    #: Identifies the claimant to other clients.
     value: str
-    #: The index of the entry that claimed it. Who comes later has a higher one.
+    #: The index of the entry that made the claim. Later claims have a higher one.
     place: int
     #: The index of the entry that granted it, or 0 while it waits.
     token: int
@@ -68,20 +68,20 @@ class Claimant:
 
 @dataclass(frozen=True)
 class Turn:
-    """How far an owner is from its turn."""
+    """An owner's position in the wait queue."""
 
     token: int
     place: int
-    #: The place of the first one that waits for the same name.
+    #: The position of the first waiter for the same name.
     head: int
 
 
 class Owners(Rows[str, str, None]):
-    """Owners by name, in the order in which they came."""
+    """Owners by name, in order of arrival."""
 
 
 class Rooms(Rows[str, int, int]):
-    """By name: the rooms of those who hold it, each with the number of them."""
+    """By name: the number of holders for each value of `room`."""
 
 
 class Leases(Timed):
@@ -90,7 +90,7 @@ class Leases(Timed):
     A lease's name includes its kind, as in `lock/report`. Each attempt to acquire one has a new, unique owner id.
     """
 
-    #: The queries whose changes the commands name.
+    #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("token", "head", "holders", "leader", "members"))
 
     #: By owner.
@@ -115,8 +115,8 @@ class Leases(Timed):
         value: str = "",
         wait: bool = True,
     ) -> int:
-        """Puts the owner at the end of the line, unless it stands there already, and begins its time anew.
-        Returns its token, or 0 while it waits. With `wait=False` it does not wait: then 0 is the end."""
+        """Appends the owner to the wait queue unless it already has a claim, and restarts its TTL. Returns its fencing
+        token, or 0 while it waits. With `wait=False`, a claim that is not granted immediately is dropped."""
         claim, index = self.claims.get(owner), self.raft.index
         if claim is None and together == 1 and not (self.holding.count(name) or self.waiting.count(name)):
             self._hold(owner, Claim(name, ttl, room, together, value, index, index))  # nobody else wants it
@@ -138,7 +138,7 @@ class Leases(Timed):
 
     @command
     def renew(self, owners: list[str]) -> list[str]:
-        """Begins the time of these claims anew. Returns the owners that have none any more."""
+        """Restarts the TTL of these claims. Returns the owners that no longer have a claim."""
         for owner in owners:
             if (claim := self.claims.get(owner)) is not None:
                 self.alarms.set(owner, claim.ttl)
@@ -146,14 +146,14 @@ class Leases(Timed):
 
     @command
     def release(self, owners: list[str]) -> list[str]:
-        """Ends these claims. Returns the owners that had none any more."""
+        """Releases these claims. Returns the owners that no longer had a claim."""
         return [owner for owner in owners if not self._leave(owner)]
 
     def on_alarm(self, name: str) -> None:
         self._leave(name)
 
     def _leave(self, owner: str) -> bool:
-        """Ends the claim of this owner, and grants the next ones. Returns whether it had one."""
+        """Ends this owner's claim, and grants the next ones. Returns whether it had a claim."""
         claim = self.claims.get(owner)
         if claim is None:
             return False
@@ -172,7 +172,7 @@ class Leases(Timed):
         return True
 
     def _grant(self, name: str) -> None:
-        """Grants the first claims that wait for the name, as far as there is room."""
+        """Grants claims from the front of the wait queue while there is room."""
         while (first := self.waiting.first(name)) is not None:
             together = self.claims[first].together
             if self.waiting.count(name) < together:
@@ -205,20 +205,20 @@ class Leases(Timed):
 
     @query
     def token(self, owner: str) -> int | None:
-        """Returns the token of this owner: 0 while it waits, and None if it has no claim any more."""
+        """Returns this owner's fencing token: 0 while it waits, and None if it no longer has a claim."""
         claim = self.claims.get(owner)
         return None if claim is None else claim.token
 
     @query
     def turn(self, owner: str) -> Turn | None:
-        """Returns the same, and how far it is from its turn."""
+        """Like `token`, but also returns the owner's position in the wait queue."""
         claim = self.claims.get(owner)
         return None if claim is None else Turn(claim.token, claim.place, self.head(claim.name, 0))
 
     @query
     def head(self, name: str, level: Annotated[int, Meta(ge=0, le=62)]) -> int:
-        """Returns the place of the first one that waits for the name, rounded down to a multiple of
-        2 ** level. Those who are far from it watch this, which is one query for many of them."""
+        """Returns the position of the first waiter, rounded down to a multiple of 2 ** level. Waiters far back in the
+        queue watch this, so that many of them share one query."""
         owner = self.waiting.first(name)
         place = ANY if owner is None else self.claims[owner].place
         return place >> level << level
@@ -231,8 +231,8 @@ class Leases(Timed):
 
     @query
     def claimants(self, name: str = "", most: Annotated[int, Meta(ge=1)] = 10_000) -> list[Claimant]:
-        """Returns all who hold a name or wait for it, in the order in which they came. Given a name, `lock/report` or
-        `report`, returns those alone."""
+        """Returns all holders and waiters in order of arrival. A name such as `lock/report` or `report` limits the
+        result to that lease."""
         found = []
         for owner, claim in self.claims.items():
             if name in ("", claim.name, claim.name.partition("/")[2]):
@@ -242,7 +242,7 @@ class Leases(Timed):
         return found
 
     def _left(self, owner: str) -> float:
-        """Returns the seconds from the leader's last word about the time until this claim lapses."""
+        """Returns the seconds until this claim expires, counted from the leader's last time update."""
         fresh = self.alarms.fresh.get(owner)
         return self.alarms.times[owner] - self.alarms.passed if fresh is None else fresh[1]
 

@@ -1,4 +1,4 @@
-"""Queues of jobs and timers, for threads."""
+"""Blocking handles for job queues and timers."""
 
 from __future__ import annotations
 

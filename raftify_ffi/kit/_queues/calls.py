@@ -1,5 +1,4 @@
-"""What the tasks of one program do with queues. What they do with one queue at the same time shares a call
-(`kit/_common/batcher.py`)."""
+"""Sends a client's queue operations. Concurrent ones for the same queue are batched (`kit/_common/batcher.py`)."""
 
 from __future__ import annotations
 
@@ -20,14 +19,14 @@ WAIT_S: Final = 20.0
 
 
 class _Done(NamedTuple):
-    """A job that is done, and the seconds within which the cluster has to take note of that."""
+    """A finished job, and the deadline in seconds for reporting it to the cluster."""
 
     job: Held
     limit: float
 
 
 class QueueCalls:
-    """Puts jobs into queues, takes them, and says that they are done."""
+    """Sends the commands that enqueue, take and complete jobs."""
 
     def __init__(self, place: Place, releases: Releases, abandoned: AbandonedBatches) -> None:
         self.place = place

@@ -1,4 +1,4 @@
-"""The text of a cron timer, `30 3 * * mon`, as the numbers that the log has."""
+"""Parses a cron expression, such as `30 3 * * mon`, into the numbers that are stored in the log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class _Field(NamedTuple):
     name: str
     first: int
     last: int
-    #: The names of numbers, from `first` on.
+    #: The names of the field's values, starting at `first`.
     names: tuple[str, ...] = ()
 
 
@@ -37,7 +37,7 @@ _SHORT: Final = {
 
 
 def times_of(text: str) -> Times:
-    """Reads the text of a cron timer. Raises `InvalidArgument` if it is none, or never comes."""
+    """Parses a cron expression. Raises `InvalidArgument` if it is invalid or would never fire."""
     if not isinstance(text, str):
         raise InvalidArgument(f"cron {text!r}: it is text, for instance '30 3 * * *' for each day at 3:30 UTC")
     words = _SHORT.get(text.strip().lower(), text).split()
@@ -49,7 +49,7 @@ def times_of(text: str) -> Times:
         minutes, hours, days, months, weekdays = (_numbers(field, word) for field, word in zip(_FIELDS, words))
     except ValueError as error:
         raise InvalidArgument(f"cron {text!r}: {error}") from None
-    # As cron has it: `0 0 13 * fri` is each 13th and each Friday, and a `*` restricts nothing.
+    # As in cron, `0 0 13 * fri` means every 13th and every Friday, and `*` is no restriction.
     either = not words[2].startswith("*") and not words[4].startswith("*")
     times = Times(minutes, hours, days, months, tuple(sorted({day % 7 for day in weekdays})), either)
     if next_time(times, 0.0) is None:

@@ -27,16 +27,16 @@ from .state import Counts, New, Queues, Taker
 
 #: The directory of this package.
 _PACKAGE: Final = str(Path(__file__).parents[2])
-#: The seconds for which a worker has a job if it does not renew its lease.
+#: The default lease: how many seconds a worker has a job without renewal.
 LEASE: Final = 30.0
-#: The place that log lines of clients name.
+#: The `extra` fields of a client's log records, which have no node or term.
 _NOWHERE: Final = {"node_id": None, "term": None}
 #: How often a waiting worker checks its `until` event.
 _POLL_INTERVAL_S: Final = 0.1
 
 
 class Event(Protocol):
-    """An event of asyncio or of threads."""
+    """An `asyncio.Event` or a `threading.Event`."""
 
     def is_set(self) -> bool: ...
 
@@ -142,7 +142,7 @@ class Queue:
         raise QueueEmpty(f"no job came in the queue {self.name} within {limit:g} s", retryable=True)
 
     async def _called(self, worker: str) -> None:
-        """Returns when there is a job for the worker, or its time in the line has ended."""
+        """Waits until a job is assigned to the worker, or its position in the wait queue expires."""
         turn = await self._place.call(Queues.turn, self.name, worker)
         if turn is None:
             return
@@ -227,19 +227,19 @@ class Queue:
 
 
 def has_ended(until: Event | None) -> bool:
-    """Returns whether a worker is to take no more jobs."""
+    """Returns whether the worker should stop taking jobs."""
     if until is not None and not hasattr(until, "is_set"):
         raise InvalidArgument(f"work(): until={until!r}: give an event, asyncio.Event() or threading.Event()")
     return until is not None and until.is_set()
 
 
 async def _end_of(until: Event) -> None:
-    while not has_ended(until):  # noqa: ASYNC110 (it may be an event of threads)
+    while not has_ended(until):  # noqa: ASYNC110 (it may be a threading.Event)
         await asyncio.sleep(_POLL_INTERVAL_S)
 
 
 def warn(job: Job, error: BaseException) -> None:
-    """Logs why a job was not done, with the traceback if that leads into the user's code."""
+    """Logs why a job failed, with the traceback if it includes the user's code."""
     files = (frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__))
     shown = error if any(not file.startswith(_PACKAGE) for file in files) and _can_be_written(error) else None
     text = "%s has failed at attempt %d: %s: %s"
@@ -248,7 +248,7 @@ def warn(job: Job, error: BaseException) -> None:
 
 
 def _can_be_written(error: BaseException) -> bool:
-    """Returns whether a log file takes the traceback. One with half a character would cost the whole line."""
+    """Returns whether the traceback can be encoded. A lone surrogate would make a log file drop the record."""
     try:
         "".join(traceback.format_exception(error)).encode()
     except UnicodeEncodeError:

@@ -129,7 +129,7 @@ class Job:
             if not isinstance(error, TRANSIENT):
                 self._renewal.give_up()
 
-    # ---- `async with job:` -------------------------------------------------------------------------------
+    # ---- `async with job:` -------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Job:
         self._scope = CancelScope()

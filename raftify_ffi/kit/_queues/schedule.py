@@ -1,9 +1,8 @@
-"""`Times`: the moments at which a timer fires, as cron has them. `next_time` finds the next one.
+"""Cron schedules: `Times` describes when a timer fires, and `next_time` finds the next occurrence.
 
-The text of a cron timer is read by the program that sets it (`cron.py`). The log has the numbers of each
-field, so that the text may get new forms while old logs come to the same. What stands here is part of the
-state machine, and must come to the same in every release. All times are in UTC: time zones change with the
-database of each computer.
+The client that sets a timer parses the cron expression (`cron.py`). The log stores the numbers of each field, so the
+syntax can grow without changing how old logs replay. This module is part of the state machine, and must give the same
+results in every release. All times are in UTC, because time zone databases differ between machines.
 """
 
 from __future__ import annotations
@@ -22,31 +21,31 @@ Minute = Annotated[int, Meta(ge=0, le=59)]
 Hour = Annotated[int, Meta(ge=0, le=23)]
 Day = Annotated[int, Meta(ge=1, le=31)]
 Month = Annotated[int, Meta(ge=1, le=12)]
-#: From 0, which is a Sunday, to 6.
+#: From 0 (Sunday) to 6.
 Weekday = Annotated[int, Meta(ge=0, le=6)]
 
 
 class Times(NamedTuple):
-    """Each minute whose numbers are all among these."""
+    """A cron schedule. It matches every minute whose fields are all among these values."""
 
     minutes: tuple[Minute, ...]
     hours: tuple[Hour, ...]
     days: tuple[Day, ...]
     months: tuple[Month, ...]
     weekdays: tuple[Weekday, ...]
-    #: Whether the day of the month or that of the week is enough.
+    #: Whether a match of either the day of the month or the weekday is enough.
     either: bool
 
 
 def in_order(times: Times) -> Times:
-    """Returns the same times with each number once and in order, as `next_time` needs them."""
+    """Returns the schedule with each field sorted and deduplicated, as `next_time` requires."""
     minutes, hours, days, months, weekdays = (tuple(sorted(set(numbers))) for numbers in times[:5])
     return Times(minutes, hours, days, months, weekdays, times.either)
 
 
 def next_time(times: Times, after: float, format: int = 2) -> float | None:
-    """Returns the first moment after that one, in seconds since 1970. None if there is none. A command must pass
-    its library format."""
+    """Returns the first occurrence after `after` as a Unix timestamp, or None if there is none. A command must pass its
+    library format."""
     start = datetime.fromtimestamp((int(after) // 60 + 1) * 60, timezone.utc)
     for more in range(_SEARCH_DAYS if format >= 2 else _SEARCH_DAYS_FORMAT_1):
         day = start.date() + timedelta(days=more)

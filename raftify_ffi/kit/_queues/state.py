@@ -1,12 +1,10 @@
-"""`Queues`: queues of jobs, which workers take one by one.
+"""The state machine for job queues.
 
-A job waits for a worker, for its time, or for a person who looks after it: a dead letter. A worker that takes
-it has it for a while, its lease. If the worker neither finishes the job nor renews the lease by then, the next
-worker gets the job.
+A job waits for a worker, for its delay to pass, or, as a dead letter, for an operator. A worker that takes a job gets a
+lease on it. If the worker neither finishes the job nor renews the lease in time, the next worker gets the job.
 
-Workers wait in the state, too, first come first served. A job that comes is given to the first of them, which
-has to come for it within the time for which it wanted to wait. So a job waits no longer than that for a
-worker that has died.
+Idle workers are stored in the state too, in FIFO order. A new job is assigned to the first of them, which must take it
+before its own wait expires. So a dead worker delays a job by no more than that time.
 """
 
 from __future__ import annotations
@@ -24,47 +22,47 @@ from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
 from .timers import Attempts, Timer, Timers
 
-#: The most jobs that one command deletes. The program stands still meanwhile.
+#: The maximum number of jobs that one command deletes. The application is blocked while it runs.
 _TOGETHER: Final = 1000
-#: The first words of alarms: of a job, and of a worker that waits.
+#: The prefixes of alarm names for jobs and for waiting workers.
 _JOB: Final = "job "
 _WORKER: Final = "worker "
 
 Delay = Annotated[float, Meta(ge=0, le=1e9)]
 Level = Annotated[int, Meta(ge=0, le=62)]
-#: The name of a worker, which is made anew for each job.
+#: A worker's name. Workers use a new one for each job.
 Worker = Annotated[str, Meta(min_length=1)]
 
 
 class Job(NamedTuple):
     """A job in a queue."""
 
-    #: The value, as its user has written it.
+    #: The payload, as encoded by the client.
     data: bytes
     priority: int
-    #: How often workers take it at most, and how often one has taken it.
+    #: The maximum number of attempts, and how many times the job has been taken.
     attempts: int
     taken: int
-    #: The worker that has it, or was called for it. Empty if there is none.
+    #: The worker that has taken the job or been assigned it. Empty if there is none.
     worker: str
-    #: The index of the entry in which that worker took it, or 0 as long as it was only called.
+    #: The index of the entry in which that worker took the job, or 0 while it is only assigned.
     token: int
-    #: Why the last worker has not finished it.
+    #: Why the last attempt failed.
     reason: str
 
 
 class Taken(NamedTuple):
-    """A job as its worker gets it."""
+    """A job as it is returned to its worker."""
 
     number: int
     data: bytes
     token: int
-    #: How often it was taken, this time included.
+    #: How many times it has been taken, including this time.
     taken: int
 
 
 class New(NamedTuple):
-    """A job that is put into a queue, with the arguments of `put`."""
+    """A job to enqueue: the arguments of `put`."""
 
     data: bytes
     priority: int = 0
@@ -73,7 +71,7 @@ class New(NamedTuple):
 
 
 class Taker(NamedTuple):
-    """A worker that wants a job, with the arguments of `take`."""
+    """A worker's request for a job: the arguments of `take`."""
 
     worker: Worker
     lease: Seconds
@@ -88,7 +86,7 @@ class Held(NamedTuple):
 
 
 class Dead(NamedTuple):
-    """A job that no worker takes any more."""
+    """A dead letter: a job that is no longer given to workers."""
 
     number: int
     data: bytes
@@ -124,7 +122,7 @@ class Numbers(Rows[str, int, None]):
 
 
 class Idle(Rows[str, str, int]):
-    """Workers by queue: the place of each in the line. Who comes later has a higher one."""
+    """Waiting workers by queue, each with its position. Later workers have a higher one."""
 
 
 class Busy(Rows[str, str, int]):
@@ -134,18 +132,18 @@ class Busy(Rows[str, str, int]):
 class Queues(Timers):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
 
-    #: The queries whose changes the commands name.
+    #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head"))
 
-    #: The priorities of the jobs that wait, by queue, the lowest first.
+    #: By queue: the priorities of its waiting jobs, in ascending order.
     priorities: dict[str, tuple[int, ...]]
-    #: The number of the last job, and the place of the last worker that has come into a line.
+    #: The number of the newest job, and the position of the last worker to start waiting.
     last: int
     last_place: int
     jobs: Jobs
     waiting: Lines
     dead: Numbers
-    #: Workers that wait. There are none while jobs wait in the same queue.
+    #: Waiting workers. A queue never has both waiting workers and waiting jobs.
     idle: Idle
     busy: Busy
     #: The index of the first `take` in library format 2, or 0. `counts` includes the busy workers from then on.
@@ -158,7 +156,7 @@ class Queues(Timers):
         self.idle, self.busy = Idle(), Busy()
         self._counts_busy_since = 0
 
-    # ---- for those who have work -------------------------------------------------------------------------
+    # ---- for producers -----------------------------------------------------------------------------------------------
 
     @command
     def put(self, queue: str, data: bytes, priority: int = 0, delay: Delay = 0.0, attempts: Attempts = 5) -> int:
@@ -184,15 +182,15 @@ class Queues(Timers):
     def on_timer(self, timer: Timer) -> int:
         last = self.jobs.get(timer.queue, timer.job)
         if last is not None and not last.taken and last.data == timer.data:
-            return timer.job  # it still waits, so one job does for both
+            return timer.job  # the previous job is still waiting, and covers this firing too
         return self._put(timer.queue, New(timer.data, timer.priority, 0.0, timer.attempts))
 
-    # ---- for workers -------------------------------------------------------------------------------------
+    # ---- for workers -------------------------------------------------------------------------------------------------
 
     @command
     def take(self, queue: str, worker: Worker, lease: Seconds, wait: Delay = 0.0) -> Taken | None:
-        """Gives the worker the next job. Without one, the worker waits in line for so many seconds, and calls
-        again when it `is_called`. A worker that has a job gets the same one, with a new lease."""
+        """Gives the worker the next job. If there is none, the worker joins the wait queue for `wait` seconds, and
+        calls again once `is_called` is true. A worker that already has a job gets the same one, with a new lease."""
         return self._take(queue, Taker(worker, lease, wait))
 
     @command
@@ -222,7 +220,7 @@ class Queues(Timers):
             return None
         job = self._job(queue, number)
         if not job.token:
-            # As `_replace`, which takes several times as long.
+            # Equivalent to `_replace`, which is several times slower.
             job = Job(job.data, job.priority, job.attempts, job.taken + 1, worker, self.raft.index, job.reason)
             self.jobs.put(queue, number, job)
             self.raft._changes("is_called", queue, worker)
@@ -232,7 +230,7 @@ class Queues(Timers):
 
     @command
     def leave(self, queue: str, worker: str) -> None:
-        """Ends the wait of a worker. If it has a job, that one waits again, as if it had not been taken."""
+        """Removes a worker from the wait queue. If it has a job, the job is requeued as if it had not been taken."""
         self.alarms.cancel(_WORKER + pair(queue, worker))
         self._leave_idle(queue, worker)
         if (number := self.busy.get(queue, worker)) is not None:
@@ -243,7 +241,7 @@ class Queues(Timers):
 
     @command
     def renew(self, queue: str, number: int, token: int, lease: Seconds) -> bool:
-        """Begins the lease anew. Returns False if it has ended, as the commands below do."""
+        """Restarts the lease. Like the commands below, it returns False if the lease has expired."""
         if not self._has(queue, number, token):
             return False
         self.alarms.set(_JOB + pair(queue, str(number)), lease)
@@ -269,7 +267,7 @@ class Queues(Timers):
 
     @command
     def fail(self, queue: str, number: int, token: int, reason: str, delay: Delay = 0.0) -> bool:
-        """Lets the job wait for another worker. After its last attempt it becomes a dead letter."""
+        """Requeues the job for another attempt. After its last attempt it becomes a dead letter."""
         if not self._has(queue, number, token):
             return False
         self._retry(queue, number, reason, delay)
@@ -277,29 +275,29 @@ class Queues(Timers):
 
     @query
     def is_called(self, queue: str, worker: str) -> bool:
-        """Returns whether there is a job for a worker that waits."""
+        """Returns whether a job has been assigned to a waiting worker."""
         return self.busy.has(queue, worker)
 
     @query
     def turn(self, queue: str, worker: str) -> tuple[int, int] | None:
-        """Returns the place of a worker in the line, and that of the first one. None if the worker does not wait:
-        it was called, or its time has ended."""
+        """Returns the positions of this worker and of the first one in the wait queue. Returns None if the worker is no
+        longer waiting, because it was assigned a job or its wait expired."""
         place = self.idle.get(queue, worker)
         return None if place is None else (place, self.head(queue, 0))
 
     @query
     def head(self, queue: str, level: Level) -> int:
-        """Returns the place of the first worker that waits, rounded down to a multiple of 2 ** level. Those who
-        are far from it watch this."""
+        """Returns the position of the first waiting worker, rounded down to a multiple of 2 ** level. Workers far back
+        in the wait queue watch this."""
         first = self.idle.first(queue)
         place = (1 << 62) if first is None else self.idle.get(queue, first) or 0
         return place >> level << level
 
-    # ---- for those who look after the queues -----------------------------------------------------------
+    # ---- for operators -----------------------------------------------------------------------------------------------
 
     @command
     def revive(self, queue: str, number: int) -> bool:
-        """Lets a dead letter wait for workers again, as a new job. Returns False if there is none."""
+        """Requeues a dead letter as if it were new. Returns False if there is no such dead letter."""
         if not self.dead.has(queue, number):
             return False
         self.dead.pop(queue, number)
@@ -310,7 +308,7 @@ class Queues(Timers):
 
     @command
     def remove(self, queue: str, number: int) -> bool:
-        """Deletes a job, whatever becomes of it. Returns False if there is none."""
+        """Deletes a job in any state. Returns False if there is no such job."""
         if not self.jobs.has(queue, number):
             return False
         job = self._let_go(queue, number)
@@ -359,7 +357,7 @@ class Queues(Timers):
         """Returns the names of all queues."""
         return sorted({*self.priorities, *(timer.queue for timer in self.timers.values())})
 
-    # ---- jobs from one state to the next -----------------------------------------------------------------
+    # ---- state transitions of jobs -----------------------------------------------------------------------------------
 
     def on_alarm(self, name: str) -> None:
         if name.startswith(_JOB):
@@ -376,7 +374,7 @@ class Queues(Timers):
             super().on_alarm(name)
 
     def _wait(self, queue: str, number: int, job: Job, delay: float = 0.0, *, first: bool = False) -> None:
-        """Lets the job wait: for its time, or for a worker."""
+        """Makes the job wait for its delay to pass, or for a worker."""
         if delay:
             self.alarms.set(_JOB + pair(queue, str(number)), delay)
         elif (worker := self.idle.first(queue)) is not None:
@@ -392,13 +390,13 @@ class Queues(Timers):
             self.waiting.put((queue, job.priority), number, None, first=first)
 
     def _leave_idle(self, queue: str, worker: str) -> None:
-        """Takes a worker out of the line, if it waits there."""
+        """Removes a worker from the wait queue, if it is there."""
         head = head_of(self, queue)
         self.idle.pop(queue, worker)
         head_moved(self, queue, head)
 
     def _next(self, queue: str) -> int | None:
-        """Takes the first job out of the line, and returns its number."""
+        """Dequeues the next waiting job, and returns its number."""
         priorities = self.priorities.get(queue)
         if not priorities:
             return None
@@ -417,7 +415,7 @@ class Queues(Timers):
                 self.priorities[queue] = tuple(one for one in self.priorities[queue] if one != priority)
 
     def _let_go(self, queue: str, number: int) -> Job:
-        """Takes the job from its worker, if one has it, and returns it as it was."""
+        """Takes the job away from its worker, if it has one, and returns the unchanged job."""
         job = self._job(queue, number)
         self.alarms.cancel(_JOB + pair(queue, str(number)))
         self.raft._changes("is_called", queue, job.worker)
@@ -433,7 +431,7 @@ class Queues(Timers):
             self.dead.put(queue, number, None)
 
     def _has(self, queue: str, number: int, token: int) -> bool:
-        """Returns whether the token is that of the worker which has the job."""
+        """Returns whether `token` is the fencing token of the job's current worker."""
         job = self.jobs.get(queue, number)
         return job is not None and token != 0 and job.token == token
 

@@ -1,4 +1,4 @@
-"""Timers, for async code."""
+"""The async handle for timers."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""`Timers`: what is due by the clock. Each firing puts a job into a queue (`state.py`).
+"""The state machine for timers. Each time a timer fires, it puts a job into a queue (`state.py`).
 
-Timers with a fixed rhythm count elapsed time, so no clock that is set wrong moves them. Those with dates go
-by the log's clock. Of firings that were missed, one is made up for.
+Periodic timers measure elapsed time, so a wrong wall clock does not affect them. Timers with dates use the log's clock.
+A timer that has missed several firings fires once to catch up.
 """
 
 from __future__ import annotations
@@ -15,13 +15,12 @@ from ... import Refused, Timed, command, query
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
 
-#: The alarm for the next date. At the latest after so many seconds the dates are looked at again, because
-#: clocks are set.
+#: The alarm for the next date. Dates are rechecked at least every `_LOOK` seconds, because clocks can be adjusted.
 _DATES: Final = "dates"
 _LOOK: Final = 60.0
-#: The alarms of timers with a rhythm begin with this, and their names follow.
+#: The alarm of a periodic timer is named with this prefix, followed by the timer's name.
 _EVERY: Final = "every "
-#: The seconds for which a timer is remembered that has fired at its date, and will never again.
+#: How many seconds a one-shot timer is remembered after it has fired.
 DAY_S: Final = 86400.0
 #: The shortest interval of a timer. The leader checks alarms no more often than that.
 MIN_INTERVAL_S: Final = 0.01
@@ -32,29 +31,28 @@ Attempts = Annotated[int, Meta(ge=1, le=1_000_000)]
 
 
 class Timer(NamedTuple):
-    """A timer. It has a rhythm, a date, or the times of cron."""
+    """A timer. It has an interval, a date, or a cron schedule."""
 
     queue: str
-    #: The value of its jobs, and the arguments that `Queues.put` has for them.
+    #: The payload of its jobs, and their other arguments for `Queues.put`.
     data: bytes
     priority: int
     attempts: int
     seconds: float
     date: float
     times: Times | None
-    #: When it fires next: by the log's clock, or for one with a rhythm by the clock of the alarms. 0 for
-    #: a rhythm that has not begun.
+    #: When it fires next, by the log's clock or, for a periodic timer, by the alarms' clock. 0 for a periodic timer
+    #: that has not fired yet.
     next: float
     #: The last job that it has put into its queue, or 0.
     job: int
 
 
 class Timers(Timed):
-    """Timers by their names. A class that derives from this one has the queues."""
+    """Timers by name. A subclass provides the queues."""
 
     timers: dict[str, Timer]
-    #: The next date of each timer that has one, in the order of a heap. It may have some that do not count
-    #: any more.
+    #: A heap with the next date of each timer that has one. It may contain stale entries.
     dates: list[tuple[float, str]]
 
     def __init__(self) -> None:
@@ -65,21 +63,20 @@ class Timers(Timed):
     def every(
         self, name: str, seconds: Seconds, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5
     ) -> bool:
-        """Sets a timer with a rhythm. Returns False if it was set in the same way already; then it goes on
-        as it was."""
+        """Sets a periodic timer. If an identical one is already set, leaves it running and returns False."""
         return self._set(name, Timer(queue, data, priority, attempts, seconds, 0.0, None, 0.0, 0))
 
     @command
     def at(self, name: str, date: Date, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
-        """Sets a timer that fires once. One whose date is over fires at once, but not a day later: then it
-        may have fired before, and be forgotten."""
+        """Sets a one-shot timer. If the date has passed, it fires immediately. A date more than a day ago is ignored,
+        because the timer may have fired before and been forgotten."""
         if date < self.raft.now - DAY_S:
             return False
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, date, None, date, 0))
 
     @command
     def cron(self, name: str, times: Times, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
-        """Sets a timer with the times of cron."""
+        """Sets a timer with a cron schedule."""
         times = in_order(times)
         date = next_time(times, self.raft.now, self.raft._format)
         if date is None:
@@ -132,7 +129,7 @@ class Timers(Timed):
 
     def on_alarm(self, name: str) -> None:
         if name == _DATES:
-            # One timer fires for each alarm, which rings at once again if more are due.
+            # Each alarm fires one timer. If more are due, the alarm goes off again immediately.
             if self.dates and self.dates[0][0] <= self.raft.now:
                 self._fire_at(*heappop(self.dates))
             self._look_again()
@@ -140,12 +137,12 @@ class Timers(Timed):
             self._fire_again(name.removeprefix(_EVERY))
 
     def _fire_at(self, date: float, name: str) -> None:
-        """Lets a timer with a date fire, if the date still counts."""
+        """Fires a timer with a date, unless the date is stale."""
         timer = self._timer_due_at(date, name)
         if timer is None:
             return
         if timer.times is None and timer.job:
-            del self.timers[name]  # it has fired a day ago
+            del self.timers[name]  # it fired a day ago
             return
         now = self.raft.now
         after = now + DAY_S if timer.times is None else next_time(timer.times, now, self.raft._format)
@@ -157,7 +154,7 @@ class Timers(Timed):
         self._wait_for(name, after)
 
     def _fire_again(self, name: str) -> None:
-        """Lets a timer with a rhythm fire, and begins its next time where the last one has ended."""
+        """Fires a periodic timer, and starts its next interval where the last one ended."""
         timer, passed = self.timers[name], self.alarms.passed
         interval = max(timer.seconds, MIN_INTERVAL_S) if self.raft._format >= 2 else timer.seconds
         late = max(0.0, passed - timer.next) % interval if timer.next else 0.0

@@ -1,14 +1,13 @@
-"""`SqliteStore`: an SQLite database that is the same on every node.
+"""`SqliteStore`: a replicated SQLite database.
 
-- `store.py`: the store, as a node uses it. `database.py`: what programs call.
-- `scripts.py`: the statements of an SQL script.
-- `calls.py`: sends what many tasks write at the same time as one command.
-- `format.py`: the bytes of commands, queries and answers. They are in logs, and never change.
-- `commands.py`: runs commands, many in one transaction. `statements.py`: the statements of one.
-  `rules.py`: what they may do. `functions.py`: SQL functions that come to the same on every node.
-  `row_ids.py`: the one row id that is refused.
-- `file.py`: the file and the connection that writes to it. `checkpoints.py`: its write-ahead log.
-  `syncs.py`: has the disk write it bit by bit.
+- `store.py`: the store that a node uses. `database.py`: the handles that applications use.
+- `scripts.py`: splits an SQL script into statements.
+- `calls.py`: batches concurrent writes into one command.
+- `format.py`: the encoding of commands, queries and replies. It is stored in logs, and must never change.
+- `commands.py`: runs commands, many per transaction. `statements.py`: runs the statements of one command. `rules.py`:
+  what statements may do. `functions.py`: deterministic SQL functions. `row_ids.py`: rejects the largest row id.
+- `file.py`: the file and its write connection. `checkpoints.py`: checkpoints its write-ahead log. `syncs.py`: syncs it
+  incrementally.
 - `copies.py`: snapshots. `queries.py`: queries.
 """
 

@@ -1,11 +1,10 @@
-"""The commands that the tasks of one program send. Those that are sent at the same time go as one
-(`kit/_common/batcher.py`), because most of what a small command costs is the way there.
+"""Sends a client's SQL commands. Concurrent ones are batched into one (`kit/_common/batcher.py`), because most of the
+cost of a small command is the round trip.
 
-Each comes to what it would alone:
-- A command is done as a whole, or not at all. So if one of them fails, nothing is done, and each goes by
-  itself.
-- Those that return rows, or ask what the connection did before, go by themselves.
-- `SHARED`, the first statement, fails if the tables would let one command notice another.
+Batching does not change the outcome of any command:
+- A batch is atomic. If one of its commands fails, nothing is applied, and each is retried on its own.
+- Commands that return rows, or read what the connection did before, are never batched.
+- `SHARED`, the first statement of a batch, fails if the schema would let one command observe another.
 """
 
 from __future__ import annotations
@@ -33,11 +32,10 @@ if TYPE_CHECKING:
     Cluster = Raft[Any] | RaftServiceClient
 
 _CHANGES: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
-#: Text with which a statement may return rows, or ask for the last row id or the number of changes. A comment
-#: could hide that.
+#: Matches SQL that may return rows, or read the last row id or the number of changes. A comment could hide either.
 _NOTICES: Final = re.compile(r"\bRETURNING\b|(?:last_insert_rowid|changes)[^\w(]*\(\W*\)|--|/\*", re.IGNORECASE)
 
-#: The least and the most commands that go by themselves after some that went together have failed.
+#: The minimum and maximum number of commands that are sent unbatched after a batch fails.
 _FEW: Final = 64
 _MANY: Final = 8192
 
@@ -49,25 +47,25 @@ class _Sent(msgspec.Struct):
     data: bytes
     #: The number of its statements.
     count: int
-    #: The time that is left for it.
+    #: Its remaining time.
     timeout: Any
 
 
 class SqlCalls:
-    """Sends the commands of one program to one cluster."""
+    """Sends the commands of one client or node to its cluster."""
 
     def __init__(self, abandoned: AbandonedBatches) -> None:
-        #: By the deadline in milliseconds, because a call has one for all.
+        #: Keyed by deadline in milliseconds, because a batch has a single deadline.
         self._shared: ByName[int, _Sent, Sequence[Rows]] = ByName(self._send, abandoned)
-        #: The number of commands that go by themselves before some go together again, and that number after the
-        #: next failure. Where many fail, it would be wasted work to send them together first.
+        #: How many more commands are sent unbatched, and how many will be after the next failure. When many commands
+        #: fail, batching them first is wasted work.
         self._apart = 0
         self._after_failure = _FEW
 
     def run(
         self, cluster: Cluster, texts: Sequence[str], command: bytes, timeout: Timeout
     ) -> Coroutine[Any, Any, Sequence[Rows]]:
-        """Runs a command whose statements have these texts. Returns what each of them has returned."""
+        """Runs a command whose statements have these SQL texts, and returns the result of each."""
         if self._apart or not texts or not all(map(_may_share, texts)):
             self._apart = max(0, self._apart - 1)
             return _run_alone(cluster, command, timeout)
@@ -101,22 +99,22 @@ async def _run_alone(cluster: Cluster, command: bytes, timeout: Timeout) -> list
     return read_answers(await cluster._propose_once(command, timeout))
 
 
-#: The calls of each cluster, by the node or client through which they go. They hold neither.
+#: The `SqlCalls` of each node or client. They hold no reference to it.
 _CALLS: Final[WeakKeyDictionary[Any, SqlCalls]] = WeakKeyDictionary()
 
 
 def calls_of(cluster: Cluster) -> SqlCalls:
-    """Returns what all `Database` objects of a node or a client share."""
+    """Returns the `SqlCalls` that all `Database` objects of a node or client share."""
     found = _CALLS.get(cluster)
     return _CALLS.setdefault(cluster, SqlCalls(cluster._abandoned)) if found is None else found
 
 
 def default_timeout(cluster: Cluster) -> float:
-    """Returns the seconds that a call may take if it does not say so."""
+    """Returns the default deadline of a call, in seconds."""
     return 5.0 if isinstance(cluster, RaftServiceClient) else cluster.config.request_timeout
 
 
 @lru_cache(maxsize=1024)
 def _may_share(sql: str) -> bool:
-    """Returns whether a statement does the same whatever other callers' statements stand before it."""
+    """Returns whether a statement behaves the same regardless of other callers' statements before it."""
     return _CHANGES.match(sql) is not None and _NOTICES.search(sql) is None

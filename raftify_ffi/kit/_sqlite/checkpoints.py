@@ -1,10 +1,10 @@
-"""Checkpoints: the way of pages from SQLite's write-ahead log into the database. They sync the disk, so they
-are made on threads, while commands go on.
+"""Checkpoints, which move pages from SQLite's write-ahead log (WAL) into the database. They sync the disk, so they run
+on threads while commands continue.
 
-SQLite begins its write-ahead log anew only if a transaction begins when every page has been moved. Under a
-steady load that never happens by itself. So once the log has become large, commands wait for a checkpoint.
-Others are made right before it, one after the other. Each has to move only what was written during the one
-before, until the last is so short that commands can wait for the next.
+SQLite resets the WAL only if a transaction begins after every page has been moved, which never happens under steady
+load. So once the WAL is large, commands are blocked for one checkpoint. To keep that one short, several others run back
+to back before it. Each moves only the pages written during the previous one, until one is short enough that commands
+can wait for the next.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from .syncs import OpenFile
 
 #: The seconds between two checkpoints.
 _PACE: Final = 1.0
-#: The number of pages in the write-ahead log, 64 MB, from which on commands wait for it to be emptied.
+#: The WAL size in pages (64 MB) above which commands wait for it to be emptied.
 _LARGE: Final = 16384
-#: The number of pages, 256 MB, from which on they wait for however long it takes: the disk is too busy for a
+#: The WAL size in pages (256 MB) above which commands wait however long it takes, because the disk is too busy for a
 #: short checkpoint.
 _HUGE: Final = 65536
-#: The seconds that a checkpoint may take for which commands wait, and the most that are made right before it.
+#: The target duration in seconds of a blocking checkpoint, and the maximum number of checkpoints leading up to it.
 _SHORT: Final = 0.1
 _TRIES: Final = 8
 
@@ -39,7 +39,7 @@ class Checkpoints:
         self._path = path
         self._not_before = time.monotonic() + _PACE
         self._going_on = False
-        #: Held while a checkpoint is made.
+        #: Held while a checkpoint runs.
         self._in_use = threading.Lock()
         self._closed = False
         #: The number of pages in the write-ahead log at the last checkpoint.
@@ -50,14 +50,14 @@ class Checkpoints:
         self._took = 0.0
 
     def written(self) -> None:
-        """Begins a checkpoint beside the commands, if it is time for one."""
+        """Starts a checkpoint in the background, if one is due."""
         if self._going_on or time.monotonic() < self._not_before:
             return
         self._going_on = True
         try:
             start_daemon(self._beside, "raftify-sqlite")
         except RuntimeError:
-            self._going_on = False  # the program ends, or has too many threads
+            self._going_on = False  # the process is exiting, or has too many threads
 
     def _beside(self) -> None:
         try:
@@ -71,35 +71,35 @@ class Checkpoints:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether commands have to wait for `begin_anew`, so that the write-ahead log can begin anew."""
+        """Whether commands must wait for `begin_anew`, so that the write-ahead log can be reset."""
         if self._going_on or self._pages <= self._limit:
             return False
         return self._took < _SHORT or self._pages > _HUGE
 
     def make(self) -> None:
-        """Moves the pages of all commands so far. Blocks on the disk."""
+        """Checkpoints the pages of all commands so far. Blocks on disk I/O."""
         with self._in_use:
             if self._closed:
                 return
             begun = time.monotonic()
-            # A full or broken disk is told by the next command.
+            # The next command reports a full or failing disk.
             with contextlib.suppress(sqlite3.Error), contextlib.closing(connect(self._path)) as db:
                 _, self._pages, moved = db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-                # A program that reads in one long transaction keeps pages where they are.
+                # Another process's long read transaction can prevent pages from being moved.
                 self._limit = _LARGE if moved == self._pages else 2 * self._pages
-                # SQLite syncs the database only with a checkpoint that reaches the end of the log. Under load
-                # that is the one for which commands wait, and it would have all pages to sync.
+                # SQLite syncs the database only when a checkpoint reaches the end of the log. Under load that is the
+                # blocking checkpoint, which would then have to sync every page.
                 self._database.sync()
             self._took = time.monotonic() - begun
 
     def begin_anew(self) -> None:
-        """Moves all pages while no command runs. The write-ahead log begins anew with the next transaction,
-        unless another program is reading."""
+        """Checkpoints all pages while no command is running. The next transaction then resets the write-ahead log,
+        unless another process is reading."""
         self.make()
         if self._limit == _LARGE:
             self._pages = 0
 
     def close(self) -> None:
-        """Lets a checkpoint that is going on end, and makes no others."""
+        """Waits for a running checkpoint to finish, and prevents further ones."""
         with self._in_use:
             self._closed = True

@@ -1,18 +1,18 @@
-"""Runs the commands of the log, as many as there are in one transaction.
+"""Applies logged commands, batching as many as possible into one transaction.
 
-A command comes to what it would alone. If one of them fails, the transaction is rolled back; those
-before it run again and are committed, and then it runs first in a transaction, where its outcome is that
-which it has on every node. Nothing is answered before its transaction is committed.
+Each command has the same outcome as it would alone. If one fails, the transaction is rolled back, and the commands
+before it are rerun and committed. The failed command then runs first in a new transaction, where its outcome is the
+same on every node. No reply is sent before its transaction commits.
 
-Commands run on the event loop, because a thread would wait for Python's lock at each statement while the
-program is busy. One that takes longer than a moment is rolled back, and runs once more on a thread.
+Commands run on the event loop, because a thread would wait for the GIL at every statement while the application is
+busy. A command that takes too long is rolled back and rerun on a thread.
 
 Invariants:
-- A fault of this node, such as a locked file or a full disk, is never the outcome of a command.
-- Each command begins with the same state of the connection. A connection caches the schema, the planner's
-  statistics and prepared statements, and neither a rollback nor a `DROP` resets all of them. So from format 2 on,
-  commands run on a connection that was opened after the last attempt to change the schema, as after a restart.
-- A command that never ends is refused, after the same number of SQLite's steps on every node.
+- A local fault, such as a locked file or a full disk, is never the outcome of a command.
+- Each command begins with the same state of the connection. A connection caches the schema, the planner's statistics
+  and prepared statements, and neither a rollback nor a `DROP` resets all of them. So from format 2 on, commands run on
+  a connection that was opened after the last attempt to change the schema, as after a restart.
+- A command that never ends is rejected after the same number of SQLite steps on every node.
 """
 
 from __future__ import annotations
@@ -40,38 +40,38 @@ from .functions import Functions
 from .rules import CommandRules
 from .statements import Answer, RunApart, Statements
 
-#: The seconds of work after which the event loop gets a turn, and the seconds after which it gets one in any
-#: case. On a machine that is too busy the second are many more, and a transaction for each few commands would
-#: make it worse.
+#: Commands yield to the event loop after `_TURN` seconds of CPU time, or `_LATE` seconds of elapsed time. On an
+#: overloaded machine far more time elapses than is spent working, and a transaction for every few commands would add to
+#: the load.
 _TURN: Final = 0.005
 _LATE: Final = 0.02
-#: The number of commands between two looks at the work done.
+#: The number of commands between checks of the CPU time.
 _FEW: Final = 32
-#: The seconds after which one command is too long for the event loop.
+#: A command that runs for more than this many seconds is moved off the event loop.
 _LONG: Final = 0.02
-#: The number of SQLite's steps between two looks at the clock.
+#: The number of SQLite steps between checks of the clock.
 _LOOK: Final = 20_000
-#: The number of steps between two looks at their sum, and the most steps that a command may take, in such
-#: numbers. All nodes have the same limit, because it decides what a command comes to.
+#: Steps are counted in units of `_STEPS`, and a command may take `MOST_STEPS` such units. The limit affects a command's
+#: outcome, so it must be the same on all nodes.
 _STEPS: Final = 1_000_000
 MOST_STEPS: Final = 2_000
 
-#: The statements that free all pages of a table or an index in one of SQLite's steps, which no look at the clock
-#: can end. In a database with this many pages, 4 MB, they run on a thread at once.
+#: Matches statements that free all pages of a table or index in a single SQLite step, which cannot be interrupted. In a
+#: database with more than `_PAGES` pages (4 MB), they go straight to a thread.
 _FREES_ALL: Final = re.compile(r"\s*(?:DROP\b|DELETE\s+FROM\b(?!.*\bWHERE\b))", re.IGNORECASE | re.DOTALL)
 _PAGES: Final = 1024
 
-#: SQLite's result code for a virtual table whose parts do not fit together.
+#: SQLite's result code for an internally inconsistent virtual table.
 _DAMAGED_INDEX: Final = 267
 
-#: The statement with which a command of several callers begins, and its answer where it does not fail.
+#: The first statement of a command that batches several callers, and its result when it succeeds.
 _SHARED: Final = [SHARED, []]
 _OLD_SHARED: Final = [OLD_SHARED, []]
 _NOTHING_FOUND: Final[Answer] = ["alone"], [], 0
 
 _CONNECTION: Final = re.compile("last_insert_rowid|changes", re.IGNORECASE)
 
-#: What is put before the SQL of commands that run on the event loop.
+#: The prefix for the SQL of commands that run on the event loop.
 _HERE: Final = " "
 
 Command = tuple[bytes, Applied]
@@ -80,7 +80,7 @@ Outcomes = Callable[[bytes], bytes]
 
 
 class Commands:
-    """The commands of one node, on the connection that writes to its file."""
+    """Applies one node's commands on its write connection."""
 
     def __init__(self, file: DatabaseFile) -> None:
         self._file = file
@@ -88,26 +88,26 @@ class Commands:
         #: Held while a thread uses the connection.
         self._in_use = threading.Lock()
         self._closing = False
-        #: The place in the batch up to which commands may share a transaction.
+        #: The position in the batch up to which commands may share a transaction.
         self._upto = 0
         #: Whether the next command has to run on a thread.
         self._is_long = False
-        #: The time at which the command is too long for the event loop, and whether one was.
+        #: The deadline of the command running on the event loop, and whether a command exceeded it.
         self._ends = 0.0
         self._was_long = False
         #: The steps that the command on a thread has taken, in `_STEPS`.
         self._steps = 0
-        #: Whether work may be left until a transaction ends: checking a foreign key, or writing a full-text index.
-        #: Then commands have to be transactions of their own.
+        #: Whether work may be deferred until commit: checking a foreign key, or writing a full-text index. If so, each
+        #: command needs its own transaction.
         self._defers = False
-        #: Whether a trigger or a default may ask for the last row id or the number of changes.
+        #: Whether a trigger or a default may read the last row id or the number of changes.
         self._schema_asks = False
-        #: Whether commands of several callers may be one. Then their first statement need not run.
+        #: Whether the schema allows batching several callers' commands. If so, `SHARED` need not run.
         self._may_share = False
         #: The same for `OLD_SHARED` in format 1. It must miss a new index until the next start, restore or table
         #: definition, because nodes of older releases do, and have acknowledged writes on that basis.
         self._old_may_share = False
-        #: Whether the last command has left these two as they are after an exception.
+        #: Whether a failed command has left its last row id and number of changes on the connection.
         self._has_traces = False
         #: Whether the connection may have cached something that a new one would not have.
         self._is_stale = True
@@ -157,11 +157,11 @@ class Commands:
         (count,) = self._db.execute(f"SELECT count(*) FROM sqlite_master WHERE {condition}").fetchone()
         return bool(count)
 
-    # ---- batches -------------------------------------------------------------------------------------------------------
+    # ---- batches -----------------------------------------------------------------------------------------------------
 
     def run(self, commands: Sequence[Command]) -> Outcomes | Awaitable[Outcomes]:
-        """Runs commands in their order. Returns what gives their outcomes, one after the other. If that
-        takes longer than a turn of the event loop, it has to be awaited."""
+        """Runs commands in order, and returns a function that gives their outcomes one by one. Returns an awaitable
+        instead if they do not finish within one time slice."""
         outcomes: list[bytes | Exception] = []
         self._upto = len(commands)
         if not self._checkpoints.is_overdue and self._go_on(commands, outcomes):
@@ -180,8 +180,7 @@ class Commands:
         return _given(outcomes)
 
     def _go_on(self, commands: Sequence[Command], outcomes: list[bytes | Exception]) -> bool:
-        """Runs commands for a turn of the event loop. Returns whether all have their outcomes, or this node
-        cannot go on."""
+        """Runs commands for one time slice. Returns True once all have an outcome, or after a local fault."""
         over = time.thread_time() + _TURN, time.monotonic() + _LATE
         while (first := len(outcomes)) < len(commands):
             if first and isinstance(outcomes[-1], Exception) and not isinstance(outcomes[-1], Refused):
@@ -197,7 +196,7 @@ class Commands:
                 if len(outcomes) >= self._upto:
                     self._upto = len(commands)
             elif good:
-                # These are committed first, however many turns of the event loop that takes.
+                # Commit the successful commands first, however many time slices that takes.
                 self._upto = first + good
             elif self._was_long or _says_damaged(error):
                 self._is_long = True
@@ -212,9 +211,11 @@ class Commands:
     def _transact(
         self, commands: Sequence[Command], outcomes: list[bytes | Exception], over: tuple[float, float]
     ) -> tuple[Exception | None, int]:
-        """Runs commands in one transaction, at least one, and others until the turn is over. If one fails,
-        nothing is done. Returns the exception then, and the number of commands to try without it. If that is
-        0, the exception is the outcome of the first."""
+        """Runs commands in one transaction: at least one, and more until the time slice ends.
+
+        If one fails, rolls back, and returns the exception and the number of commands to retry without it. If that
+        number is 0, the exception is the outcome of the first command.
+        """
         answers: list[bytes] = []
         runs = True
         self._was_long = False
@@ -244,8 +245,8 @@ class Commands:
         with self._in_use:
             if self._closing:
                 return
-            # SQLite goes on counting where it has run the same text before, which differs between nodes. So the
-            # text is a new one each time.
+            # SQLite's step count carries over when it reuses a prepared statement, and that differs between nodes. So
+            # make the text unique each time.
             index = command[1].index
             self._statements.apart = False
             try:
@@ -276,20 +277,20 @@ class Commands:
         if self._rules.sql is not None and time.monotonic() > self._ends:
             self._was_long = True
             return True
-        return False  # the library's own statements are short, and never given up
+        return False  # the library's own statements are short, and never interrupted
 
     def _count_steps(self) -> bool:
         self._steps += 1
         return self._steps > MOST_STEPS or self._closing
 
-    # ---- one command ---------------------------------------------------------------------------------------------------
+    # ---- one command -------------------------------------------------------------------------------------------------
 
     def _run(self, command: bytes, applied: Applied, mark: str = _HERE) -> bytes:
-        """Runs a command in the open transaction, and returns its answer.
+        """Runs a command in the open transaction, and returns its encoded result.
 
-        `mark` is put before its SQL. So it is never the text of one of the library's own statements, which
-        `sqlite3` keeps prepared, and for which the rules do not hold. Behind it, the mark would become a part
-        of the schema.
+        `mark` is prepended to its SQL, so that the text never equals one of the library's own statements, which
+        `sqlite3` keeps prepared and which are exempt from the rules. If it were appended, the mark would become part of
+        the schema.
         """
         statements = read_command(command)
         self._rules.sql, self._rules.refused = None, ""
@@ -333,7 +334,7 @@ class Commands:
     def _commit(self, applied: Applied) -> None:
         self._rules.sql = None
         self._file.commit(applied.index, applied.version)
-        # Nothing may raise behind a commit: the commands would run once more.
+        # Nothing may raise after the commit, or the commands would run again.
         self._checkpoints.written()
 
     def _roll_back(self) -> None:
@@ -341,11 +342,11 @@ class Commands:
         self._has_traces = True
         self._file.roll_back()
 
-    # ---- outcomes ------------------------------------------------------------------------------------------------------
+    # ---- outcomes ----------------------------------------------------------------------------------------------------
 
     def _verdict(self, error: Exception) -> Exception:
-        """Returns the outcome of a command that has raised: a `Refused`, which is the same on every node, or
-        the exception itself if it tells of this one."""
+        """Returns the outcome of a command that raised: a `Refused`, which is the same on every node, or the exception
+        itself if it is a local fault."""
         if isinstance(error, Refused):
             return error
         if isinstance(error, sqlite3.DatabaseError) and (reason := self._functions.refused or self._rules.refused):
@@ -362,15 +363,15 @@ class Commands:
         return refusal_of(error)
 
     def _is_sound(self, error: Exception) -> bool:
-        """Returns whether the file is as it should be, although SQLite has said that it is damaged. It says
-        so, too, if the rows and the index of a full-text search do not fit together."""
+        """Returns whether the file is intact even though SQLite reported corruption. SQLite also reports that when a
+        full-text index does not match its rows."""
         code = getattr(error, "sqlite_errorcode", None)
         if code is not None:
             return bool(code == _DAMAGED_INDEX)
         found = self._db.execute("PRAGMA quick_check").fetchall()
         return all(text == "ok" or "inverted index" in text for (text,) in found)
 
-    # ---- the write-ahead log, and the end --------------------------------------------------------------------------------
+    # ---- the write-ahead log, and shutdown ---------------------------------------------------------------------------
 
     def _begin_log_anew(self) -> None:
         with self._in_use:
@@ -379,7 +380,7 @@ class Commands:
                 self._roll_back()
 
     def close(self) -> None:
-        """Ends a command that runs on a thread, and closes the file. Blocks on the disk."""
+        """Interrupts any command that is running on a thread, and closes the file. Blocks on disk I/O."""
         self._closing = True
         self._checkpoints.close()
         with self._in_use:
@@ -400,13 +401,13 @@ def _given(outcomes: list[bytes | Exception]) -> Outcomes:
 
 
 def _is_over(over: tuple[float, float]) -> bool:
-    """Returns whether a turn of the event loop is over, by the work of this thread or by the clock."""
+    """Returns whether the time slice has ended, by this thread's CPU time or by elapsed time."""
     return time.thread_time() > over[0] or time.monotonic() > over[1]
 
 
 @lru_cache(maxsize=1024)
 def _is_special(sql: str) -> bool:
-    """Returns whether the SQL may see what the command before has left in the connection, or free many pages."""
+    """Returns whether the SQL may read connection state left by the previous command, or free many pages."""
     return _CONNECTION.search(sql) is not None or _FREES_ALL.match(sql) is not None
 
 

@@ -1,8 +1,8 @@
 """Snapshots of the database.
 
-A snapshot is a copy of the file, made by SQLite's backup interface on a thread, while commands go on. It is
-read in a transaction that was begun when nothing was applied, so it is the state of exactly its index. It is
-checked before the log may be cut.
+A snapshot is a copy of the file, made on a thread with SQLite's backup API while commands continue. It is read in a
+transaction that began while no command was being applied, so it holds the state at exactly its index. It is checked for
+corruption before the log may be compacted.
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ from .file import DatabaseFile, connect, create_private, remove
 from .rules import PLACE
 from .syncs import OpenFile, synced_meanwhile
 
-#: The number of pages that are copied at a time, 16 MB, and the size of a piece of the copy.
+#: The number of pages copied at a time (16 MB), and the size of a snapshot chunk.
 _PAGES: Final = 4096
 _PIECE: Final = 4 << 20
 
 
 def _place_for(path: Path, what: str) -> Path:
-    """Returns the name of a file beside the database."""
+    """Returns the path of a temporary file next to the database."""
     return path.with_name(f"{path.name}-{what}")
 
 
 def remove_copies(path: Path) -> None:
-    """Removes what a killed program has left."""
+    """Removes temporary files left by a killed process."""
     for what in ("snapshot", "restore"):
         remove(_place_for(path, what))
 
 
 class GivenUp(Exception):
-    """The snapshot is not wanted any more."""
+    """The snapshot was cancelled."""
 
 
 class Copy(AsyncIterator[bytes]):
-    """The pieces of a snapshot. The state is that of the moment at which this object was made."""
+    """Yields the chunks of a snapshot of the state at the time this object was created."""
 
     def __init__(self, path: Path) -> None:
         self._copy = _place_for(path, "snapshot")
@@ -53,7 +53,7 @@ class Copy(AsyncIterator[bytes]):
         self._source = connect(path)
         try:
             self._source.execute("BEGIN")
-            # From its first read on it sees this moment, whatever is written meanwhile.
+            # The first read pins the transaction's view, so later writes are invisible to it.
             self._source.execute(f"SELECT * FROM {PLACE}").fetchall()
         except BaseException:
             self._source.close()
@@ -89,8 +89,8 @@ class Copy(AsyncIterator[bytes]):
                 nonlocal begun
                 if self._given_up:
                     raise GivenUp
-                # The disk gets the pages bit by bit, and has time for the log in between. Otherwise the
-                # log's next write would wait until all of them are written.
+                # Sync incrementally, and leave the disk time for the Raft log in between. Otherwise the log's next
+                # write would wait until all the pages are written.
                 os.fsync(written.fileno())
                 time.sleep(min(time.monotonic() - begun, 0.2))
                 begun = time.monotonic()
@@ -114,8 +114,8 @@ class Copy(AsyncIterator[bytes]):
 
 
 def check_whole(db: sqlite3.Connection) -> None:
-    """Raises if a copy is damaged. A damaged snapshot would take the place of the log's commands."""
-    # Constraints may have used the functions of commands.
+    """Raises if a copy is corrupt. Otherwise a corrupt snapshot would replace the logged commands."""
+    # Constraints may use functions that only the command connection defines.
     db.execute("PRAGMA ignore_check_constraints = ON")
     found = [text for (text,) in db.execute("PRAGMA quick_check(1)") if "inverted index" not in text]
     if found not in ([], ["ok"]):
@@ -123,8 +123,8 @@ def check_whole(db: sqlite3.Connection) -> None:
 
 
 def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
-    """Replaces the content of the file with that of a snapshot, in one transaction: other programs may have
-    the file open. Blocks on the disk."""
+    """Replaces the contents of the file with a snapshot. It uses one transaction, because other processes may have the
+    file open. Blocks on disk I/O."""
     copy = _place_for(file.path, "restore")
     remove(copy)
     try:
@@ -140,8 +140,8 @@ def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
 
         with contextlib.closing(connect(copy)) as source, file.released():
             if not file.applied:
-                # The disk gets each page once, and not also for the write-ahead log. SQLite locks the file for so
-                # long, which nobody minds while it is empty. It refuses if another program has begun to read.
+                # Bypass the write-ahead log, so that each page is written only once. SQLite locks the file meanwhile,
+                # which is harmless while it is empty. The pragma fails if another process has started reading.
                 with contextlib.suppress(sqlite3.OperationalError):
                     file.db.execute("PRAGMA journal_mode = DELETE").fetchone()
             source.backup(file.db, pages=_PAGES, progress=progress)

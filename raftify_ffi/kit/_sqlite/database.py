@@ -25,7 +25,7 @@ Level = Literal["linearizable", "stale"]
 #: A statement of a transaction: SQL, or SQL with its parameters.
 Statement = str | tuple[str, Parameters]
 
-#: The seconds for which a watched query may run.
+#: The deadline of a watched query, in seconds.
 _WATCHED: Final = 30.0
 
 
@@ -82,13 +82,13 @@ class Database:
         if level != "stale":
             raise InvalidArgument(f'level={level!r}: the levels are "linearizable" and "stale"')
         if isinstance(self._cluster, RaftServiceClient):
-            # Who names an answer that it has gets another one without a question to the leader.
+            # A request that includes a previous answer gets a different one without a round trip to the leader.
             other = Answer(b"", 0, random.getrandbits(64))
             return read_rows((await self._cluster._ask(asked, other, timeout)).data)
         return read_rows(await self._ask_here(self._cluster, asked, limit))
 
     async def _ask_here(self, raft: Raft[Any], asked: bytes, limit: float | None) -> bytes:
-        """Asks this node's store."""
+        """Runs a query on this node's store."""
 
         async def ask() -> bytes:
             try:
@@ -112,14 +112,14 @@ class Database:
 
 
 class RowsOf(Plain):
-    """A query whose answers are rows."""
+    """A watched query whose results are decoded as `Rows`."""
 
     def read(self, answer: bytes) -> Any:
         return read_rows(answer)
 
 
 def _listed(statements: Iterable[Statement]) -> Iterable[Statement]:
-    """Refuses a text, which would be taken letter by letter."""
+    """Rejects a bare string, which would be iterated character by character."""
     if isinstance(statements, str):
         raise InvalidArgument(f"transaction({statements!r}): give a list of statements: transaction([{statements!r}])")
     return statements
@@ -148,7 +148,7 @@ class BlockingDatabase:
 
     def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters, all in one transaction."""
-        taken = list(rows)  # what the program's iterator does belongs to this thread
+        taken = list(rows)  # run the caller's iterator on this thread
         return self._run("executemany()", lambda db: db.executemany(sql, taken, timeout=timeout))  # type: ignore[no-any-return]
 
     def transaction(self, statements: Iterable[Statement], *, timeout: Timeout = DEFAULT) -> list[Rows]:

@@ -1,12 +1,11 @@
-"""The SQLite file of one node, and the connection that writes to it.
+"""One node's SQLite file and its write connection.
 
 Invariants:
-- The table `_raftify` has the index of the last command whose effect is in the file. Both are written in
-  the same transaction, so a restart goes on behind it.
-- A transaction is always open while the node runs. So another program may read the file at any time, and
-  nobody else can write to it.
-- If another program has written to it all the same, the node stops, and fills the file anew at its next
-  start.
+- The table `_raftify` holds the index of the last command applied to the file. It is updated in the same transaction as
+  the command, so a restart resumes after that index.
+- A transaction is always open while the node runs. Other processes can therefore read the file at any time, but cannot
+  write to it.
+- If another process writes to it anyway, the node stops, and rebuilds the file at its next start.
 """
 
 from __future__ import annotations
@@ -21,18 +20,17 @@ from typing import Final
 from ..._errors import DirectoryInUse, StorageError, WrongDirectory
 from .rules import PLACE
 
-#: The seconds for which a locked file is waited for at the start, when a program that was killed may not
-#: be gone yet.
+#: How many seconds to wait for a locked file at startup, when a killed process may not have exited yet.
 _PATIENCE: Final = 10.0
 
-#: The settings that commands depend on are the same whatever the build of SQLite has as its own.
+#: Pins the settings that commands depend on, regardless of the defaults of this SQLite build.
 _SETTINGS: Final = (
     "PRAGMA foreign_keys = ON",
     "PRAGMA recursive_triggers = OFF",
     "PRAGMA case_sensitive_like = OFF",
-    # A power loss may take the last transactions, and the log gives them again.
+    # A power loss may lose the last transactions, but they are replayed from the Raft log.
     "PRAGMA synchronous = NORMAL",
-    # `checkpoints.py` does this beside the event loop.
+    # `checkpoints.py` runs checkpoints off the event loop.
     "PRAGMA wal_autocheckpoint = 0",
     "PRAGMA journal_size_limit = 67108864",
 )
@@ -42,7 +40,7 @@ _PLACE: Final = f"REPLACE INTO {PLACE} VALUES (0, ?, ?, ?)"
 
 
 def connect(path: Path, timeout: float = _PATIENCE) -> sqlite3.Connection:
-    """Returns a connection whose transactions begin and end only where that is written."""
+    """Opens a connection that never begins or commits a transaction implicitly."""
     return sqlite3.connect(path, timeout=timeout, isolation_level=None, check_same_thread=False)
 
 
@@ -55,18 +53,18 @@ def create_private(path: Path) -> None:
 
 
 class DatabaseFile:
-    """The file, from the start of a node to its end."""
+    """The database file, which stays open while its node runs."""
 
     def __init__(self, path: Path, sqlite: str, versions: dict[int, str]) -> None:
-        """`sqlite` is this program's version of SQLite, and `versions` are all that it stands for, by the
-        number of the store's version."""
+        """`sqlite` is this process's SQLite version. `versions` maps each store version that it supports to an SQLite
+        version."""
         self.path = path
         #: The index of the last command that is in the file.
         self.applied = 0
         #: The version of the store in which that command was applied.
         self.version = max(versions)
         self._versions = versions
-        #: SQLite's number for the content of the file. It changes when another connection has written.
+        #: SQLite's `data_version`, which changes when another connection writes to the file.
         self._content = 0
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -114,7 +112,7 @@ class DatabaseFile:
             )
 
     def _find_place(self, sqlite: str) -> None:
-        """Reads how far the file is, and prepares a new one."""
+        """Reads the file's applied index, or initializes a new file."""
         db = self.db
         tables = [name for (name,) in db.execute("SELECT name FROM sqlite_master")]
         if PLACE not in tables:
@@ -140,7 +138,7 @@ class DatabaseFile:
             )
 
     def _empty(self) -> None:
-        """Empties a file that another program has changed. The node fills it anew."""
+        """Empties a file that another process has modified. The node then rebuilds it."""
         db = self.db
         db.execute("ROLLBACK")
         with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as new:
@@ -161,7 +159,7 @@ class DatabaseFile:
         self.db.close()
         self.db, self._content = db, content
 
-    # ---- transactions --------------------------------------------------------------------------------------------------
+    # ---- transactions ------------------------------------------------------------------------------------------------
 
     def _content_number(self) -> int:
         return int(self.db.execute("PRAGMA data_version").fetchone()[0])
@@ -181,8 +179,8 @@ class DatabaseFile:
             )
 
     def place(self, index: int, version: int) -> None:
-        """Notes in the open transaction that this index is in the file. Afterwards the connection's last
-        row id is 0, and its number of changes 1. Each command that can see them begins with that."""
+        """Records the applied index in the open transaction. This also resets the connection's last row id to 0 and its
+        number of changes to 1, so it runs before every command that can read them."""
         self.db.execute(_PLACE, (index, version, self._versions[version]))
 
     def commit(self, index: int, version: int) -> None:
@@ -198,13 +196,13 @@ class DatabaseFile:
         self._go_on()
 
     def _go_on(self) -> None:
-        # If this fails, the next command tells.
+        # If this fails, the next command reports the error.
         with contextlib.suppress(sqlite3.Error, WrongDirectory):
             self.begin()
 
     @contextlib.contextmanager
     def released(self) -> Iterator[None]:
-        """Ends the open transaction, which has changed nothing, for a block that writes otherwise."""
+        """Ends the open transaction, which must have no changes, while a block writes to the file by other means."""
         if self.db.in_transaction:
             self.db.execute("ROLLBACK")
         yield
@@ -212,12 +210,12 @@ class DatabaseFile:
         self.begin()
 
     def read_place(self) -> None:
-        """Reads how far the file is, after its content was replaced."""
+        """Reads the applied index after the file's contents were replaced."""
         self.applied, self.version = self.db.execute(f"SELECT applied, version FROM {PLACE}").fetchone()
 
     def reached(self, index: int) -> None:
-        """Notes that the store has everything up to this index. The last entries may have been no commands,
-        or refused ones."""
+        """Records that the store has applied everything up to this index. The last entries may have been rejected
+        commands, or not commands at all."""
         if index > self.applied:
             self.begin()
             self.commit(index, self.version)
@@ -227,7 +225,7 @@ class DatabaseFile:
 
 
 def remove(path: Path) -> None:
-    """Removes a database with the files that SQLite keeps beside it."""
+    """Removes a database and its auxiliary files."""
     for suffix in ("", "-wal", "-shm", "-journal"):
         with contextlib.suppress(FileNotFoundError):
             os.unlink(f"{path}{suffix}")

@@ -1,5 +1,5 @@
-"""The bytes of commands, queries and answers, in MessagePack. Logs hold the commands, so these forms stay
-readable for ever.
+"""The MessagePack encoding of commands, queries and answers. Commands are stored in logs, so these formats
+must stay readable forever.
 
     command   [[sql, parameters, parameters, …], …]   statements of one transaction, each with one row of
                                                       parameters for each time that it runs
@@ -7,8 +7,8 @@ readable for ever.
     query     [sql, parameters, seconds]
     answer    [columns, rows]
 
-Parameters are an array, or a map for those with names. Commands of several callers that go as one have the
-statements of all of them behind `SHARED`.
+Parameters are an array, or a map if they are named. A command that batches several callers consists of `SHARED`
+followed by all their statements.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from msgspec import msgpack
 
 from ..._errors import InvalidArgument, Refused
 
-#: The values that SQLite has.
+#: The types that SQLite supports.
 Value = None | int | float | str | bytes
 Parameters = Sequence[Value] | Mapping[str, Value]
 
@@ -36,18 +36,18 @@ OLD_NOTICING: Final = (
     "sql LIKE '%deferred%' OR sql LIKE '%last_insert_rowid%'"
     " OR sql LIKE CASE type WHEN 'table' THEN '%(%changes%(%' ELSE '%changes%(%' END"
 )
-#: The condition for rows of `sqlite_master` that let one command notice another in the same transaction. Either a
-#: constraint is checked at the end of the transaction, or a trigger, a view or a default asks what the connection
-#: did before. An index can do neither.
+#: Matches the rows of `sqlite_master` that let one command observe another in the same transaction. Either a constraint
+#: is deferred to the end of the transaction, or a trigger, view or default reads what the connection did before. An
+#: index can do neither.
 NOTICING: Final = f"type != 'index' AND ({OLD_NOTICING})"
-#: The first statement of a command that has those of several callers. It fails where there is such a row, because
-#: commands have no `sqlite_source_id()`.
+#: The first statement of a command that batches several callers. It fails if such a row exists, because commands may
+#: not call `sqlite_source_id()`.
 SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {NOTICING}"
 #: `SHARED` as older clients send it. Never send this text: older nodes answer it from a cache that can be stale,
 #: while they execute any other.
 OLD_SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {OLD_NOTICING}"
 
-#: The number of rows between two looks at the clock.
+#: The number of rows between checks of the clock.
 _ROWS: Final = 256
 
 _COMMAND: Final = msgpack.Decoder(list[list[Any]])
@@ -140,23 +140,23 @@ def _encoded(value: object) -> bytes:
 
 
 def write_statement(sql: Any, parameters: Any) -> bytes:
-    """Returns a command of one statement that runs once."""
+    """Encodes a command with one statement that runs once."""
     return _encoded([[_sql(sql), _parameters(parameters)]])
 
 
 def write_command(statements: Iterable[tuple[Any, Iterable[Any]]]) -> bytes:
-    """Returns a command: statements, each with the rows of parameters for which it runs."""
+    """Encodes a command from statements, each with the parameter rows to run it with."""
     return _encoded([[_sql(sql), *map(_parameters, rows)] for sql, rows in statements])
 
 
-#: `SHARED` with the one row of parameters for which it runs.
+#: `SHARED`, encoded with its single, empty parameter row.
 _SHARED_BYTES: Final = msgpack.encode([SHARED, []])
 
 
 def joined(commands: Sequence[tuple[bytes, int]]) -> bytes:
-    """Returns several commands, each with the number of its statements, as one."""
+    """Merges encoded commands, each given with its number of statements, into one."""
     count = 1 + sum(count for _, count in commands)
-    # An array of MessagePack begins with the number of its items, and has nothing behind them.
+    # A MessagePack array is a length header followed by its items, with no terminator.
     statements = [command[1 if count < 1 << 4 else 3 if count < 1 << 16 else 5 :] for command, count in commands]
     return b"".join((b"\xdd", count.to_bytes(4, "big"), _SHARED_BYTES, *statements))
 
@@ -178,8 +178,8 @@ def read_rows(answer: bytes) -> Rows:
 
 
 def read_command(command: bytes) -> list[list[Any]]:
-    """Returns the statements of a command. Raises `Refused` for other bytes: whoever reaches the cluster can
-    propose any."""
+    """Decodes the statements of a command. Raises `Refused` for malformed input, since any client can propose arbitrary
+    bytes."""
     try:
         statements = _COMMAND.decode(command)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -195,8 +195,8 @@ def read_command(command: bytes) -> list[list[Any]]:
 
 
 def _are_usual(statements: list[list[Any]]) -> bool:
-    """Returns whether each is SQL with one list of parameters that SQLite has. This takes a quarter of the time of
-    the look at each."""
+    """Returns whether every statement is SQL with one list of supported parameters. This is four times faster than
+    checking them one by one."""
     try:
         texts, rows = zip(*statements, strict=True)
     except ValueError:
@@ -216,8 +216,8 @@ def _no_command(reason: object) -> Refused:
 
 
 def check_parameters(row: Any) -> None:
-    """Raises `Refused` for values that SQLite does not have. `sqlite3` would ask this program's adapters for
-    them, which another node need not have."""
+    """Raises `Refused` for values that SQLite does not support. `sqlite3` would pass them to this process's adapters,
+    which other nodes may not have."""
     kind = type(row)
     values = row if kind is list else row.values() if kind is dict else (row, ...)
     if not _TYPES.issuperset(map(type, values)):
@@ -242,14 +242,14 @@ def read_query(query: bytes) -> tuple[str, list[Any] | dict[str, Any], float | N
 
 
 class EncodedRows:
-    """The rows of an answer, which may have so many bytes."""
+    """The encoded rows of a result, limited to `limit` bytes."""
 
     def __init__(self, limit: int) -> None:
         self.rows: list[msgspec.Raw] = []
         self._limit = self._left = limit
 
     def take(self, cursor: sqlite3.Cursor, look: Callable[[], None] = lambda: None) -> None:
-        """Takes all rows of a statement. `look` is called now and then while there may be more, and may raise."""
+        """Fetches all rows of a statement. `look` is called periodically while rows may remain, and may raise."""
         try:
             while found := cursor.fetchmany(_ROWS):
                 for row in found:
@@ -265,11 +265,11 @@ class EncodedRows:
                     break
                 look()
         finally:
-            cursor.close()  # a statement that is half way would lock its tables
+            cursor.close()  # an unfinished statement would lock its tables
 
 
 def refusal_of(error: Exception) -> Refused:
-    """Returns the refusal for an exception of `sqlite3`. Its code is the name of the exception."""
+    """Converts an `sqlite3` exception to a `Refused`, whose code is the name of the exception."""
     kind = type(error).__name__
     if not isinstance(error, sqlite3.Error) or kind in ("InterfaceError", "Warning"):
         kind = "ProgrammingError"  # releases of Python differ in these

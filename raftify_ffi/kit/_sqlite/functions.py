@@ -1,11 +1,11 @@
-"""The SQL functions that SQLite itself answers differently on each node.
+"""Deterministic replacements for the SQL functions whose results would differ between nodes.
 
-In commands, random numbers are drawn from the command and its place in the log, and `'now'` is the time
-of the command in the log. What cannot be the same is refused by name. These functions take the place of
-SQLite's own wherever they are called: in defaults of columns and triggers, too.
+In commands, random numbers are seeded from the command and its position in the log, and `'now'` is the command's
+timestamp in the log. Functions that cannot be made deterministic are rejected by name. The replacements apply wherever
+the functions are called, including column defaults and triggers.
 
-SQLite does not take them in indexes and generated columns. That is right: the shell, and each node's
-queries, read the file with SQLite's own functions.
+SQLite rejects them in indexes and generated columns. That is intended, because the SQLite shell and each node's queries
+read the file with the built-in functions.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from typing import Any, Final
 from ..._model.store import Applied
 from ..._replicated.random import EntryRandom
 
-#: The functions of dates, and the places of their arguments that are times. Without that argument they
-#: take the present time.
+#: The date functions, with the positions of their time arguments. An omitted time defaults to now.
 _DATES: Final = {
     "date": (0,),
     "time": (0,),
@@ -44,7 +43,7 @@ _REFUSED: Final = (
     "total_changes",
 )
 
-#: The most bytes that one `randomblob` gives.
+#: The maximum size of a `randomblob`, in bytes.
 _BLOB: Final = 1 << 20
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
@@ -54,7 +53,7 @@ class Functions:
     """The functions of the connection that runs commands."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
-        #: The reason why a function has raised. SQLite does not pass on the text of an exception.
+        #: Why a function raised. SQLite does not pass on an exception's message.
         self.refused = ""
         self._command = b""
         self._index = 0
@@ -71,7 +70,7 @@ class Functions:
             db.create_function(name, -1, partial(self._checked, partial(self._refuse, name)))
 
     def begin(self, command: bytes, applied: Applied) -> None:
-        """Begins a command. Its functions come to the same however often it runs."""
+        """Starts a command. Its function calls return the same results every time it runs."""
         self.refused = ""
         self._command = command
         self._index, _, self._time = applied
@@ -90,7 +89,7 @@ class Functions:
     def _refuse(self, name: str, *_: Any) -> None:
         raise ValueError(f"{name}() is not the same on every node")
 
-    # ---- random numbers ------------------------------------------------------------------------------------------------
+    # ---- random numbers ----------------------------------------------------------------------------------------------
 
     def _numbers(self) -> EntryRandom:
         if self._random is None:
@@ -106,7 +105,7 @@ class Functions:
             raise ValueError(f"randomblob({count}) is too long: {_BLOB} bytes are the most")
         return self._numbers().randbytes(count)
 
-    # ---- dates ---------------------------------------------------------------------------------------------------------
+    # ---- dates -------------------------------------------------------------------------------------------------------
 
     def _date(self, name: str, first: int, *arguments: Any) -> Any:
         given = list(arguments)
@@ -120,16 +119,16 @@ class Functions:
 
 
 class PureDates:
-    """SQLite's functions of dates, where they depend on their arguments alone.
+    """Evaluates SQLite's date functions, but only if the result depends on nothing but the arguments.
 
-    SQLite itself says where they do not: it refuses the local time, and other forms of the present time,
-    in generated columns. So they are computed in one.
+    They are evaluated in a generated column, where SQLite itself rejects local time and other forms of the current
+    time.
     """
 
     def __init__(self) -> None:
         self._db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         self._tables: set[str] = set()
-        #: A command may call them for each row, and most have the same arguments then.
+        #: Cached, because a command may call a function for every row, usually with the same arguments.
         self.call = lru_cache(maxsize=1024, typed=True)(self._call)
 
     def close(self) -> None:

@@ -1,10 +1,10 @@
-"""Queries: SQL that changes nothing.
+"""Runs read-only SQL.
 
-They see what is committed. A quick one is answered at once, on the event loop; one that takes longer
-begins anew on a thread, with a connection of its own. Dates and random numbers are SQLite's own here.
+Queries see committed data. A quick query runs directly on the event loop; a slower one is restarted on a thread, with
+its own connection. Queries use SQLite's built-in date and random functions.
 
-SQLite counts a whole table, and checks one, without a look at the clock. So a query may hold the event loop for
-longer once. From then on it runs on threads, until it was quick there.
+SQLite cannot be interrupted while it counts or checks a whole table, so a query may block the event loop for longer
+once. After that it runs on threads until it finishes quickly there.
 """
 
 from __future__ import annotations
@@ -27,20 +27,19 @@ from .file import connect
 from .format import EncodedRows, read_query, refusal_of
 from .rules import CHANGES, QueryRules
 
-#: The seconds for which a query may hold the event loop, and the number of SQLite's steps between two looks
-#: at the clock.
+#: How many seconds a query may block the event loop, and the number of SQLite steps between checks of the clock.
 _QUICK: Final = 0.005
 _LOOK: Final = 10_000
-#: A query that was too long for the event loop runs on threads for at least so many times as long.
+#: A query that blocked the event loop too long stays on threads for at least this multiple of the time it took.
 _AWAY: Final = 1000
-#: The most bytes of an answer: what a node may send.
+#: The maximum size of a result in bytes, which is the most that a node can send.
 _ANSWER: Final = (64 << 20) - 4096
-#: The number of queries that run on threads at a time.
+#: The maximum number of queries running on threads.
 _THREADS: Final = 8
 
 
 class TooLong(Exception):
-    """The query has taken longer than it may."""
+    """The query has exceeded its time limit."""
 
 
 class Reader:
@@ -77,7 +76,7 @@ class Reader:
             raise TooLong
 
     def answer(self, sql: str, parameters: Any, ends: float) -> bytes:
-        """Returns the encoded answer. Raises `TooLong` at that time."""
+        """Returns the encoded result. Raises `TooLong` if the query is still running at time `ends`."""
         self._ends = ends
         try:
             cursor = self._db.execute(sql, parameters)
@@ -110,8 +109,8 @@ class Queries:
         #: The connections that threads use.
         self._slow: set[Reader] = set()
         self._closing = False
-        #: Queries that were too long for the event loop, and the time until which they run on threads in any case.
-        #: Other parameters may make them quick, or a machine that is less busy.
+        #: Queries that were too slow for the event loop, each with the time until which it must run on threads. It may
+        #: be quick later, with other parameters or on a less busy machine.
         self._long: dict[str, float] = {}
 
     def answer(self, data: bytes) -> bytes | Awaitable[bytes]:
@@ -142,7 +141,7 @@ class Queries:
         return answer
 
     def _answer_slowly(self, sql: str, parameters: Any, ends: float) -> tuple[bytes, float]:
-        """Returns the answer, and the seconds of work that it took."""
+        """Returns the result, and the CPU time that it took."""
         reader = Reader(self._path)
         self._slow.add(reader)
         begun = time.thread_time()
@@ -156,7 +155,7 @@ class Queries:
             reader.close()
 
     def close(self) -> None:
-        """Ends all queries."""
+        """Interrupts all queries."""
         self._closing = True
         for reader in list(self._slow):
             reader.closing = True

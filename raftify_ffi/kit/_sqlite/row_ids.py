@@ -1,5 +1,5 @@
-"""The largest row id, 2^63-1, is refused. After it SQLite draws lots for new ones, which would come to
-others on each node, or says that the disk is full."""
+"""Rejects the largest row id, 2^63-1. Once it is used, SQLite either picks new row ids at random, which would differ
+between nodes, or reports that the disk is full."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _NAMES: Final = ("rowid", "_rowid_", "oid")
 
 
 class RowIds:
-    """Looks at the row ids that statements have written."""
+    """Checks the row ids that statements have written."""
 
     def __init__(self, db: sqlite3.Connection, rules: CommandRules) -> None:
         self._db = db
@@ -26,9 +26,9 @@ class RowIds:
         if it has run for many rows."""
         writes = self._rules.writes.get(sql)
         if writes is None:
-            return  # it writes no rows
+            return  # the statement writes no rows
         if rowcount is not None and rowcount <= 1 and writes.is_plain_insert:
-            # The connection's last row id says it all.
+            # Checking the connection's last row id is enough.
             if rowcount and cursor.lastrowid == LAST:
                 self._refuse()
             return
@@ -40,12 +40,12 @@ class RowIds:
                 self._refuse()
 
     def _questions(self, writes: Writes) -> tuple[str, ...]:
-        """Returns SQL for each table to which row ids are written. It finds a row if the largest is there."""
+        """Returns a query for each table whose row ids are written. It finds a row if the largest id is in use."""
         tables = {table for table, column, _ in writes.rows if column is None or self._is_id(table, column)}
         return tuple(filter(None, map(self._question, sorted(tables))))
 
     def _is_id(self, table: str, column: str) -> bool:
-        """Returns whether the column may be another name of the row id."""
+        """Returns whether the column may be an alias for the row id."""
         keys = self._db.execute("SELECT name FROM pragma_table_info(?) WHERE pk > 0", (table,))
         return column.lower() in (*_NAMES, *(name.lower() for (name,) in keys))
 

@@ -1,5 +1,5 @@
-"""The rules for what SQL may do, in commands and in queries. SQLite asks them when it prepares a statement,
-and names everything that the statement and its triggers would touch."""
+"""Authorizers that restrict what SQL may do in commands and queries. SQLite calls them when it prepares a statement,
+for everything that the statement and its triggers would access."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ..._errors import Refused
 #: The library's own table in the database.
 PLACE: Final = "_raftify"
 
-# SQLite's codes of actions. Not every release of Python names all of them.
+# SQLite's action codes. Some Python releases do not define all of them.
 _CREATE_VTABLE: Final = 29
 _DELETE, _INSERT, _UPDATE, _READ, _PRAGMA = 9, 18, 23, 20, 19
 _SELECT, _FUNCTION, _RECURSIVE = 21, 31, 33
@@ -33,23 +33,22 @@ _REFUSED: Final = {
     **dict.fromkeys((24, 25), _ATTACH),
     **dict.fromkeys((22, 32), _TRANSACTION),
 }
-#: The other actions that a command may take: tables, indexes, triggers and views are made, changed and
-#: dropped; statements read, call functions and run in loops.
+#: The other actions that a command may take: creating, altering and dropping tables, indexes, triggers and views, and
+#: reading, calling functions and recursing.
 _ALLOWED: Final = frozenset((1, 2, 7, 8, 9, 10, 11, 16, 17, 18, 20, 21, 23, 26, 27, 28, 29, 30, 31, 33))
 
 #: The modules of virtual tables that keep their state in the database.
 _MODULES: Final = frozenset(("fts3", "fts4", "fts5", "fts5vocab", "rtree", "rtree_i32"))
-#: The tables that show how this node's file is laid out, or what its connection did.
+#: The tables that expose the layout of this node's file, or the history of its connection.
 _OF_THE_FILE: Final = re.compile(r"dbstat|sqlite_dbpage|sqlite_stmt|bytecode|tables_used|pragma_\w+", re.IGNORECASE)
-#: The tables in which SQLite keeps the last row ids and its statistics. A wrong value there makes nodes
-#: stop, or differ.
+#: The tables in which SQLite keeps the last row ids and its statistics. A bad value there makes nodes stop or diverge.
 _OF_SQLITE: Final = re.compile(r"sqlite_(?:sequence|stat\d)", re.IGNORECASE)
-#: A comment matches in one way only. With others the time for several would double with each.
+#: Each comment can match in only one way. Otherwise matching would take exponential time in the number of comments.
 _CHANGING_WORD: Final = re.compile(
     r"(?:\s|;|--[^\n]*\n|/\*(?:[^*]|\*(?!/))*\*/)*(?:INSERT|UPDATE|DELETE|REPLACE|WITH)\b", re.IGNORECASE
 )
 
-#: The pragmas that a query may ask. They say what there is, and change nothing.
+#: The read-only pragmas that a query may use.
 _ASKING: Final = re.compile(
     r"compile_options|data(?:_version|base_list)|foreign_key_(?:check|list)|freelist_count|function_list|"
     r"index_(?:info|list|xinfo)|integrity_check|module_list|page_(?:count|size)|quick_check|schema_version|"
@@ -58,8 +57,8 @@ _ASKING: Final = re.compile(
 )
 
 
-#: The number of statements whose writes are kept. It is larger than the number of statements that `sqlite3`
-#: keeps prepared, because SQLite names the tables of a statement only when it prepares it.
+#: The number of statements whose writes are remembered. It must exceed the size of `sqlite3`'s statement cache, because
+#: SQLite reports a statement's tables only when it prepares it.
 _KEPT: Final = 1024
 
 
@@ -73,7 +72,7 @@ class Writes:
         self.rows: set[tuple[str, str | None, bool]] = set()
         #: Whether it inserts into one table, and does nothing else.
         self.is_plain_insert = False
-        #: What `row_ids.py` asks after the statement. None if that is not known yet, or not any more.
+        #: The queries that `row_ids.py` runs after the statement. None if not computed yet, or invalidated.
         self.questions: tuple[str, ...] | None = None
 
     def add(self, table: str, column: str | None, inner: bool) -> None:
@@ -86,11 +85,11 @@ class CommandRules:
     """The rules for the connection that runs commands."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
-        #: The statement that runs. None while the library's own do, which may do everything.
+        #: The running statement. None during the library's own statements, which are unrestricted.
         self.sql: str | None = None
-        #: The reason why the last statement was refused, or an empty text.
+        #: Why the last statement was rejected, or an empty string.
         self.refused = ""
-        #: What statements write, by their SQL. The one that ran last stands last.
+        #: The writes of each statement by its SQL, with the most recently run last.
         self.writes: dict[str, Writes] = {}
         #: The library format of the command that runs.
         self.format = 1
@@ -132,7 +131,7 @@ class CommandRules:
 
     def _reason(self, action: int, first: str, second: str) -> str:
         if action == _PRAGMA:
-            # Tables for full-text search ask these two by themselves.
+            # Full-text search tables read these two internally.
             asked = first.lower() in ("page_size", "data_version") and not second
             return "" if asked else f"PRAGMA {first} changes this node alone"
         if action not in _ALLOWED:
@@ -151,8 +150,8 @@ class CommandRules:
 class QueryRules:
     """The rules for a connection that answers queries.
 
-    Changes are left to its `query_only`. Virtual tables, such as those for full-text search, name some when SQLite
-    opens them, and make none.
+    Writes are blocked by `query_only` instead. Virtual tables, such as those for full-text search, request write access
+    when SQLite opens them, without ever writing.
     """
 
     def __init__(self, db: sqlite3.Connection) -> None:
@@ -160,7 +159,7 @@ class QueryRules:
         db.set_authorizer(self._authorize)
 
     def taken(self) -> Refused | None:
-        """Returns the refusal of the last statement, if there was one, and forgets it."""
+        """Returns and clears the error that rejected the last statement, if any."""
         refused, self._refused = self._refused, None
         return refused
 
@@ -175,5 +174,5 @@ class QueryRules:
         return sqlite3.SQLITE_DENY
 
 
-#: The code with which a query is refused that would change something.
+#: The error code for a query that tries to write.
 CHANGES: Final = "raftify.sql_changes"

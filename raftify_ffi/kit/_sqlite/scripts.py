@@ -1,4 +1,4 @@
-"""SQL scripts, such as the file of a schema."""
+"""Splits SQL scripts, such as schema files, into statements."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Runs the statements of a command in the open transaction.
 
-Many rows of parameters run in one go where that comes to the same. If it may not have, `RunApart` is raised, and the
-command runs once more, row by row. So each outcome is that of the plain way.
+Parameter rows run in bulk when that is equivalent to running them one by one. If it may not have been, `RunApart` is
+raised and the command is rerun row by row. So the outcome is always that of row-by-row execution.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from .format import EncodedRows
 from .row_ids import RowIds
 from .rules import CommandRules
 
-#: The most bytes with which a command answers.
+#: The maximum size of a command's result, in bytes.
 _ANSWER: Final = 16 << 20
 
 #: The names of a statement's columns, its rows, and the number of rows that it has changed.
 Answer = tuple[list[str], list[Any], int]
 _ONE_CHANGED: Final[Answer] = [], [], 1
 
-#: An insert of one row, with no clause for conflicts.
+#: Matches a single-row insert without a conflict clause.
 _ONE_ROW: Final = re.compile(
     r"""\t? (?: /\* [^*]* \*/ )? \s* INSERT \s+ INTO \s+ [\w."]+ \s* (?:\( [\w\s,"]* \) \s*)? VALUES \s* \( [^()'"`[]* \) [\s;]*""",
     re.IGNORECASE | re.VERBOSE,
@@ -43,19 +43,18 @@ class Statements:
         self._db = db
         self._rules = rules
         self._row_ids = RowIds(db, rules)
-        #: Whether each row runs by itself.
+        #: Whether bulk execution is disabled.
         self.apart = False
-        #: Whether an insert of one row inserts just that, or fails.
+        #: Whether a single-row insert either inserts exactly that row or fails.
         self._inserts_plainly = False
 
     def schema_changed(self, texts: Iterable[str]) -> None:
-        """Looks at the SQL of all tables, indexes, views and triggers."""
-        # `ON CONFLICT` and `RAISE(IGNORE)` may leave out a row, or delete others.
+        """Inspects the SQL of all tables, indexes, views and triggers."""
+        # `ON CONFLICT` and `RAISE(IGNORE)` may skip a row, or delete others.
         self._inserts_plainly = not any("conflict" in text.lower() or "ignore" in text.lower() for text in texts)
 
     def run(self, statements: list[list[Any]], mark: str) -> list[Answer]:
-        """Runs statements, each for every row of its parameters, and returns their answers. `mark` is put before
-        their SQL."""
+        """Runs each statement once per parameter row, and returns the results. `mark` is prepended to the SQL."""
         if len(statements) == 1:
             return [self._run(mark + statements[0][0], statements[0])]
         answers: list[Answer] = []
@@ -94,7 +93,7 @@ class Statements:
                 changed = -1
             if db.total_changes == before:
                 continue
-            # `sqlite3` counts only where it knows the first word of the statement, and no rows come back.
+            # `sqlite3` sets `rowcount` only if it recognizes the statement's first word and no rows are returned.
             is_counted = changed >= 0
             if not is_counted:
                 rules.sql = None
@@ -105,7 +104,7 @@ class Statements:
                 return [], [], count + self._run_many(sql, statement[number + 1 :])
         return columns, rows.rows if rows is not None else [], count
 
-    # ---- many rows in one go -------------------------------------------------------------------------------------------
+    # ---- bulk execution ----------------------------------------------------------------------------------------------
 
     def _inserts_one(self, sql: str) -> bool:
         """Returns whether a statement that has run inserts one row into a table, and does nothing else."""
@@ -127,7 +126,7 @@ class Statements:
         try:
             cursor = self._db.executemany(sql, rows)
         except Exception as error:
-            # Another row may have failed first, if each had been looked at by itself.
+            # Row by row, a different row might have failed first.
             raise RunApart from error
         self._row_ids.check(sql, cursor, None)
         return cursor.rowcount

@@ -1,4 +1,4 @@
-"""`SqliteStore`: the store that a node is given, for a state that is an SQLite database."""
+"""`SqliteStore`: a node's store for a replicated SQLite database."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ from .file import DatabaseFile
 from .format import read_command
 from .queries import Queries
 
-#: The first SQLite with generated columns, in which the functions of dates are computed.
+#: The first SQLite release with generated columns, which are needed to evaluate the date functions.
 _OLDEST: Final = (3, 31, 0)
 
-#: The number of the store's first version. The log says what a version means from the second one on.
+#: The store's first version number. The log records what a version means only from version 2 on.
 _FIRST: Final = 2
 
 
@@ -73,10 +73,10 @@ class SqliteStore:
             )
         self._path = Path(expand_path("path", path))
         self._sqlite = sqlite
-        #: The versions of SQLite that this program stands for, by the number of the store's version. Those
-        #: after its own are for newer programs.
+        #: The SQLite versions that this process supports, by store version. Any listed after its own are for upgraded
+        #: nodes.
         self._versions = dict(enumerate(known[: known.index(sqlite) + 1], start=_FIRST))
-        #: What the running node has opened.
+        #: The open database, while the node is running.
         self._opened: OpenDatabase | None = None
 
     def __repr__(self) -> str:
@@ -134,7 +134,7 @@ class SqliteStore:
             assert opened is not None
             return opened
 
-        # Another version of SQLite is another version of the state machine (S22 versions).
+        # Each SQLite version is a separate state machine version (S22 versions).
         versions = tuple(
             (number, hashlib.sha256(f"SQLite {name}".encode()).hexdigest()[:16])
             for number, name in self._versions.items()
@@ -157,20 +157,20 @@ class SqliteStore:
 
 
 def opened_file(path: Path, sqlite: str, versions: dict[int, str]) -> DatabaseFile:
-    """Opens the file of a node. Blocks on the disk."""
+    """Opens a node's database file. Blocks on disk I/O."""
     file = DatabaseFile(path, sqlite, versions)
     remove_copies(path)
     return file
 
 
 class OpenDatabase:
-    """The database of a node that runs."""
+    """The database of a running node."""
 
     def __init__(self, file: DatabaseFile) -> None:
         self.file = file
         self.commands = Commands(file)
         self.queries = Queries(file.path)
-        #: Not set while an empty database is filled, because SQLite has locked it then.
+        #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
         self._is_filled = asyncio.Event()
         self._is_filled.set()
 

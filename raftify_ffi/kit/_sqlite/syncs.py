@@ -1,7 +1,7 @@
-"""Syncs of files that SQLite has open.
+"""Incremental syncing of files that SQLite has open.
 
-SQLite writes much without a sync, and then syncs all of it at once. Until the disk has written that, the logs
-of nodes on the same disk stand still. So the files are synced in between, beside SQLite.
+SQLite writes a lot of data without syncing, and then syncs it all in one go. That blocks the logs of all nodes on the
+same disk until the data is written. To avoid this, the files are also synced while SQLite is writing.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ _PAUSE: Final = 0.02
 class OpenFile:
     """A file that SQLite has open in this process.
 
-    It is synced by SQLite's own descriptor. One of ours would give up all locks of this process on the file
-    when it is closed.
+    It is synced through SQLite's own descriptor, because closing one of ours would release all of this process's locks
+    on the file.
     """
 
     def __init__(self, path: Path) -> None:
@@ -32,8 +32,8 @@ class OpenFile:
         self._descriptor = -1
 
     def sync(self) -> None:
-        """Syncs the file. If that fails, SQLite's next sync tells. Does nothing on a system that does not list
-        its descriptors."""
+        """Syncs the file. Errors are left for SQLite's next sync to report. Does nothing on systems that cannot list a
+        process's descriptors."""
         with contextlib.suppress(OSError):
             wanted = os.stat(self._path)
             if not self._is(self._descriptor, wanted):
@@ -52,7 +52,7 @@ class OpenFile:
 
 @contextlib.contextmanager
 def synced_meanwhile(path: Path) -> Iterator[None]:
-    """Syncs this file again and again while the block runs."""
+    """Syncs this file periodically while the block runs."""
     file = OpenFile(path)
     ended = threading.Event()
 
@@ -60,7 +60,7 @@ def synced_meanwhile(path: Path) -> Iterator[None]:
         while not ended.wait(_PAUSE):
             file.sync()
 
-    with contextlib.suppress(RuntimeError):  # the program ends, or has too many threads
+    with contextlib.suppress(RuntimeError):  # the process is exiting, or has too many threads
         start_daemon(sync, "raftify-sqlite")
     try:
         yield
