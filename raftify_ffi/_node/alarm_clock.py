@@ -1,5 +1,4 @@
-"""The leader's word about how much time has passed, for the parts of a state that set alarms
-(`_replicated/timed.py`)."""
+"""The leader's time reports, which advance the clock of each part that sets alarms (`_replicated/timed.py`)."""
 
 from __future__ import annotations
 
@@ -20,26 +19,26 @@ from .._util.cancel_scope import within_seconds
 if TYPE_CHECKING:
     from .raft import Raft
 
-#: The least number of seconds between two looks at the alarms.
+#: The minimum interval between two checks of the alarms, in seconds.
 _REST: Final = 0.01
-#: The part of an alarm's time by which it may ring late, because it counts from the next word on.
+#: The fraction of its delay by which an alarm may be late, because the delay starts at the next report.
 _LATE: Final = 0.1
-#: The most seconds without a word while alarms are set, unless a tenth of the time to the next one is
-#: longer. A new leader does not know what has passed since the last word.
+#: The maximum interval between reports while alarms are set, in seconds, unless a tenth of the time to the next alarm
+#: is longer. A new leader does not know how much time has passed since the last report.
 _UNTOLD: Final = 10.0
-#: The seconds until the next try after a failure.
+#: The retry delay after a failure, in seconds.
 _AGAIN: Final = 1.0
 
 
 async def keep_time(raft: Raft[Any], machine: Machine) -> None:
-    """Lets alarms ring while this node leads. Returns when the node has ended."""
+    """Fires alarms while this node is the leader. Returns when the node has stopped."""
     if not any(machine.timed.values()):
         return
     begun, begun_in = 0.0, 0
     while not raft.is_finished():
         try:
             async with raft.leadership() as term:
-                if term != begun_in:  # after a failure the same term goes on
+                if term != begun_in:  # a retry after a failure continues the same term
                     begun, begun_in = time.monotonic(), term
                 await _lead(raft, machine, term, begun)
         except LeadershipLost:
@@ -53,8 +52,8 @@ async def keep_time(raft: Raft[Any], machine: Machine) -> None:
 
 
 async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> None:
-    """Tells each part of the time when its next alarm rings. All times are seconds since `begun`."""
-    #: When alarms were first seen that do not count yet, by the part.
+    """Reports the time to each part when its next alarm is due. All times are in seconds since `begun`."""
+    #: For each part, when this leader first noticed alarms that are not counting down yet.
     noticed: dict[tuple[str, ...], float] = {}
     while True:
         machine.alarmed.clear()
@@ -72,7 +71,7 @@ async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> N
             await within_seconds(wait, machine.alarmed.wait())
         except asyncio.TimeoutError:
             continue
-        await asyncio.sleep(_REST)  # many alarms may be set at once
+        await asyncio.sleep(_REST)  # batch alarms that are set in quick succession
 
 
 async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], term: int, now: float) -> None:
@@ -87,7 +86,7 @@ async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], 
     try:
         await raft._propose_once(prefix_for(method.formats, interface.format) + entry, DEFAULT)
     except ApplyError as error:
-        # A call that was overtaken by a new version or library format was not applied, and is repeated.
+        # A call that was overtaken by a new version or library format was not applied, and is retried.
         if error.committed:
             text = "node %d: an alarm has failed, and does not ring again: %s"
             raft_log.error(text, raft.node_id, error, extra={"node_id": raft.node_id, "term": term})
@@ -96,7 +95,7 @@ async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], 
 def _when(
     machine: Machine, names: tuple[str, ...], term: int, now: float, noticed: dict[tuple[str, ...], float]
 ) -> float | None:
-    """Returns when this part has to hear of the time. None if it has no alarms."""
+    """Returns when this part needs its next time report, or None if it has no alarms."""
     alarms = alarms_at(machine.state, names)
     left, when = alarms.next(), None
     if left is not None:

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 
 
 def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature, bytes | None]:
-    """Returns the signature of the method in the version in force, and the first bytes of its calls
-    (None for a query). Callers may name the method of any version that this program knows."""
+    """Returns the method's signature in the active version, and the prefix of its encoded calls (None for a query).
+    Callers may pass the method of any version that this application knows.
+    """
     interface = machine.interface
     kinds = {one.cls for one in machine.interfaces.values()}
     check_method(method, f"{interface.cls.__name__}.")
@@ -62,8 +63,9 @@ async def call_member(
     session: bool = True,
     path: Path | None = None,
 ) -> Any:
-    """Calls a command or a query on a member, of the part to which `path` leads if there is one. Within
-    the node's session a command is sent again until its outcome is known, and is applied once."""
+    """Calls a command or query on a member, or on the part that `path` selects. With `session`, a command is retried
+    until its outcome is known, and is applied at most once.
+    """
     if machine is None:
         raise InvalidArgument(
             f"call() is for stores that derive from Replicated, and this node's is a {type(raft.store).__name__}; use propose() and read()"
@@ -77,7 +79,7 @@ async def call_member(
             try:
                 known = machine.called.get(method)
             except TypeError:
-                known = None  # it has no hash, as the result of a method that was called here
+                known = None  # unhashable, such as the result of calling the method by mistake
             signature, beginning = known or _look_up(machine, method)
         else:
             signature, beginning = path.method_on(machine, method)
@@ -96,15 +98,16 @@ async def call_member(
                 return signature.result(await raft._propose_once(beginning + data, timeout))
             return signature.result(await raft.propose(beginning + data, timeout=timeout))
         except Refused as error:
-            # Another version came into force between the call and its place in the log. The call was
-            # not done, so it is written anew.
+            # Another version was activated between the call and its position in the log. The command did not run, so
+            # encode it again and retry.
             if error.code != "raftify.version" or machine.interface is interface:
                 raise
 
 
 async def _ask(raft: Raft[Any], ask: Work, key: tuple[str, bytes], timeout: Timeout) -> bytes | None:
-    """Runs a query on this member, once everything that was acknowledged before is applied. `key` has its name
-    and its arguments."""
+    """Runs a query on this member, once all previously acknowledged writes are applied. `key` holds the query's name
+    and arguments.
+    """
     node, timeout = await raft._opened(timeout)
     limit, begun = seconds(timeout, node.request_timeout), time.monotonic()
     if asyncio.get_running_loop() is not node.home:
@@ -123,7 +126,7 @@ async def _ask(raft: Raft[Any], ask: Work, key: tuple[str, bytes], timeout: Time
                 RaftTimeout(f"{key[0]} has not ended within {limit:g} s on {node.name}; {ADVICE}", committed=False)
             )
 
-    # `asyncio.wait_for` would cost as much as many a query.
+    # `asyncio.wait_for` would cost as much as a typical query.
     timer = node.home.call_later(max(0.0, begun + limit - time.monotonic()), end)
     try:
         return await answer  # type: ignore[no-any-return]

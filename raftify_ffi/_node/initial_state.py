@@ -1,5 +1,4 @@
-"""The first state of a new cluster: its first leader writes the state of its own object into the
-log."""
+"""The initial state of a new cluster. The first leader writes the state of its own object to the log."""
 
 from __future__ import annotations
 
@@ -31,13 +30,14 @@ if TYPE_CHECKING:
     from .lifecycle import RunningNode
     from .raft import Raft
 
-#: The seconds until the first state is proposed once more.
+#: The delay before the initial state is proposed again, in seconds.
 _AGAIN: Final = 0.1
 
 
 async def found(raft: Raft[Any], machine: Machine) -> None:
-    """Writes the first state if this node leads a cluster that has none. Returns when there is a
-    state, when the program is too old for the cluster, or when the node has ended."""
+    """Proposes the initial state if this node leads a cluster that has none. Returns when there is a state, when the
+    application is too old for the cluster, or when the node has stopped.
+    """
     if machine.has_begun:
         return
     parts = [asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(_write(raft, machine))]
@@ -54,7 +54,7 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
         said = ""
         try:
             async with raft.leadership() as term:
-                await raft._caught_up()  # what others have written before is applied here then
+                await raft._caught_up()  # apply everything that earlier leaders wrote
                 if machine.has_begun:
                     return
                 versions = raft.status.versions
@@ -63,8 +63,8 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
                         f"the cluster begins with version {versions.in_force} of {machine.interface.name}, because a member knows no later one; "
                         f"start the new program on all of them, then: raftify_cli version set ADDR {versions.in_force + 1}"
                     )
-                # A command of an unknown peer in this term keeps nobody from beginning. A log of
-                # earlier terms was written by another program.
+                # A foreign command from an unknown peer in this term does not prevent bootstrapping. One from an
+                # earlier term means that another application wrote this log.
                 elif machine.foreign is None or machine.foreign.term >= term:
                     if machine.problems:
                         raise _rejection(machine)
@@ -88,7 +88,7 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
                 "commands add the rest"
             )
         except RaftError as error:
-            machine.obstacle = str(error)  # a majority that is away, most of all: others tell of it
+            machine.obstacle = str(error)  # usually a missing majority, which is reported elsewhere
         if said and said != machine.obstacle:
             machine.obstacle = said
             raft_log.error("node %d: %s", raft.node_id, said, extra={"node_id": raft.node_id, "term": None})
@@ -101,15 +101,16 @@ def _rejection(machine: Machine) -> InvalidConfig:
 
 
 async def first_state(node: RunningNode, machine: Machine, timeout: Timeout, status: Callable[[], Status]) -> Timeout:
-    """Waits until calls have a state to work on, and returns what is left of the timeout. Raises if
-    the node ends before that, or if its program is too old for the cluster."""
+    """Waits until the initial state is available, and returns the remaining timeout. Raises if the node stops first, or
+    if its application is too old for the cluster.
+    """
     if machine.has_begun:
         return timeout
     limit = seconds(timeout, node.request_timeout)
     since = time.monotonic()
     begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
     rejected = asyncio.ensure_future(machine.rejected.wait())
-    # The library answers this at once if the program is too old.
+    # The engine fails this read immediately if the application is too old.
     serves = asyncio.ensure_future(node.request(lib.raftify_read, timeout=limit, default=node.request_timeout))
     try:
         await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)

@@ -1,5 +1,4 @@
-"""The way in which a new node joins a running cluster: with an id that the cluster has reserved for
-it."""
+"""Joins a new node to a running cluster, using an id that the cluster has reserved for it."""
 
 from __future__ import annotations
 
@@ -39,11 +38,12 @@ async def join_cluster(
     timeout: Timeout,
     replace: int | None,
 ) -> Raft[S]:
-    """Reserves an id, starts the node and joins it, in the place of the member `replace` if one is
-    named. Returns the running member, which is an object of the class `kind`."""
+    """Reserves an id, starts the node and joins the cluster, replacing the member `replace` if given. Returns the
+    running member as an instance of `kind`.
+    """
     if isinstance(seeds, str):
         raise InvalidArgument(f"seeds={seeds!r}: give a list of addresses: seeds=[{seeds!r}]")
-    # The arguments are checked before an id is used up.
+    # Validate the arguments before consuming an id.
     config = kind(1, raft_addr, store, cfg, Peers()).config
     if replace is not None:
         checked_node_id(replace, "replace")
@@ -56,11 +56,11 @@ async def join_cluster(
     async with RaftServiceClient.connect(*seeds, tls=config.tls) as client:
         ticket = await client.reserve_id(raft_addr, timeout=left())
         if replace is not None and ticket.reserved_id == replace:
-            # The lost member had this very address. Its id is spent with its directory.
+            # The lost member had the same address. Its id cannot be reused without its directory.
             ticket = await client.reserve_id(timeout=left())
         members = await client.status(timeout=left())
     if ticket.reserved_id in (*members.voters, *members.learners):
-        replace = None  # this call was made before, and the node is a member since
+        replace = None  # an earlier call has already made this node a member
     elif replace is not None and replace not in (*members.voters, *members.learners):
         raise MembershipError(
             f"replace={replace}: no member has this id; the members are {sorted((*members.voters, *members.learners))}",
@@ -68,8 +68,8 @@ async def join_cluster(
         )
     else:
         _warn_of_absent(members, replace)
-    # The peers are contacts only. If they had the node's own address, an empty directory would
-    # count as that of an initial member.
+    # The peers are only contacts. If they included the node's own address, a node with an empty directory would
+    # consider itself an initial member.
     contacts = {
         node_id: addr for node_id, addr in ticket.peers.items() if node_id != ticket.reserved_id and addr != raft_addr
     }
@@ -87,8 +87,9 @@ async def join_cluster(
 
 
 def _warn_of_absent(members: Status, replaced: int | None) -> None:
-    """Writes into the log which voters are away. They go on counting, so with each new member more of
-    the others are needed for a majority."""
+    """Logs a warning for each unavailable voter. These still count as voters, so each new member raises the number of
+    available ones needed for a majority.
+    """
     for node_id in members.voters:
         peer = members.peers.get(node_id)
         if peer is not None and not peer.connected and node_id != replaced:

@@ -1,8 +1,7 @@
-"""`async with raft.leadership() as term:` – a block of code that runs while this node leads.
+"""`async with raft.leadership() as term:` runs a block of code while this node is the leader.
 
-The block begins when the node has become the leader, and is cancelled when the node has lost the
-leadership. Whoever acts on behalf of the leader passes the term on, so that others can refuse an
-older leader.
+The block starts when the node becomes the leader, and is cancelled when it loses leadership. Code that acts for the
+leader passes the term along as a fencing token, so that others can reject an older leader.
 """
 
 from __future__ import annotations
@@ -68,8 +67,8 @@ class Leadership:
             status = node.status()
             if status.role is Role.LEADER:
                 self._term = status.term
-                # There is no await between this look at the status and the beginning of the watch.
-                # So no loss can fall between them.
+                # There is no await between reading the status and subscribing to events, so a loss of leadership cannot
+                # be missed.
                 self._scope = CancelScope()
                 self._stream = node.event_stream(self._on_event)
                 again = node.status()
@@ -85,8 +84,8 @@ class Leadership:
             case RoleChanged(term=term, role=role) if role is Role.LEADER and term == self._term:
                 return
             case LeaderChanged(term=term) if term <= self._term:
-                # The election of this node is announced after it was seen in the status. Another
-                # leader would have a higher term.
+                # The event for this node's election can arrive after the status showed it. Another leader would have a
+                # higher term.
                 return
             case RoleChanged(term=term) if term < self._term:
                 return

@@ -1,5 +1,6 @@
-"""`RaftNode`: the handle of earlier releases, which makes its calls on the same node. Arguments
-kept by `prepare_x` are used by the next `x()` of the same handle."""
+"""`RaftNode`: the node handle of earlier releases, which delegates to `Raft`. Arguments stored by `prepare_x` are used
+by the next `x()` call on the same handle.
+"""
 
 from __future__ import annotations
 
@@ -55,8 +56,7 @@ class RaftNode:
         """Stores a Raft message for this handle's next `send_message()` call that has no argument."""
         self._prepared["send_message"] = message
 
-    #: Another name for the same method: the type stubs of the first release had `prepare_message`,
-    #: the library itself had `prepare_send_message`.
+    #: An alias: the first release's type stubs had `prepare_message`, but its library had `prepare_send_message`.
     prepare_send_message = prepare_message
 
     async def send_message(self, message: Message | None = None, *, timeout: Timeout = DEFAULT) -> None:
@@ -140,14 +140,14 @@ class RaftNode:
         await self._raft.transfer_leader(node_id, timeout=timeout)
 
     async def demote(self, term: int = 0, leader_id: int = 0, *, timeout: Timeout = DEFAULT) -> None:
-        """Makes this node give up the leadership. The arguments have no effect, because the node
-        knows its term."""
+        """Gives up leadership, like `Raft.step_down`. The arguments are ignored, because the node knows its term."""
         await self._raft.step_down(timeout=timeout)
 
     async def leave_joint(self) -> None:
         """Does nothing, because the cluster leaves a joint configuration automatically. Kept for compatibility."""
 
-    # ---- what it is --------------------------------------------------------------------------------------------------------------------
+    # ---- properties
+    # ------------------------------------------------------------------------------------------------------
 
     async def is_leader(self) -> bool:
         """Returns whether this node leads its cluster."""
@@ -158,8 +158,7 @@ class RaftNode:
         return self._raft.node_id
 
     async def get_leader_id(self) -> int:
-        """Returns the id of the leader, or 0 if none is known. (`raft.status.leader_id` is None
-        then.)"""
+        """Returns the id of the leader, or 0 if none is known, where `raft.status.leader_id` would be None."""
         return self._raft.status.leader_id or 0
 
     async def get_peers(self) -> Peers:

@@ -1,14 +1,14 @@
-"""One run of a node: how it starts, serves its store, and ends.
+"""The lifecycle of a node: how it starts, serves its store, and stops.
 
-1. The start is a task of its own. It asks the store for its index, opens the node in the library on a
-   thread, makes the applier, and waits until the node listens.
-2. While the node runs, its records go to the applier and to the streams of events. The calls that
-   others make of it are in `requests.py`.
-3. The library is asked to end the node, or ends it by itself. Its CLOSED record is the last one. Then
-   the store's method may end, the node is freed, and those that wait are told.
+1. Startup runs in its own task. It asks the store for its applied index, opens the node in the engine on a
+   thread, creates the applier, and waits until the node is listening.
+2. While the node runs, its records are dispatched to the applier and to the event streams. The calls that it
+   accepts are in `requests.py`.
+3. The engine stops the node, on request or on its own, and sends CLOSED as the last record. The running store
+   method is then allowed to finish, the node is freed, and waiters are notified.
 
-The node lives on its home loop, the event loop on which `run()` was called. The bridge of that loop
-holds it until it has ended. If that loop stands still or is gone, the node is ended without it.
+The node belongs to its home loop, the event loop on which `run()` was called. That loop's bridge keeps it alive until
+it has stopped. If the loop is blocked or closed, the node is shut down without it.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ _CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
 _LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
 _QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
 
-#: After the deadline of a close, the library is waited for so many seconds more.
+#: How many extra seconds to wait for the engine after the deadline of a close.
 _CLOSE_SLACK: Final = 2.0
 
 
 class RunningNode(NodeCalls):
-    """One run of a node, from its start to its end."""
+    """One run of a node, from startup to shutdown."""
 
     def __init__(
         self,
@@ -72,20 +72,20 @@ class RunningNode(NodeCalls):
         self._config = config
         self._peers = peers
         self._loggers = loggers_of(logger)
-        #: The lowest level of the records that the library makes.
+        #: The lowest level at which the engine emits log records.
         self._level = level_name(self._loggers)
 
-        # The start.
-        #: Whether the task that starts the node has begun.
+        # Startup.
+        #: Whether the startup task has begun to run.
         self._begun = False
-        #: Done when the node listens. If it ends before that, this has the error.
+        #: Resolved when the node is listening. Holds the error if the node stops first.
         self._ready: asyncio.Future[None] = self.home.create_future()
-        #: The exception with which the start failed.
+        #: The exception that made startup fail.
         self.failure: BaseException | None = None
-        #: Whether the caller of the start has given up waiting for it.
+        #: Whether the caller has stopped waiting for startup.
         self.given_up = False
 
-        #: Makes the spans of `apply`. Set before the start begins, if somebody wants them.
+        #: Creates tracing spans for `apply`. Set before startup begins, if tracing is enabled.
         self.spans: ApplySpans | None = None
 
         # The task that serves the store.
@@ -93,16 +93,16 @@ class RunningNode(NodeCalls):
         self._applier_done = asyncio.Event()
         self._queries: Queries | None = None
 
-        # The end.
-        #: Whether the node was asked to end.
+        # Shutdown.
+        #: Whether the node was asked to stop.
         self._closing = False
-        #: The seconds that a method of the store has to end after that.
+        #: The grace period in seconds for a running store method after that.
         self._grace = config.request_timeout
-        #: Whether the end has begun, and the task that finishes it.
+        #: Whether shutdown has begun, and the task that completes it.
         self._finishing = False
         self._finisher: asyncio.Task[None] | None = None
-        #: Whether the directory was released without the home loop. The home loop does the rest if
-        #: it ever runs again.
+        #: Whether the directory was released without the home loop. The home loop completes the shutdown if it ever
+        #: runs again.
         self._released = False
 
         self.bridge.enter(self)
@@ -113,7 +113,7 @@ class RunningNode(NodeCalls):
     # ---- start ---------------------------------------------------------------------------------------------------------------------------
 
     async def _start(self) -> None:
-        """Starts the node, and returns once it listens."""
+        """Starts the node, and returns once it is listening."""
         self._begun = True
         self.bridge.sources.starts()
         try:
@@ -121,7 +121,7 @@ class RunningNode(NodeCalls):
         except BaseException as error:
             self.failure = error
             self.bridge.sources.started()
-            # After a close, the callers that wait for the end are told of no error.
+            # After a close, callers waiting for the node to stop get no error.
             await self._end(error if isinstance(error, RaftError) and not self._closing else None)
             raise
         self._pointer = pointer
@@ -136,7 +136,7 @@ class RunningNode(NodeCalls):
             raise self._closed_while_it_started()
 
     async def _open(self) -> Pointer:
-        """Opens the node in the library. From then on it holds its directory."""
+        """Opens the node in the engine. From then on, it holds its directory."""
         applied_index = await self._applied_index()
         if self._closing:
             raise self._closed_while_it_started()
@@ -156,8 +156,9 @@ class RunningNode(NodeCalls):
         return Pointer(raw, lib.raftify_node_number(raw), self.name)
 
     def _follow_levels(self) -> None:
-        """Tells the library which records are wanted, as long as the node runs: a program may change the
-        level of its loggers at any time."""
+        """Keeps the engine's log level in sync while the node runs, because the application may change the levels of
+        its loggers at any time.
+        """
         if self._finishing or self._pointer is None:
             return
         level = level_name(self._loggers)
@@ -166,13 +167,12 @@ class RunningNode(NodeCalls):
             try:
                 self._pointer.call(lib.raftify_node_set_log_level, text, len(text))
             except RaftError:
-                return  # the node has ended
+                return  # the node has stopped
             self._level = level
         self.home.call_later(LEVEL_LOOK, self._follow_levels)
 
     async def _applied_index(self) -> int | None:
-        """Returns the applied index of a store that keeps its state on disk by itself, and None for
-        a store that starts empty."""
+        """Returns the applied index of a durable store, or None for a store that starts empty."""
         method = self._methods.applied_index
         if method is None:
             return None
@@ -187,8 +187,8 @@ class RunningNode(NodeCalls):
             failed.__cause__ = error
             self._opened.set(failed)
         if task.cancelled() and not self._begun:
-            # The event loop ends before the start has begun. The bridge is taken down when the
-            # closed loop is found.
+            # The event loop is shutting down before startup has begun. The bridge is torn down when the closed loop is
+            # detected.
             self.events.end(None)
             self.ended.set(None)
 
@@ -196,15 +196,17 @@ class RunningNode(NodeCalls):
         return Closed(f"{self.name} was closed while it started")
 
     async def start(self) -> None:
-        """Returns once the node has restored its snapshot and listens. If this call is cancelled,
-        the start goes on; `give_up` ends it."""
-        # Not `asyncio.shield`: since Python 3.14, it logs the error of a start that was given up.
+        """Returns once the node has restored its snapshot and is listening. If this call is cancelled, startup
+        continues; use `give_up` to abort it.
+        """
+        # Not `asyncio.shield`: since Python 3.14, it logs the error of an abandoned startup.
         await asyncio.wait([self._starting])
         self._starting.result()
 
     async def give_up(self) -> None:
-        """Closes what was started so far, and waits for that as long as a call may take. So a
-        caller that tries again finds the directory free."""
+        """Aborts startup, and waits up to `request_timeout` for the node to close, so that a caller that retries finds
+        the directory free.
+        """
         self.given_up = True
         if not self.ended.is_set():
             self._closing = True
@@ -212,12 +214,12 @@ class RunningNode(NodeCalls):
             try:
                 await self.ended.wait(self.request_timeout)
             except asyncio.TimeoutError:
-                pass  # the disk may be slow: the node goes on closing
+                pass  # the disk may be slow; the node keeps closing in the background
 
     # ---- the store -----------------------------------------------------------------------------------------------------------------------
 
     def _begin_to_serve(self, pointer: Pointer) -> None:
-        """Makes the applier, and starts the task that runs it."""
+        """Creates the applier, and starts the task that runs it."""
         self.applier = Applier(
             pointer,
             self.node_id,
@@ -238,8 +240,9 @@ class RunningNode(NodeCalls):
         self.bridge.keep(self._applier_task)
 
     async def _serve_store(self, applier: Applier) -> None:
-        """Runs the applier until the node ends. If the applier ends first, this closes the node,
-        because nobody would apply commands any more."""
+        """Runs the applier until the node stops. If the applier exits first, this closes the node, because commands
+        would no longer be applied.
+        """
         try:
             await applier.run()
         except asyncio.CancelledError:
@@ -257,8 +260,7 @@ class RunningNode(NodeCalls):
                 self.begin_close(1000)
 
     async def _end_with_loop(self) -> None:
-        """Ends the node because the program cancels every task of the event loop, so the loop is
-        ending."""
+        """Stops the node when the application cancels all tasks, which means that the event loop is shutting down."""
         self.begin_close(1000)
         try:
             await self.ended.wait()
@@ -266,7 +268,7 @@ class RunningNode(NodeCalls):
                 # Otherwise the event loop would be closed while the finisher still runs.
                 await asyncio.wait([self._finisher])
         finally:
-            # This is the last step, because it raises where warnings are errors.
+            # This comes last, because it raises if warnings are treated as errors.
             warnings.warn(
                 f"{self.name}: its event loop ended under it; it was closed; call close() first",
                 ResourceWarning,
@@ -312,11 +314,11 @@ class RunningNode(NodeCalls):
         self.measures.failed(error)
         return error
 
-    # ---- end -----------------------------------------------------------------------------------------------------------------------------
+    # ---- shutdown
+    # --------------------------------------------------------------------------------------------------------
 
     def begin_close(self, timeout_ms: int) -> None:
-        """Asks the library to end the node. The CLOSED record that follows does the rest. May be
-        called from any thread."""
+        """Asks the engine to stop the node. The CLOSED record that follows completes the shutdown. Thread-safe."""
         self._closing = True
         pointer = self._pointer
         if pointer is None:
@@ -327,7 +329,7 @@ class RunningNode(NodeCalls):
             with pointer as node:
                 lib.raftify_node_close(node, timeout_ms)
         except RaftError:
-            return  # the node has ended already
+            return  # the node has already stopped
         if timeout_ms != -1:
             wait = (timeout_ms / 1000 if timeout_ms >= 0 else self._grace) + _CLOSE_SLACK
             tell(self.home, lambda: self.home.call_later(wait, self._on_closed, None))
@@ -340,8 +342,9 @@ class RunningNode(NodeCalls):
         self.bridge.keep(self._finisher)
 
     async def _finish(self, error: RaftError | None) -> None:
-        """Finishes the end of the node once the library sends nothing more: lets the store's method
-        end, frees the node, and tells those that wait for the end."""
+        """Completes the shutdown after the engine's last record: lets the running store method finish, frees the node,
+        and notifies the waiters.
+        """
         applier, pointer = self.applier, self._pointer
         assert applier is not None and pointer is not None
         try:
@@ -349,7 +352,7 @@ class RunningNode(NodeCalls):
             await self._stop_store(applier)
             await in_thread(lambda: pointer.retire(lib.raftify_node_free))
         except asyncio.CancelledError:
-            # The event loop ends in the middle of this, so the rest is done without waiting.
+            # The event loop is shutting down, so do the rest without awaiting.
             self.close_hard()
             raise
         finally:
@@ -357,7 +360,7 @@ class RunningNode(NodeCalls):
             await self._end(error)
 
     def _reason_of_end(self, applier: Applier, error: RaftError | None) -> RaftError | None:
-        """Returns the error that ended the node, or None after a close, and keeps the last status."""
+        """Saves the final status, and returns the error that stopped the node, or None after a close."""
         if error is None and applier.fault is not None:
             error = MachineFailed(
                 f"{self.name} was stopped: its store was not served any more: {text_of(applier.fault)}"
@@ -366,12 +369,12 @@ class RunningNode(NodeCalls):
             error.__cause__ = applier.fault
         last = self._keep_last_status(error)
         if error is None and not self._closing and last.role is Role.REMOVED:
-            # Nobody has closed the node, so `terminate_on_remove` has ended it.
+            # The node was not closed, so `terminate_on_remove` must have stopped it.
             error = Removed(f"{self.name} was removed from its cluster, and terminate_on_remove is set", committed=None)
         return error
 
     async def _stop_store(self, applier: Applier) -> None:
-        """Lets the method of the store that is half way end, and cancels it if that takes too long."""
+        """Waits for the running store method to finish, and cancels it after the grace period."""
         task = self._applier_task
         assert task is not None
         applier.stop()
@@ -402,18 +405,18 @@ class RunningNode(NodeCalls):
                 self.ended.set(error)
             self._progress.set()
 
-    # ---- end without the home loop -------------------------------------------------------------------------------------------------------
+    # ---- shutdown without the home loop
+    # ----------------------------------------------------------------------------------
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing is left of the node, or everything is done that a loop other than the
-        home loop can do."""
+        """Whether shutdown is complete, or as complete as a loop other than the home loop can make it."""
         return self.ended.is_set() and not (self._released and asyncio._get_running_loop() is self.home)
 
     async def closed(self, limit: float | None) -> None:
-        """Waits after `begin_close` until nothing is left of the node. If the home loop stands
-        still, it is waited for no longer than the limit. Then the directory is released without it,
-        and the home loop does the rest when it runs again."""
+        """Waits for shutdown to complete after `begin_close`. If the home loop is blocked for longer than `limit`, the
+        directory is released without it, and the home loop completes the shutdown when it runs again.
+        """
         other = self.bridge.watch(asyncio.get_running_loop())
         if other is None:
             await self.ended.wait()
@@ -434,8 +437,9 @@ class RunningNode(NodeCalls):
             await in_thread(self._release)
 
     def _release(self) -> None:
-        """Releases the directory, on a thread of its own, whatever the home loop does. Its next user
-        may have the files of the store, too, so nothing more is applied here."""
+        """Releases the directory from a separate thread, regardless of the home loop. The directory's next user may
+        also take over the store's files, so this node applies nothing further.
+        """
         self._released = True
         if self.applier is not None:
             self.applier.begin_nothing_more()
@@ -462,8 +466,9 @@ class RunningNode(NodeCalls):
         return freed
 
     def _over_without_home(self) -> None:
-        """Tells those that wait for the events, the end or the start of the node. They are on other
-        event loops, and the home loop may be closed."""
+        """Notifies everything that is waiting for events, shutdown or startup. The waiters are on other event loops,
+        and the home loop may be closed.
+        """
         self.events.end_from_anywhere()
         self.ended.set(None)
         self._opened.set(self._closed_while_it_started())

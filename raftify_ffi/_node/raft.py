@@ -113,18 +113,18 @@ class Raft(Generic[S]):
         self._join_ticket: ClusterJoinTicket | None = None
         self._logger: object = None
         self._starting: asyncio.Task[None] | None = None
-        #: The task of a node whose store derives from `Replicated` (`rollout.py`).
+        #: The background task for a store that derives from `Replicated` (`rollout.py`).
         self._tending: asyncio.Task[None] | None = None
         self._abandoned = AbandonedBatches()
-        #: The task that replaces lost voters, if the settings say so.
+        #: The task that replaces lost voters, if that is enabled.
         self._replacing: asyncio.Task[None] | None = None
 
-    #: Whether `run()` returns only when the node has ended, as on a node that `bootstrap` made.
-    #: Otherwise `run()` returns once the node runs.
+    #: Whether `run()` returns only when the node stops, as on a node created by `bootstrap`. Otherwise it returns once
+    #: the node is running.
     _run_to_the_end = False
 
-    # The next methods have a type variable of their own, because some type checkers know nothing of
-    # that of the class in `Raft.build(…)`.
+    # The next methods use their own type variable, because some type checkers cannot infer the class's variable in
+    # `Raft.build(…)`.
 
     @classmethod
     @also(addr="raft_addr", fsm="store", config="cfg", initial_peers="peers")
@@ -177,7 +177,8 @@ class Raft(Generic[S]):
         raft._logger = logger
         return raft
 
-    # ---- start and end ---------------------------------------------------------------------------------------------------------------
+    # ---- startup and shutdown
+    # --------------------------------------------------------------------------------------------
 
     async def run(self, *, timeout: float | None = None) -> None:
         """Starts the node on the running event loop.
@@ -204,8 +205,9 @@ class Raft(Generic[S]):
             await self._start(timeout)
 
     def _begin(self, timeout: float | None = None) -> None:
-        """Begins the start of a node whose `run()` lasts until its end, unless the start has begun
-        already. The start is a task of its own, because `join()` waits for it as well as `run()`."""
+        """Starts a node whose `run()` lasts until it stops, unless it is already starting. Startup runs in its own
+        task, because both `join()` and `run()` wait for it.
+        """
         if self._running is None and (self._starting is None or self._starting.done()):
             self._starting = asyncio.get_running_loop().create_task(self._start(timeout))
 
@@ -224,7 +226,7 @@ class Raft(Generic[S]):
         try:
             await (node.start() if limit is None else within_seconds(limit, node.start()))
         except GeneratorExit:
-            raise  # the event loop is gone, so that nothing can be awaited
+            raise  # the event loop is gone, so nothing can be awaited
         except BaseException as error:
             await node.give_up()
             if node.ended.is_set():
@@ -313,7 +315,8 @@ class Raft(Generic[S]):
     ) -> None:
         await self.close()
 
-    # ---- what it is ------------------------------------------------------------------------------------------------------------------
+    # ---- properties
+    # ------------------------------------------------------------------------------------------------------
 
     @property
     def store(self) -> S:
@@ -407,7 +410,7 @@ class Raft(Generic[S]):
         return self._running
 
     def _open_node(self) -> RunningNode | None:
-        """Returns the node, or None while its start has not begun or is not finished."""
+        """Returns the node, or None until startup has finished."""
         if self._running is None or not self._running.is_open:
             return None
         return self._node()
@@ -417,38 +420,41 @@ class Raft(Generic[S]):
         return self._config.conf_change_request_timeout
 
     async def _begun(self) -> RunningNode:
-        """Returns the running node. If a task for `run()` was created but has not had its first
-        turn yet, this waits for one turn of the event loop, in which that task begins."""
+        """Returns the running node. A task for `run()` may have been created without having run yet, so this first
+        yields to the event loop once to let it begin.
+        """
         if self._running is None and not self._closed:
             await asyncio.sleep(0)
         return self._node()
 
     async def _opened(self, timeout: Timeout, default: float | None = None) -> tuple[RunningNode, Timeout]:
-        """Waits until the start of the node is finished. Returns the node and what is left of the
-        timeout."""
+        """Waits until startup has finished. Returns the node and the remaining timeout."""
         node = await self._begun()
         if not node.is_open:
             timeout = await node.opened(timeout, self._config.request_timeout if default is None else default)
         return node, timeout
 
     async def _with_state(self, timeout: Timeout) -> tuple[RunningNode, Timeout]:
-        """Waits until there is a state to be read or changed, too. The first state of a `Replicated`
-        class is in the log, and is not the one that `__init__` made on this node."""
+        """Like `_opened`, but also waits for the initial state. For a `Replicated` class, that state comes from the
+        log, not from this node's `__init__`.
+        """
         node, timeout = await self._opened(timeout)
         if self._machine is not None:
             timeout = await first_state(node, self._machine, timeout, lambda: self.status)
         return node, timeout
 
     def _caught_up(self) -> Read[S, None]:
-        """Returns a read that waits for no state: `await raft._caught_up()` returns once everything
-        that was acknowledged before is applied here."""
+        """Returns a read that does not wait for the initial state. Awaiting it returns once this node has applied all
+        previously acknowledged writes.
+        """
         return Read(self._open_node, self._opened, self._state, None, DEFAULT)
 
     async def _request(self, function: Any, *arguments: Any, timeout: Timeout, default: float | None = None) -> Any:
-        """Sends one request to the library and returns its answer. `default` is the deadline in
-        seconds for this kind of request, where it is not `request_timeout`."""
+        """Sends one request to the engine and returns its reply. `default` is the default deadline in seconds for this
+        kind of request, if it is not `request_timeout`.
+        """
         default = self._config.request_timeout if default is None else default
-        seconds(timeout, None)  # an invalid timeout is refused before anything is awaited
+        seconds(timeout, None)  # reject an invalid timeout before anything is awaited
         node, left = await self._opened(timeout, default)
         return await node.request(function, *arguments, timeout=left, default=default)
 
@@ -477,7 +483,7 @@ class Raft(Generic[S]):
             balance = await raft.call(Accounts.withdraw, "ann", 10)
             ```
         """
-        # This is not `async`, because that would be one more step for each call.
+        # Not `async`, to save one coroutine on each call.
         return call_member(self, self._machine, method, args, kwargs, DEFAULT)
 
     def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[S]:
@@ -491,7 +497,7 @@ class Raft(Generic[S]):
         return self._within(timeout, session, None)
 
     def _within(self, timeout: Timeout, session: bool, path: Path | None) -> Within[Any]:
-        milliseconds(timeout)  # an invalid timeout is refused at once
+        milliseconds(timeout)  # reject an invalid timeout immediately
         checked("session", "flag", session)
         return Within(
             lambda method, args, kwargs: call_member(self, self._machine, method, args, kwargs, timeout, session, path)
@@ -554,7 +560,7 @@ class Raft(Generic[S]):
             refuse_inside_store("propose()")
         command = data if type(data) is bytes else command_bytes(data)
         node = self._running
-        # This does what `_opened` and `node.outbox()` do, in fewer steps for a node that is open.
+        # A fast path for `_opened` and `node.outbox()` when the node is already open.
         outbox = None if node is None else node.outboxes.here()
         if outbox is None:
             node, timeout = await self._opened(timeout)
@@ -562,8 +568,9 @@ class Raft(Generic[S]):
         return await outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
 
     async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
-        """Replicates a command as `propose` does. The library sends it again until its outcome is
-        known, and it is applied once."""
+        """Replicates a command like `propose`, but the engine retries it until its outcome is known, and it is applied
+        at most once.
+        """
         if inside_store():
             refuse_inside_store("call()")
         if self._abandoned:
@@ -736,7 +743,7 @@ class Raft(Generic[S]):
             status = node.status()
             over = node.ended.is_set() or status.role is Role.STOPPED
             met = (not leader or status.leader_id is not None) and (applied is None or status.applied_index >= applied)
-            # After its end a node serves nobody, but its store still has what it had.
+            # A stopped node serves no requests, but its store keeps what it has applied.
             if met and not (over and (leader or ready)):
                 return status
             if over:
@@ -752,8 +759,7 @@ class Raft(Generic[S]):
                     f"{status.commit_index} entries that it knows to be committed",
                     retryable=True,
                 )
-            # Entries that the library writes for itself are applied without an event. So the status
-            # is looked at once in every tick.
+            # The engine's internal entries are applied without an event, so poll the status once per tick.
             await node.progressed(min(self._config.tick_interval, left if left is not None else 1.0))
 
     def leadership(self, *, timeout: float | None = None) -> Leadership:
@@ -861,8 +867,7 @@ class Raft(Generic[S]):
                 f"the ticket is for id {chosen.reserved_id}, this is node {self._node_id}: build the node with the ticket's id"
             )
         if self._run_to_the_end:
-            # The program has called `run()` before this and awaits it afterwards, so the start may
-            # still be under way.
+            # The application called `run()` earlier and awaits it later, so startup may still be in progress.
             self._begin()
             if self._starting is not None and self._starting.get_loop() is asyncio.get_running_loop():
                 limit = seconds(timeout, self._config.conf_change_request_timeout)
@@ -871,7 +876,7 @@ class Raft(Generic[S]):
                     start.result()
         text = chosen.to_json().encode()
         node, left = await self._opened(timeout, self._change_timeout)
-        # The library keeps the default: it goes on while a leader serves this node.
+        # Leave the default to the engine, which keeps waiting while a leader serves this node.
         left = DEFAULT if timeout is DEFAULT else left
         await node.request(lib.raftify_join, text, len(text), timeout=left, default=self._change_timeout)
 
@@ -970,7 +975,7 @@ async def wait_for_termination(raft: Raft[Any], *, timeout: float | None = None)
 
 
 def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:
-    """Returns the error for a node that was not ready in time. It says how far the node has come."""
+    """Returns the error for a node that was not ready in time, including its progress."""
     status = node.status()
     if status.applied_index < status.commit_index:
         next_step = "it goes on; wait longer, or with timeout=None for as long as it takes"

@@ -21,8 +21,7 @@ T = TypeVar("T")
 
 
 def run_reader(read: Callable[[Any], T], store: object) -> T:
-    """Returns `read(store)`. The function must not be async: after an await it would see a later
-    state."""
+    """Returns `read(store)`. The function must not be async, because it would see a later state after an await."""
     value: Any = read(store)
     if isinstance(value, CoroutineType):
         value.close()
@@ -31,11 +30,11 @@ def run_reader(read: Callable[[Any], T], store: object) -> T:
 
 
 class Read(Call[T], Generic[S, T]):
-    """A linearizable read that has not begun yet.
+    """A linearizable read that has not started yet.
 
-    Awaiting it, or entering it with `async with`, waits until this node has applied everything that
-    was acknowledged on any node before, and until no method of the store is half way. After that it
-    holds nothing: it promises that the state is current, not that it stays unchanged.
+    Awaiting it, or entering it with `async with`, waits until this node has applied every write previously acknowledged
+    by any node, and until no store method is in progress. It holds no lock afterwards: it guarantees that the state is
+    current, not that it stays unchanged.
     """
 
     __slots__ = ("_node", "_opened", "_read", "_store", "_timeout")
@@ -49,9 +48,9 @@ class Read(Call[T], Generic[S, T]):
         timeout: Timeout,
     ) -> None:
         self._node = node
-        #: Waits for the start of the node. Returns the node and what is left of the timeout.
+        #: Waits for the node to start. Returns the node and the remaining timeout.
         self._opened = opened
-        #: Returns the store, which is another object after a new version came into force.
+        #: Returns the store, which becomes a different object when a new version is activated.
         self._store = store
         self._read = read
         self._timeout = timeout
@@ -78,7 +77,7 @@ class Read(Call[T], Generic[S, T]):
         return run_reader(self._read, self._store()) if self._read is not None else None  # type: ignore[return-value]
 
     async def _quiet(self, node: RunningNode, applier: Applier, begun: float) -> None:
-        """Waits until the `apply` that is half way has ended, for as long as the deadline allows."""
+        """Waits until the `apply` in progress has finished, or raises at the deadline."""
         limit = seconds(self._timeout, node.request_timeout)
         if not await applier.turns.quiet(None if limit is None else begun + limit - monotonic()):
             raise RaftTimeout(

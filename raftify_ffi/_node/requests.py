@@ -1,7 +1,7 @@
-"""The calls that a node takes while it runs: proposals, reads, requests, its status and its events.
-`Raft` checks the arguments of its users and then calls these.
+"""The calls that a running node accepts: proposals, reads, requests, status and events. `Raft` validates its arguments
+and then delegates to these.
 
-How a node starts and ends is in `lifecycle.py`.
+Startup and shutdown are in `lifecycle.py`.
 """
 
 from __future__ import annotations
@@ -29,22 +29,21 @@ from .._util.latch import Latch
 
 
 class NodeCalls:
-    """What can be asked of one run of a node. Any event loop may ask, unless a function says that it
-    is for the home loop, on which the node was started."""
+    """The operations on one run of a node. They can be called from any event loop, unless a method says that it needs
+    the home loop, on which the node was started.
+    """
 
     def __init__(self, node_id: int, addr: str, request_timeout: float) -> None:
         self.node_id = node_id
-        #: The address that others dial. It has the real port once the node listens.
+        #: The address that others connect to. It has the actual port once the node is listening.
         self.addr = addr
         self.request_timeout = request_timeout
         self.bridge = bridge_of_running_loop()
         self.home = self.bridge.loop
         self.events = EventHub(self.home)
-        #: Set when the start is finished. Its value is None, or the reason why the node cannot be
-        #: used.
+        #: Set when startup has finished, to None or to the reason why the node cannot be used.
         self._opened: Latch[RaftError | None] = Latch()
-        #: Set when nothing of the node is left. Its value is None after a close, and otherwise the
-        #: error that ended the node.
+        #: Set when shutdown is complete: to None after a close, otherwise to the error that stopped the node.
         self.ended: Latch[RaftError | None] = Latch()
         self._pointer: Pointer | None = None
         self.measures = Measures()
@@ -52,13 +51,13 @@ class NodeCalls:
         #: The outboxes for proposals, one for each event loop that calls the node. In a forked
         #: child there are none.
         self.outboxes = Outboxes()
-        #: The same for commands that count once.
+        #: The outboxes for commands in a session, which are applied at most once.
         self.once_outboxes = Outboxes()
-        #: The readers of the home loop, from the first read on.
+        #: The home loop's readers, created on the first read.
         self.readers: Readers | None = None
-        #: Whether the store has everything that was committed at some moment since the start.
+        #: Whether the store has caught up with the commit index at some point since startup.
         self.caught_up = False
-        #: Set when something was applied or an event has happened.
+        #: Set when a command is applied or an event occurs.
         self._progress = asyncio.Event()
         self._last_status: Status | None = None
 
@@ -68,12 +67,13 @@ class NodeCalls:
 
     @property
     def is_open(self) -> bool:
-        """Whether the start is finished."""
+        """Whether startup has finished."""
         return self._opened.is_set()
 
     async def opened(self, timeout: Timeout, default: float) -> Timeout:
-        """Waits for the start on behalf of a call that came while the node was starting. Returns
-        what is left of the call's timeout. Raises the error with which the start failed."""
+        """Waits for startup on behalf of a call that arrived early, and returns the call's remaining timeout. If
+        startup failed, raises its error.
+        """
         limit = seconds(timeout, default)
         begun = time.monotonic()
         self.bridge.watch(asyncio.get_running_loop())
@@ -89,8 +89,9 @@ class NodeCalls:
 
     @property
     def pointer(self) -> Pointer:
-        """The node's pointer for a call into the library. Raises `Closed` before the node is open
-        and after it has ended."""
+        """The node's pointer for calls into the engine. Raises `Closed` before the node is open and after it has
+        stopped.
+        """
         self.bridge.check()
         if self._pointer is None:
             raise Closed(f"{self.name} is not open")
@@ -105,16 +106,15 @@ class NodeCalls:
             pointer.call(function, token, *arguments, timeout_ms)
 
         def withdraw(token: int) -> None:
-            with contextlib.suppress(RaftError):  # the node has ended, and the request with it
+            with contextlib.suppress(RaftError):  # the node has stopped, which also ends the request
                 pointer.call(lib.raftify_withdraw, [token], 1)
 
-        # A watch would otherwise go on for up to half a minute after its caller has gone.
+        # Otherwise a watch would continue for up to 30 seconds after its caller has gone.
         given_up = withdraw if function is lib.raftify_query else None
         return await self.bridge.request(submit, seconds(timeout, default), given_up)
 
     def outbox(self, *, once: bool = False) -> Outbox:
-        """Returns the outbox of the event loop that calls; with `once`, that for commands that count
-        once."""
+        """Returns the calling event loop's outbox. With `once`, returns the one for at-most-once commands."""
         self.bridge.check()
         outboxes, way = (self.once_outboxes, ONCE_FROM_NODE) if once else (self.outboxes, FROM_NODE)
         return outbox_of(outboxes, self.bridge, self.pointer, way, self.measures, self.request_timeout)
@@ -127,20 +127,19 @@ class NodeCalls:
     def take_timeout(self, request_timeout: float) -> None:
         """Changes the default deadline of calls."""
         self.request_timeout = request_timeout
-        # Those of other event loops have the old one. New ones are made with the next call.
+        # The outboxes of other event loops have the old timeout. They are recreated on the next call.
         self.outboxes.clear()
         self.once_outboxes.clear()
 
     def open_readers(self) -> Readers:
-        """Makes the readers. Called on the home loop."""
+        """Creates the readers. Must be called on the home loop."""
         self.readers = Readers(self.home, self.bridge.waiters, self.pointer)
         return self.readers
 
     # ---- status and events ---------------------------------------------------------------------------------------------------------------
 
     def status(self) -> Status:
-        """Returns the status of the node. After the end this is the last one, with the role
-        `stopped`. May be called from any thread."""
+        """Returns the node's status. After shutdown, this is the final status, with the role `stopped`. Thread-safe."""
         if self._last_status is None:
             try:
                 return self._read_status()
@@ -165,7 +164,7 @@ class NodeCalls:
             found = json.loads(self._status_text())["durations"]
             durations |= {name: Durations(**found[name], bounds=found["bounds"]) for name in ("commit", "sync")}
         except Closed:
-            pass  # the library has measured nothing, or forgotten it with the node
+            pass  # the engine has no measurements yet, or freed them with the node
         return metrics_of(self.status(), durations, self.measures.failures())
 
     def _status_text(self) -> bytes:
@@ -177,7 +176,7 @@ class NodeCalls:
             lib.raftify_string_free(text[0])
 
     def _keep_last_status(self, error: RaftError | None) -> Status:
-        """Reads the status for the last time, and notes the error that ends the node."""
+        """Saves the final status, including the error that stops the node."""
         try:
             last = self._read_status()
         except RaftError:
@@ -189,17 +188,15 @@ class NodeCalls:
     def event_stream(self, on_event: Any = None, timeout: float | None = None) -> EventStream:
         stream = EventStream(self.status, on_event, timeout)
         self.bridge.watch(stream.loop)
-        # The stream is added before the present state is read. So an event that comes in between is
-        # in the state or in the stream.
+        # Subscribe before reading the current state, so that an event in between appears in the state or in the stream.
         self.events.add(stream)
         stream.begin()
         return stream
 
     async def progressed(self, seconds: float | None) -> None:
-        """Waits until something was applied or an event has happened, or for so many seconds.
-        Called on the home loop."""
+        """Waits up to `seconds` for a command to be applied or an event to occur. Must be called on the home loop."""
         self._progress.clear()
-        # `wait_for` is not used, because before Python 3.12 it may swallow a cancel.
+        # Not `wait_for`: before Python 3.12, it may swallow a cancellation.
         waiting = asyncio.ensure_future(self._progress.wait())
         try:
             await asyncio.wait([waiting], timeout=seconds)

@@ -1,5 +1,6 @@
-"""The work that a node does by itself for its class: it writes the first state of a new cluster, takes a
-snapshot after an upgrade that failed, and lets alarms ring."""
+"""A node's background work for a `Replicated` class: it proposes the initial state of a new cluster, takes a snapshot
+after a failed upgrade, and fires alarms.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +19,12 @@ if TYPE_CHECKING:
     from .lifecycle import RunningNode
     from .raft import Raft
 
-#: The seconds until a snapshot that failed is tried again.
+#: The delay before a failed snapshot is retried, in seconds.
 _AGAIN: Final = 1.0
 
 
 async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
-    """Does this work until the node has ended."""
+    """Runs the background work until the node stops."""
     time = asyncio.ensure_future(keep_time(raft, machine))
     try:
         await _tend_state(raft, node, machine)
@@ -37,7 +38,7 @@ async def _tend_state(raft: Raft[Any], node: RunningNode, machine: Machine) -> N
     format = raft.status.format
     if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
         # Not earlier: a new format would lock another application out of its own log.
-        with suppress(RaftError):  # the node has ended
+        with suppress(RaftError):  # the node has stopped
             node.change_setting("activate_format", "true")
     ended = asyncio.ensure_future(node.ended.wait())
     due = asyncio.ensure_future(machine.snapshot_is_due.wait())

@@ -31,7 +31,7 @@ _SIMPLE: Final = frozenset((type(None), bool, int, str, bytes, date, timedelta, 
 _SCALARS: Final = _SIMPLE | {float, Decimal}
 _SEQUENCES: Final = (list, tuple)
 _COLLECTIONS: Final = (*_SEQUENCES, *SETS)
-#: `tzinfo` and `fold` of the times that need no closer look.
+#: The `tzinfo` and `fold` of times for which `==` is enough.
 _PLAIN_ZONES: Final = ((None, 0), (timezone.utc, 0))
 _zone_of: Final = attrgetter("tzinfo", "fold")
 _MISSING: Final[Any] = dataclasses.MISSING

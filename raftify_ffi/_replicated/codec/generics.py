@@ -1,5 +1,6 @@
-"""Classes with type parameters, as `Table(Replicated, Generic[V])`. A class that derives from one says its
-types, and has fields and commands of these: `Themes(Table[str])`."""
+"""Support for generic classes, such as `Table(Replicated, Generic[V])`. A subclass such as `Themes(Table[str])`
+supplies the type arguments, which are substituted into its fields and commands.
+"""
 
 from __future__ import annotations
 
@@ -7,18 +8,18 @@ import inspect
 import typing
 from typing import Any
 
-#: The types that a class has given to the parameters of another one.
+#: Maps a base class's type parameters to the arguments that a subclass supplied.
 Given = dict[Any, Any]
 
 
 def open_parameters(cls: type[Any]) -> list[Any]:
-    """Returns the type parameters for which a class that derives from this one has to give types."""
+    """Returns the unbound type parameters, which a subclass must supply."""
     bases = cls.__dict__.get("__orig_bases__", ())
     return [one for base in bases if typing.get_origin(base) for one in base.__parameters__]
 
 
 def types_given(cls: type[Any]) -> dict[type[Any], Given]:
-    """Returns the types that the parameters of this class's bases have in it, by base."""
+    """Returns the type arguments that this class supplies to each of its bases."""
     found: dict[type[Any], Given] = {cls: {}}
     left = [cls]
     while left:
@@ -34,7 +35,7 @@ def types_given(cls: type[Any]) -> dict[type[Any], Given]:
 
 
 def filled(annotation: Any, given: Given) -> Any:
-    """Returns the annotation with types in place of type parameters."""
+    """Substitutes the given types for the type parameters in an annotation."""
     if isinstance(annotation, typing.TypeVar):
         return given.get(annotation, annotation)
     if typing.get_origin(annotation) is None or not (parameters := getattr(annotation, "__parameters__", ())):
@@ -43,5 +44,5 @@ def filled(annotation: Any, given: Given) -> Any:
 
 
 def home_of(cls: type[Any], field: str) -> type[Any]:
-    """Returns the class whose annotation of a field counts."""
+    """Returns the first class in the MRO that annotates the field."""
     return next(one for one in cls.__mro__ if field in inspect.get_annotations(one))

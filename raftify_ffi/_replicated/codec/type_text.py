@@ -1,4 +1,4 @@
-"""The types that `annotations.py` has written as text, for programs that do not have the class."""
+"""Parses the type text that `annotations.py` produces, for clients that do not have the class."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final, Literal, Union
 
 import msgspec
 
-#: `TypedDict` as a function whose arguments no type checker knows.
+#: `TypedDict` as an untyped function, so that type checkers accept dynamic arguments.
 typed_dict: Final[Any] = typing.TypedDict
 
 SCALARS: Final[dict[str, Any]] = {
@@ -35,14 +35,14 @@ _value_at: Final = json.JSONDecoder().raw_decode
 
 
 class _Reader:
-    """A place in the text of a type."""
+    """A recursive descent parser for the text of a type."""
 
     def __init__(self, text: str) -> None:
         self.text = text
         self.at = 0
 
     def next_is(self, part: str) -> bool:
-        """Returns whether the text goes on with this part, and passes over it."""
+        """Consumes `part` if it comes next, and returns whether it did."""
         found = self.text.startswith(part, self.at)
         self.at += len(part) if found else 0
         return found
@@ -105,7 +105,7 @@ class _Reader:
         return Annotated[kind, msgspec.Meta(**limits)]
 
     def record(self, end: str) -> Any:
-        """Reads the fields of a class. Those of one with round brackets are sent without their names."""
+        """Parses the fields of a class. Fields in parentheses are encoded by position, without their names."""
         fields: dict[str, Any] = {}
         optional: set[str] = set()
         tag: tuple[str, Any] | None = None
@@ -145,8 +145,9 @@ def _tagged(fields: dict[str, Any], tag_field: str, tag: Any, *, ordered: bool) 
 
 
 def type_of(text: str) -> Any:
-    """Returns a type for msgspec whose values are written as those of the type with this text. Raises
-    `ValueError` if the text is not one that this release knows."""
+    """Returns a msgspec type with the same encoding as the type that `text` describes. Raises `ValueError` if this
+    release cannot parse the text.
+    """
     reader = _Reader(text)
     kind = reader.union()
     if reader.at != len(text):

@@ -1,8 +1,7 @@
-"""What is in a value, and whether a call of anybody has neither more nor less in it than its types say.
+"""Traverses values, and checks that an untrusted call has exactly the fields that its types declare.
 
-msgspec passes over what a dataclass does not have, and leaves to the class what is missing and has a
-default. Then a call, and the state that it makes, would mean something else once the program has
-other defaults.
+msgspec ignores unknown fields of a dataclass, and lets the class supply defaults for missing ones. Without this check,
+a call and the state that it produces would change their meaning when the application changes a default.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from msgspec import msgpack
 
 from .compare import field_names
 
-#: The containers whose contents Python tells without running code of theirs.
+#: The containers whose contents Python can list without running their code.
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
 
 def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
-    """Yields the value and everything in it, level by level, those of one type together."""
+    """Yields the value and everything in it, breadth first, grouped by type."""
     level = [value]
     while level:
         kinds = set(map(type, level))
@@ -45,7 +44,7 @@ def contents(value: Any) -> Iterator[tuple[type, list[Any]]]:
 
 
 def _check_defaults(read: Any) -> None:
-    """Raises `ValueError` if a field of a dataclass was not sent. The object does not have it then."""
+    """Raises `ValueError` if a dataclass field was not sent, in which case the instance lacks that attribute."""
     for kind, ones in contents(read):
         if dataclasses.is_dataclass(kind) and hasattr(ones[0], "__dict__"):
             names = {field.name for field in dataclasses.fields(kind)}
@@ -55,8 +54,9 @@ def _check_defaults(read: Any) -> None:
 
 
 def _shape(data: bytes) -> Counter[Hashable]:
-    """Returns the names and the length of each map, and the length of each list. Their order does not
-    count, because sets have another one on each node."""
+    """Counts the keys and length of each map, and the length of each list. Order is ignored, because the order of a set
+    differs between nodes.
+    """
     found: Counter[Hashable] = Counter()
     level: list[Any] = [msgpack.decode(data)]
     while level:
@@ -74,8 +74,9 @@ def _shape(data: bytes) -> Counter[Hashable]:
 
 
 def check_shape(sent: bytes | memoryview | msgspec.Raw, read: Any, again: bytes) -> None:
-    """Raises `ValueError` if the arguments that were sent have more or less in them than their types.
-    `again` is what was read of them, as bytes."""
+    """Raises `ValueError` if the arguments that were sent have unknown or missing fields. `again` is the decoded value,
+    re-encoded.
+    """
     _check_defaults(read)
     if (data := bytes(sent)) == again:
         return

@@ -23,7 +23,7 @@ from .validation import contents
 
 _encode: Final = msgpack.Encoder().encode
 
-#: The containers that may be empty answers.
+#: The container types whose empty results are cached.
 _EMPTY: Final = frozenset((list, dict))
 
 
@@ -49,7 +49,7 @@ class Codec:
         try:
             return self._strict(data)
         except msgspec.ValidationError:
-            return self._lenient(data)  # an int beyond 64 bits is the text of its digits
+            return self._lenient(data)  # an int beyond 64 bits is encoded as a string of digits
 
     def restore(self, data: Any) -> Any:
         """Decodes a piece of a snapshot to exactly the value that was encoded."""
@@ -119,7 +119,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
     """Returns a function that encodes the results of a method of `state`. It returns the same bytes on every
     node, or raises on every node."""
     exact, flat, codec = kind.exact, kind.flat, Codec(kind)
-    #: The answers that are empty containers, by their types.
+    #: Caches the encoding of empty containers, by type.
     empty: dict[type, bytes] = {}
 
     def answer(value: Any, state: Any = None) -> bytes:
@@ -140,7 +140,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
                 empty[type(value)] = in_format_1(value)
             return empty[type(value)]
         if type(value) is bool and int in exact:
-            return _encode(int(value))  # as Python has it, and type checkers
+            return _encode(int(value))  # a bool is an int, both in Python and for type checkers
         if state is None or is_exact(state):
             return checked(value, state is None or state.__dict__[OURS]._strict)
         return in_format_1(value)
@@ -161,7 +161,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
         data, back = codec.round_trip_in_format_1(value)
         if kind.sets:
             return _encode(ordered(back, digits=True))
-        # An int where a float is declared is a float on the nodes that have restored a snapshot since.
+        # An int in a float field has become a float on nodes that have restored a snapshot since it was stored.
         return codec.round_trip_in_format_1(back)[0] if kind.floats else data
 
     def reject_sets(value: Any) -> None:
