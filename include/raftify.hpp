@@ -1,16 +1,16 @@
 /*
- * A Raft node, or a client of a cluster, in a C++17 program: a thin layer over raftify.h, with nothing but the standard library.
+ * Raft nodes and clients for C++17. This is a thin wrapper around raftify.h that needs only the standard library.
  *
  *   raftify::Node node(1, {{1, "127.0.0.1:7001"}}, {{"log_dir", "data"}}, machine, listener);
  *   std::string result = node.propose("a command").get().data;  // what machine.apply() returned for it
- *   node.read().get();                                          // from here on `machine` may be looked at
+ *   node.read().get();                                          // now `machine` is up to date
  *
  *   raftify::Client client("127.0.0.1:7001,127.0.0.1:7002");
  *   client.propose("a command").get();
  *
- * How it is built: each node or client has one thread, which waits for the library's records, calls the state machine, and ends the
- * futures (the "pull form" of raftify.h). So no exception can run into the library, and what the machine threw becomes the text of an
- * error.
+ * Each node or client has one thread, which waits for the library's records, calls the state machine and completes
+ * the futures (the "pull form" of raftify.h). Exceptions therefore never unwind into the library. An exception from
+ * the state machine becomes an error message.
  */
 #pragma once
 
@@ -37,7 +37,7 @@
 
 namespace raftify {
 
-/// The reason why something could not be done; what() is its text for people.
+/// An error from the library. what() returns a human-readable message.
 class Error : public std::runtime_error {
  public:
   explicit Error(const raftify_error* error)
@@ -54,47 +54,49 @@ class Error : public std::runtime_error {
 
   int32_t code;                   ///< RAFTIFY_ERR_*
   std::string name;               ///< "Timeout", "NoLeader", ...
-  std::optional<bool> committed;  ///< The command is in the log for good, or never will be; nothing: nobody can say.
-  bool retryable;                 ///< It certainly was not done, and the cause may pass.
+  std::optional<bool> committed;  ///< True: committed. False: never will be. Empty: the outcome is unknown.
+  bool retryable;                 ///< The request did not take effect, and a retry may succeed.
   uint64_t leader_id;             ///< The leader, if the error names one; otherwise 0.
   std::string leader_addr;        ///< Its host:port; otherwise empty.
-  std::string json;               ///< All that is known, see raftify_error_json.
+  std::string json;               ///< All details; see raftify_error_json.
 };
 
-/// To be thrown by StateMachine::apply for a command that fails on every node alike, such as one that is malformed.
+/// Throw this from StateMachine::apply if a command fails in the same way on every node, for example
+/// because it is malformed.
 class CommandFailed : public std::runtime_error {
  public:
   using std::runtime_error::runtime_error;
 };
 
-/// The state that is replicated. The node's thread calls all functions, in log order; another thread that reads the state needs a lock.
-/// None of the functions may wait for a future of the node: the same thread would have to end it.
+/// The replicated state. The node's thread calls all of these functions, in log order. To read the state from
+/// another thread, use a lock. The functions must not wait on one of the node's futures: that would deadlock,
+/// because the same thread completes them.
 class StateMachine {
  public:
   virtual ~StateMachine() = default;
 
-  /// Applies a command and returns the result for its proposer, which may depend on the command and the state alone.
-  /// An exception other than CommandFailed, such as std::bad_alloc, is a failure of this node: it stops.
+  /// Applies a command and returns the result for its proposer. The result must depend only on the command and the
+  /// state. Any exception other than CommandFailed, such as std::bad_alloc, stops this node.
   virtual std::string apply(std::string_view command) = 0;
 
-  /// Returns the whole state as bytes. After an exception the node goes on, and tries again later.
+  /// Serializes the whole state. If it throws, the node keeps running and retries later.
   virtual std::string snapshot() = 0;
 
-  /// Replaces the state by one that snapshot() returned. After an exception the node stops.
+  /// Replaces the state with one that snapshot() returned. If it throws, the node stops.
   virtual void restore(std::string_view state) = 0;
 
-  /// Answers a query from the state, and changes nothing. It is called if the node's setting answers_queries is "true". The text of an
-  /// exception goes to whoever has asked.
+  /// Answers a query without changing the state. Called only if the node's answers_queries setting is "true".
+  /// If it throws, the query's sender receives the exception's message.
   virtual std::string query(std::string_view) { throw CommandFailed("this state machine answers no queries"); }
 };
 
 /// The outcome of a request.
 struct Completion {
-  uint64_t index;    ///< The entry's place in the log; of a read: up to where the state machine has applied it.
-  std::string data;  ///< Of a proposal: what apply() returned. Of a query: the answer. Of a snapshot or a new member: JSON.
+  uint64_t index;    ///< The entry's log index. For a read, the state machine's applied index.
+  std::string data;  ///< The result of apply(), the answer to a query, or JSON for a snapshot or a new member.
 };
 
-/// What a node tells unasked: it serves now; something has happened; a line for the log; it has ended.
+/// Events that a node reports: it is ready to serve, its status changed, it logged a message, or it has stopped.
 enum class Event { ready, notice, log, closed };
 
 using Settings = std::map<std::string, std::string>;  ///< By name, see raftify_config_set.
@@ -115,7 +117,7 @@ struct Deleter {
 template <class T, auto Free>
 using Handle = std::unique_ptr<T, Deleter<Free>>;
 
-/// Calls a function of the library, whose last parameter receives the error.
+/// Calls a library function whose last parameter receives the error, and throws on failure.
 template <class Function, class... Arguments>
 void call(Function function, Arguments... arguments) {
   raftify_error* error = nullptr;
@@ -124,7 +126,7 @@ void call(Function function, Arguments... arguments) {
   if (status != RAFTIFY_OK) throw Error(error);
 }
 
-/// The same for a function that hands out what has to be freed, through the parameter before.
+/// Like call(), for a function that returns an owned handle through its second-to-last parameter.
 template <class Owner, class Function, class... Arguments>
 void open(Owner& owner, Function function, Arguments... arguments) {
   typename Owner::pointer handle = nullptr;
@@ -148,7 +150,7 @@ inline Handle<raftify_config, raftify_config_free> config_of(const Settings& set
   return config;
 }
 
-/// The functions of raftify.h that a node and a client both have.
+/// The raftify.h functions that exist for both nodes and clients.
 struct OfNode {
   using Handle = detail::Handle<raftify_node, raftify_node_free>;
   static constexpr auto propose = raftify_propose;
@@ -166,8 +168,8 @@ struct OfClient {
   static constexpr auto snapshot = raftify_client_snapshot;
 };
 
-/// The requests to a cluster, through a node or a client. A future ends with the outcome, or with an Error. All futures end, by the
-/// timeout or by the end of the node or client at the latest.
+/// Sends requests to a cluster through a node or a client. Each future yields the outcome or throws an Error.
+/// Every future completes, at the latest when it times out or when the node or client shuts down.
 template <class Of>
 class Requests {
  public:
@@ -176,33 +178,33 @@ class Requests {
   Requests(const Requests&) = delete;
   Requests& operator=(const Requests&) = delete;
 
-  /// Replicates a command. On a node the future ends when the command is applied there.
+  /// Replicates a command. On a node, the future completes once that node has applied the command.
   std::future<Completion> propose(std::string_view command, Timeout timeout = default_timeout) {
     return request(Of::propose, timeout, bytes(command), command.size());
   }
 
-  /// Asks the cluster's state machine. The answer has everything that was acknowledged anywhere before this call.
+  /// Queries the state machine. The answer reflects everything that was acknowledged anywhere before this call.
   std::future<Completion> query(std::string_view question, Timeout timeout = default_timeout) {
     const uint64_t* const never_asked = nullptr;
     return request(Of::query, timeout, bytes(question), question.size(), uint64_t{0}, never_asked);
   }
 
-  /// Adds a member: a learner first, and a voter once it has caught up.
+  /// Adds a member. It starts as a learner, and becomes a voter once it has caught up.
   std::future<Completion> add_member(uint64_t id, std::string_view addr, Timeout timeout = default_timeout) {
     return change({RAFTIFY_MEMBER_ADD, 0, id, addr.data(), addr.size()}, timeout);
   }
 
-  /// Removes a member for good.
+  /// Removes a member permanently.
   std::future<Completion> remove_member(uint64_t id, Timeout timeout = default_timeout) {
     return change({RAFTIFY_MEMBER_REMOVE, 0, id, nullptr, 0}, timeout);
   }
 
-  /// Makes another member the leader; 0: the one that is most up to date.
+  /// Transfers leadership to the member `to`, or to the most up-to-date member if `to` is 0.
   std::future<Completion> transfer_leader(uint64_t to = 0, Timeout timeout = default_timeout) {
     return request(Of::transfer_leader, timeout, to);
   }
 
-  /// Takes a snapshot now. Nodes do so by themselves, too (setting snapshot_entries).
+  /// Takes a snapshot now. Nodes also take snapshots automatically; see the snapshot_entries setting.
   std::future<Completion> snapshot(Timeout timeout = default_timeout) { return request(Of::snapshot, timeout); }
 
  protected:
@@ -218,17 +220,17 @@ class Requests {
     std::future<Completion> future = promise.get_future();
     std::unique_lock lock(mutex_);
     const uint64_t token = ++last_token_;
-    pending_.emplace(token, std::move(promise));  // before it is submitted: its completion may come at any time after
+    pending_.emplace(token, std::move(promise));  // register first: it can complete as soon as it is submitted
     lock.unlock();
     try {
       call(submit, handle_.get(), token, arguments..., timeout.count());
     } catch (const Error&) {
-      take(token).set_exception(std::current_exception());  // refused: no completion will come
+      take(token).set_exception(std::current_exception());  // rejected, so no completion will arrive
     }
     return future;
   }
 
-  /// Ends the futures, and gives all other records to `handle`, until the node or client has ended.
+  /// Completes futures, and passes all other records to `handle`, until the node or client has closed.
   template <class Handler>
   void run(Handler handle) {
     std::array<raftify_event, 64> events;
@@ -258,12 +260,12 @@ class Requests {
     return std::move(pending_.extract(token).mapped());
   }
 
-  std::mutex mutex_;  // of the two below
+  std::mutex mutex_;  // guards pending_ and last_token_
   std::unordered_map<uint64_t, std::promise<Completion>> pending_;
   uint64_t last_token_ = 0;
 
  protected:
-  // Freed from the last to the first, as the library demands.
+  // Destroyed in reverse order of declaration, which is the order that the library requires.
   Handle<raftify_runtime, raftify_runtime_free> runtime_;
   Handle<raftify_queue, raftify_queue_free> queue_;
   typename Of::Handle handle_;
@@ -275,11 +277,11 @@ class Requests {
 /// A member of a cluster. Any thread may call any function at any time, except close() and the destructor.
 class Node final : public detail::Requests<detail::OfNode> {
  public:
-  /// Called from the node's thread, like the state machine; must not throw. `json` is borrowed for the call.
+  /// Called on the node's thread, like the state machine. It must not throw. `json` is valid only during the call.
   using Listener = std::function<void(Event event, std::string_view json)>;
 
-  /// Starts the member `id` of a cluster that begins with `members`. Requests are taken at once, and served from Event::ready on.
-  /// `machine` is empty, and has to live longer than the node.
+  /// Starts node `id` of a cluster whose initial members are `members`. Requests are accepted immediately, and served
+  /// after Event::ready. `machine` must be empty, and must outlive the node.
   Node(uint64_t id, const Members& members, const Settings& settings, StateMachine& machine,
        Listener listener = [](Event, std::string_view) {})
       : machine_(machine), listener_(std::move(listener)) {
@@ -294,7 +296,8 @@ class Node final : public detail::Requests<detail::OfNode> {
 
   ~Node() { end(default_timeout); }
 
-  /// Linearizable read: when the future ends, the state machine holds everything that was acknowledged anywhere before this call.
+  /// Prepares a linearizable read. When the future completes, the state machine has applied everything that was
+  /// acknowledged anywhere before this call.
   std::future<Completion> read(Timeout timeout = default_timeout) { return request(raftify_read, timeout); }
 
   /// Returns the node's view of its cluster as JSON, see raftify_node_status.
@@ -304,7 +307,7 @@ class Node final : public detail::Requests<detail::OfNode> {
     return detail::Handle<char, raftify_string_free>(text).get();
   }
 
-  /// Ends the node in order, and all requests with it. Throws the Error that had ended it before, if there was one.
+  /// Shuts the node down gracefully and completes all pending requests. If an Error stopped the node, throws it.
   void close(Timeout timeout = default_timeout) {
     end(timeout);
     if (failure_) throw Error(*failure_);
@@ -314,14 +317,14 @@ class Node final : public detail::Requests<detail::OfNode> {
   void end(Timeout timeout) {
     if (!thread_.joinable()) return;
     raftify_node_close(handle_.get(), timeout.count());
-    thread_.join();  // it goes on until CLOSED: the node may need its state machine up to then
+    thread_.join();  // runs until CLOSED, because the node may need its state machine until then
   }
 
   void handle(const raftify_event& event, std::string_view data) {
     switch (event.kind) {
       case RAFTIFY_EVENT_COMPLETION:
         return listener_(Event::ready, data);
-      // What follows upon a failure of the machine builds on what it has not applied.
+      // After the machine has failed, skip its requests: they depend on commands that it did not apply.
       case RAFTIFY_EVENT_APPLY:
         if (!broken_) on_apply(event);
         break;
@@ -350,7 +353,7 @@ class Node final : public detail::Requests<detail::OfNode> {
     try {
       std::vector<std::string> results;
       std::vector<raftify_outcome> outcomes;
-      results.reserve(event.count);  // never moved: the outcomes point into them
+      results.reserve(event.count);  // must not reallocate: the outcomes point into these strings
       for (uint32_t i = 0; i < event.count; ++i) {
         index = entries[i].index;
         std::string result;
@@ -405,11 +408,11 @@ class Node final : public detail::Requests<detail::OfNode> {
       answer = text_of_exception();
       failed = 1;
     }
-    // Refused only by a node that is ending.
+    // This call fails only if the node is shutting down.
     raftify_answer(handle_.get(), event.token, failed, detail::bytes(answer), answer.size(), nullptr);
   }
 
-  /// Returns the text of the exception that is being handled.
+  /// Returns the message of the current exception.
   static std::string text_of_exception() {
     try {
       throw;
@@ -420,7 +423,7 @@ class Node final : public detail::Requests<detail::OfNode> {
     }
   }
 
-  /// Answers a request to the machine with the exception that is being handled.
+  /// Answers a state machine request with the current exception as the failure.
   template <class Function, class Detail>
   void answer_failure(Function answer, uint64_t request, Detail detail) {
     const std::string reason = text_of_exception();
@@ -429,15 +432,15 @@ class Node final : public detail::Requests<detail::OfNode> {
 
   StateMachine& machine_;
   Listener listener_;
-  bool broken_ = false;           // the machine has failed; of the thread alone
-  std::optional<Error> failure_;  // written by the thread, read when it has been joined
+  bool broken_ = false;           // the machine has failed; used only by the node's thread
+  std::optional<Error> failure_;  // written by the thread, read after it is joined
 };
 
-/// A client of a cluster, which is no member. It finds the leader and follows it. Any thread may call any function at any time, except
-/// the destructor.
+/// A client that uses a cluster without being a member. It finds the leader and follows leader changes. Any thread
+/// may call any function at any time, except the destructor.
 class Client final : public detail::Requests<detail::OfClient> {
  public:
-  /// `addrs` are one or more members, host:port, separated by commas. The settings are those of raftify_client_new_with.
+  /// `addrs` is the host:port of one or more members, comma-separated. For the settings, see raftify_client_new_with.
   explicit Client(std::string_view addrs, const Settings& settings = {}) {
     const auto config = detail::config_of(settings);
     detail::open(handle_, raftify_client_new_with, runtime_.get(), queue_.get(), config.get(), addrs.data(), addrs.size());
@@ -445,11 +448,11 @@ class Client final : public detail::Requests<detail::OfClient> {
   }
 
   ~Client() {
-    handle_.reset();  // all futures end, and then the thread
+    handle_.reset();  // completes all futures, and then the thread exits
     thread_.join();
   }
 
-  /// Asks for the status of the first member that answers, as JSON in Completion::data.
+  /// Requests the status of the first member that responds. Completion::data holds it as JSON.
   std::future<Completion> status(Timeout timeout = default_timeout) { return request(raftify_client_status, timeout); }
 };
 

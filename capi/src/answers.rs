@@ -1,5 +1,4 @@
-//! The functions with which a state machine in pull form answers the requests that its node has put
-//! into the queue.
+//! The functions that a pull-form state machine calls to answer the requests in its node's queue.
 
 use std::ffi::c_char;
 
@@ -16,13 +15,13 @@ use crate::pointer::{call, invalid, place, slice, slice_mut, words};
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct MachineOutcome {
-    /// The index of the command's entry. 0: see RAFTIFY_EVENT_QUERY.
+    /// The index of the command's entry. For 0, see RAFTIFY_EVENT_QUERY.
     pub index: u64,
-    /// The result for the proposer, as bytes. If `failed` is not 0: the reason of the failure, as
-    /// UTF-8 text.
+    /// The result for the proposer, as bytes. If `failed` is nonzero, this is a UTF-8 error message
+    /// instead.
     pub data: *const u8,
     pub len: usize,
-    /// Not 0 if the command failed, which it then does on every node alike.
+    /// Nonzero if the command failed. It must then fail in the same way on every node.
     pub failed: i32,
     /// Must be 0.
     pub reserved: u32,
@@ -31,8 +30,8 @@ pub struct MachineOutcome {
 /// Answers APPLY: the state machine has applied the whole batch, in order.
 ///
 /// request: the record's token.
-/// outcomes, count: the outcome of every command that failed and of every command that was
-///   `wanted`, ascending by index; copied with all they point to.
+/// outcomes, count: the outcome of every command that failed or was `wanted`, in ascending index order;
+///   copied, including the data that they point to.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: ABI 1.
@@ -57,7 +56,7 @@ pub unsafe extern "C" fn raftify_apply_done(
     }
 }
 
-/// Takes one number of `N` bytes off the front.
+/// Removes the first `N` bytes, which encode one number, and returns them.
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N]> {
     let (first, after) = rest.split_first_chunk::<N>().ok_or_else(|| invalid("outcomes end within an outcome"))?;
     *rest = after;
@@ -88,7 +87,7 @@ unsafe fn answer_packed(
     error: *mut *mut ErrorObject,
     answer: fn(u64, Vec<(u64, Outcome)>) -> MachineAnswer,
 ) -> raftify_status {
-    // SAFETY: as this function's own caller must see to it (see above).
+    // SAFETY: guaranteed by the caller (see above).
     unsafe {
         call(node, error, |node| {
             let outcomes = unpack(slice(outcomes, len, "outcomes")?)?;
@@ -98,7 +97,7 @@ unsafe fn answer_packed(
     }
 }
 
-/// Answers APPLY as raftify_apply_done does, with the outcomes in one buffer. The buffer repeats
+/// Like raftify_apply_done, but takes the outcomes packed into one buffer. The buffer is a sequence of
 /// { uint64 index; uint32 failed; uint32 len; uint8 data[len] }, little-endian, without padding.
 ///
 /// outcomes, len: copied.
@@ -113,17 +112,17 @@ pub unsafe extern "C" fn raftify_apply_done_packed(
     len: usize,
     error: *mut *mut ErrorObject,
 ) -> raftify_status {
-    // SAFETY: as this function's own caller must see to it.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         answer_packed(node, request, outcomes, len, error, |id, outcomes| MachineAnswer::Applied { id, outcomes })
     }
 }
 
-/// Answers APPLY as raftify_apply_done_packed does, for a program that has handed out results
-/// itself. Every command of the batch that has a `token` and is missing from `outcomes` counts as
-/// answered by the program: its proposal ends here, and no COMPLETION comes for its token. (A
-/// proposal that had failed before, by its deadline for instance, has had its own COMPLETION.) This
-/// saves the way of each result through the library.
+/// Like raftify_apply_done_packed, for an application that delivers results to its proposers itself.
+/// Every command in the batch that has a `token` and is missing from `outcomes` counts as answered by
+/// the application: its proposal is finished, and its token gets no COMPLETION. (A proposal that failed
+/// earlier, for example by timing out, has already had its COMPLETION.) This saves each result a round
+/// trip through the library.
 ///
 /// outcomes, len: copied.
 /// request, error: as for raftify_apply_done.
@@ -137,7 +136,7 @@ pub unsafe extern "C" fn raftify_apply_told_packed(
     len: usize,
     error: *mut *mut ErrorObject,
 ) -> raftify_status {
-    // SAFETY: as this function's own caller must see to it.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         answer_packed(node, request, outcomes, len, error, |id, outcomes| MachineAnswer::AppliedAndTold {
             id,
@@ -148,11 +147,11 @@ pub unsafe extern "C" fn raftify_apply_told_packed(
 
 /// Answers QUERY.
 ///
-/// token: of the record. An answer to a query that nobody waits for any more, and a second answer, are
-///   ignored.
-/// failed: 0: `data` is the answer; otherwise the UTF-8 text of what went wrong, for whoever has asked.
-/// data, len: copied; NULL is right for len 0. An answer has at most 64 MiB less 64 bytes; whoever has
-///   asked for more gets RAFTIFY_ERR_RESULT_LOST.
+/// token: the record's token. The answer is ignored if the query was already answered, or if no caller
+///   is waiting for it any more.
+/// failed: 0 if `data` is the answer. Otherwise `data` is a UTF-8 error message for the query's sender.
+/// data, len: copied; may be NULL if len is 0. An answer is limited to 64 MiB minus 64 bytes. If it is
+///   larger, the query fails with RAFTIFY_ERR_RESULT_LOST.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: ABI 1.
@@ -169,15 +168,15 @@ pub unsafe extern "C" fn raftify_answer(
     unsafe { call(node, error, |node| node.node().answer_query(token, outcome(failed, slice(data, len, "data")?))) }
 }
 
-/// Answers SNAPSHOT, first part: hands over the next bytes of the state, in pieces of any size
-/// (64 KiB or more is best).
+/// Writes the next chunk of the state in response to SNAPSHOT. Chunks can have any size, but 64 KiB or
+/// more works best.
 ///
 /// request: the record's token.
-/// data: copied or written before the call returns; NULL is right for len 0.
+/// data: copied or written before the call returns; may be NULL if len is 0.
 /// error: optional; receives an error object on failure.
 /// Threads: any, one at a time per request. Blocks: may wait for the disk.
-/// Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also if no such request is open), CLOSED, FORKED;
-///   after an error end the request with raftify_snapshot_done, as failed. Since: ABI 1.
+/// Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also if no such request is open), CLOSED, FORKED.
+///   After an error, call raftify_snapshot_done with `failed` set. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot_chunk(
     node: *mut NodeHandle,
@@ -196,12 +195,12 @@ pub unsafe extern "C" fn raftify_snapshot_chunk(
     }
 }
 
-/// Answers SNAPSHOT, last part: the state is complete, or the state machine could not produce it.
-/// After a failure the node goes on, and asks for a snapshot again later.
+/// Finishes the response to SNAPSHOT: either the state is complete, or the state machine could not
+/// produce it. After a failure, the node keeps running and requests another snapshot later.
 ///
 /// request: the record's token.
-/// failed: 0: complete; otherwise `reason` says why not.
-/// reason: UTF-8, copied; other bytes are replaced.
+/// failed: 0 if the state is complete. Otherwise `reason` explains the failure.
+/// reason: UTF-8, copied; invalid bytes are replaced.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: may wait for the disk. Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also
 ///   if no such request is open), CLOSED, FORKED. Since: ABI 1.
@@ -225,14 +224,14 @@ pub unsafe extern "C" fn raftify_snapshot_done(
     }
 }
 
-/// Reads bytes of the state while a RESTORE is open. The bytes are checked as they are read.
+/// Reads part of the state while a RESTORE request is open. The bytes are verified as they are read.
 ///
 /// request: the record's token.
-/// offset: where to begin.
-/// out: borrowed for the call; gets up to `capacity` bytes, which must be above 0.
-/// n: receives how many; 0 at the end. There may be fewer than `capacity` before the end.
+/// offset: the position to read from.
+/// out: borrowed for the call; receives up to `capacity` bytes. `capacity` must be greater than 0.
+/// n: receives the number of bytes read, or 0 at the end. Short reads can occur before the end.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: on the disk. Errors: CORRUPT_DATA, STORAGE, INVALID_ARGUMENT (also if no
+/// Threads: any. Blocks: on disk I/O. Errors: CORRUPT_DATA, STORAGE, INVALID_ARGUMENT (also if no
 ///   such request is open), CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_restore_read(
@@ -280,15 +279,16 @@ pub unsafe extern "C" fn raftify_restore_done(
     }
 }
 
-/// Answers APPLY or RESTORE: the state machine itself has failed (its disk, its memory), not a
-/// command. The node stops. Its CLOSED record carries RAFTIFY_ERR_MACHINE_FAILED with this reason.
+/// Answers APPLY or RESTORE when the state machine itself has failed, rather than a command: for example,
+/// on a disk or memory error. The node stops, and its CLOSED record carries RAFTIFY_ERR_MACHINE_FAILED
+/// with this reason.
 ///
-/// Do not carry out the requests that are in the queue already. They build on commands that were
-/// not applied, so that a durable state machine would get a gap. They need no answer.
+/// Skip any requests that are already in the queue; they need no answer. They depend on commands that
+/// were not applied, so running them would leave a gap in a durable state machine.
 ///
 /// request: the record's token.
-/// index: the entry it stopped at, which counts as not applied.
-/// reason: UTF-8, copied; other bytes are replaced.
+/// index: the entry at which the state machine stopped. It counts as not applied.
+/// reason: UTF-8, copied; invalid bytes are replaced.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
 ///   FORKED. Since: ABI 1.

@@ -1,4 +1,4 @@
-//! `raftify_client`: a client that uses a cluster from outside, without being a member.
+//! `raftify_client`: a client that uses a cluster without being a member.
 
 use std::ffi::c_char;
 use std::sync::Arc;
@@ -19,25 +19,24 @@ use crate::requests::{changes, query, row, transferee, MemberChange};
 use crate::runtime::{RuntimeHandle, JOIN};
 use crate::sink::{next_number, Ending, OutsideSink};
 
-/// The time that `RAFTIFY_TIMEOUT_DEFAULT` stands for in a client's calls, unless the client has
-/// settings.
+/// The timeout for `RAFTIFY_TIMEOUT_DEFAULT` in a client that was created without settings.
 const DEFAULT: Duration = Duration::from_secs(5);
 
-/// A client of a cluster. It finds the leader, follows it when it changes, and repeats requests
-/// that were certainly not carried out.
+/// A client of a cluster. It finds the leader, follows leader changes, and retries requests that are
+/// known not to have taken effect.
 ///
-/// It stays with the first cluster that it reaches, and asks nothing of a node of another one: a record of
-/// RAFTIFY_EVENT_LOG says which address that is. If all nodes belong to another cluster, founded anew or
-/// restored while the client was there, its requests end with RAFTIFY_ERR_CLUSTER_MISMATCH: make a new
-/// client.
+/// A client is bound to the first cluster that it reaches. It sends no requests to a node of another
+/// cluster, and reports that node's address in a RAFTIFY_EVENT_LOG record. If all nodes belong to another
+/// cluster, because it was bootstrapped again or restored during the client's lifetime, requests fail
+/// with RAFTIFY_ERR_CLUSTER_MISMATCH. Create a new client in that case.
 pub struct ClientHandle(());
 
-/// What belongs to a client's handle.
+/// The state behind a client handle.
 pub(crate) struct OpenClient {
     number: u64,
     client: Client,
     ending: Arc<Ending>,
-    /// Keeps the runtime from being freed under the client.
+    /// Prevents the runtime from being freed while the client exists.
     _runtime: Arc<Runtime>,
 }
 
@@ -61,15 +60,15 @@ unsafe fn submit(
     unsafe { call(client, error, |client| client.client.submit(self::token(token)?, request()?, timeout(timeout_ms)?)) }
 }
 
-/// Makes a client of a cluster. The client connects when it gets its first request.
+/// Creates a client. It connects on its first request.
 ///
-/// runtime, queue: borrowed for the call; the client keeps the queue itself alive; the runtime must
-///   be freed after the client.
-/// addrs: host:port of one or more members, separated by commas, UTF-8, copied.
+/// runtime, queue: borrowed for the call. The client keeps the queue alive. Free the client before the
+///   runtime.
+/// addrs: the host:port of one or more members, comma-separated; UTF-8, copied.
 /// out: receives the client on success; owned, free with raftify_client_free.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INVALID_CONFIG, CLOSED (the runtime has
-///   ended), FORKED, INTERNAL. Since: ABI 1.
+///   shut down), FORKED, INTERNAL. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_new(
     runtime: *mut RuntimeHandle,
@@ -85,23 +84,22 @@ pub unsafe extern "C" fn raftify_client_new(
     unsafe { finish(catch(made), error) }
 }
 
-/// Makes a client of a cluster as raftify_client_new does, with settings. It uses "tls_cert",
-/// "tls_key", "tls_ca" and "tls_server_name", which are needed where the cluster's nodes have
-/// certificates; "request_timeout", which RAFTIFY_TIMEOUT_DEFAULT then stands for; and "session".
-/// It ignores all other settings.
+/// Like raftify_client_new, but takes settings. "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
+/// needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
+/// "session" is described below. All other settings are ignored.
 ///
-/// "session": "true" makes each command of raftify_client_propose count once, however often it has
-/// to be sent. The client sends such a command again until its deadline, even where it may have
-/// been applied already; its result is that of the first time. The first command opens the session,
-/// and raftify_client_free closes it. A cluster keeps the 4096 sessions that were used last. Of one
-/// session up to 1024 commands are under way at a time, counted from the oldest one without an
-/// answer; the others wait their turn. The cluster keeps the outcome of a command for as long as
-/// the client waits for it. Every node of the cluster has to be of a version that knows sessions.
+/// With "session" set to "true", each command from raftify_client_propose is applied at most once,
+/// however often it is retried. The client retries until the deadline, even if the command may already
+/// have been applied, and gets the original result. The first command opens the session, and
+/// raftify_client_free closes it. The cluster keeps the 4096 most recently used sessions. Each session
+/// has up to 1024 commands in flight, counted from the oldest unanswered one; the rest wait. The cluster
+/// keeps a command's outcome for as long as the client waits for it. Every node must run a library
+/// version that supports sessions.
 ///
-/// config: borrowed for the call; the client has its own copy. The rest as for raftify_client_new.
-/// Threads: any. Blocks: while the files of certificates are read. Errors: as of
-///   raftify_client_new, INVALID_CONFIG (a timeout of 0) and TLS (a file cannot be used); both name
-///   the field. Since: ABI 1.
+/// config: borrowed for the call; the client keeps a copy. Other arguments: as for raftify_client_new.
+/// Threads: any. Blocks: while it reads the certificate files. Errors: those of raftify_client_new,
+///   plus INVALID_CONFIG (a timeout of 0) and TLS (an unusable file), which both name the field.
+///   Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_new_with(
     runtime: *mut RuntimeHandle,
@@ -156,10 +154,10 @@ unsafe fn make(
     Ok(())
 }
 
-/// Returns the number that records of this client carry as `source`. It is unique among all nodes
-/// and clients of this process.
+/// Returns the number that identifies this client in the `source` field of its records. It is unique
+/// among all nodes and clients in this process.
 ///
-/// Returns: above 0; 0 for NULL.
+/// Returns: a number greater than 0, or 0 for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_number(client: *const ClientHandle) -> u64 {
@@ -167,20 +165,20 @@ pub unsafe extern "C" fn raftify_client_number(client: *const ClientHandle) -> u
     unsafe { live(client) }.map_or(0, |client| client.number)
 }
 
-/// Proposes a command as raftify_propose does, through the cluster's leader. COMPLETION: `data` is
-/// the result that the leader's state machine returned.
+/// Like raftify_propose, but sends the command to the cluster's leader. COMPLETION: `data` is the result
+/// that the leader's state machine returned.
 ///
-/// Without a session (see raftify_client_new_with) the client sends the command again only where it
-/// certainly was not carried out. With a session it may send the command again in every case. If
-/// the cluster has forgotten the session while the outcome of a sending was unknown, nobody can say
-/// whether the command was applied: it ends with RAFTIFY_ERR_SESSION_EXPIRED. A command that was
-/// certainly not applied is then sent in a new session.
+/// Without a session (see raftify_client_new_with), the client retries only if the command is known not
+/// to have been applied. With a session, it can always retry. If the cluster evicts the session while
+/// the outcome of an attempt is unknown, there is no way to tell whether the command was applied, and it
+/// fails with RAFTIFY_ERR_SESSION_EXPIRED. A command that is known not to have been applied is retried
+/// in a new session instead.
 ///
 /// token: 1 to 2^63 - 1.
-/// data: copied; NULL is right for len 0.
+/// data: copied; may be NULL if len is 0.
 /// timeout_ms: milliseconds, RAFTIFY_TIMEOUT_NONE or RAFTIFY_TIMEOUT_DEFAULT (5 s).
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose(
@@ -199,13 +197,12 @@ pub unsafe extern "C" fn raftify_client_propose(
     }
 }
 
-/// Proposes several commands as raftify_client_propose does each of them, with one call: either all
-/// are accepted or none. They are sent in this order. One that has to be sent again may come behind
-/// the others.
+/// Proposes several commands, each as with raftify_client_propose. Either all are accepted or none is.
+/// They are sent in order, but a command that is retried may end up after later ones.
 ///
 /// first_token, data, len, lens, count: as for raftify_propose_row.
-/// timeout_ms, error: as for raftify_client_propose, for all of them.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// timeout_ms, error: as for raftify_client_propose; they apply to the whole batch.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose_row(
@@ -228,12 +225,12 @@ pub unsafe extern "C" fn raftify_client_propose_row(
     }
 }
 
-/// Proposes a command as raftify_client_propose does with the setting "session", whatever the client's
-/// settings are: it is applied once, however often it has to be sent. So one client can have both kinds
-/// of commands.
+/// Like raftify_client_propose, but always uses a session, regardless of the "session" setting. The
+/// command is applied at most once, however often it is retried. This lets one client send commands both
+/// with and without a session.
 ///
 /// token, data, len, timeout_ms, error: as for raftify_client_propose.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose_in_session(
@@ -253,11 +250,11 @@ pub unsafe extern "C" fn raftify_client_propose_in_session(
     }
 }
 
-/// Proposes several commands as raftify_client_propose_in_session does each of them. They are given as
-/// for raftify_client_propose_row, and sent in this order.
+/// Proposes several commands, each as with raftify_client_propose_in_session. Pass them as for
+/// raftify_client_propose_row. They are sent in order.
 ///
 /// first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose_in_session_row(
@@ -280,12 +277,12 @@ pub unsafe extern "C" fn raftify_client_propose_in_session_row(
     }
 }
 
-/// Asks the cluster's state machine as raftify_query does, on any node. While it watches, the client may
-/// go from one node to another. RAFTIFY_TIMEOUT_DEFAULT is 5 s for a watch, too: 30 s are better.
+/// Like raftify_query, but runs the query on any node. The client may switch nodes during a watch.
+/// RAFTIFY_TIMEOUT_DEFAULT is 5 s even for a watch, for which 30 s is a better timeout.
 ///
 /// data, len, not_before, seen: as for raftify_query.
 /// token, timeout_ms, error: as for raftify_client_propose.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_query(
@@ -302,12 +299,12 @@ pub unsafe extern "C" fn raftify_client_query(
     unsafe { submit(client, token, timeout_ms, error, || query(data, len, not_before, seen)) }
 }
 
-/// Reserves an id as raftify_reserve_id does, through the cluster's leader. COMPLETION: `data` is a
-/// ticket as JSON.
+/// Like raftify_reserve_id, but sends the request to the cluster's leader. COMPLETION: `data` is a ticket
+/// as JSON.
 ///
-/// addr: UTF-8, copied; empty: not known yet.
+/// addr: UTF-8, copied; empty if it is not known yet.
 /// token, timeout_ms, error: as for raftify_client_propose.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_reserve_id(
@@ -326,12 +323,12 @@ pub unsafe extern "C" fn raftify_client_reserve_id(
     }
 }
 
-/// Changes the membership as raftify_change_members does, through the cluster's leader.
+/// Like raftify_change_members, but sends the request to the cluster's leader.
 ///
-/// changes, count: at least one; copied with all they point to.
+/// changes, count: at least one change; copied, including the addresses.
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_change_members(
@@ -347,12 +344,12 @@ pub unsafe extern "C" fn raftify_client_change_members(
     unsafe { submit(client, token, timeout_ms, error, || Ok(Request::ChangeMembers(self::changes(changes, count)?))) }
 }
 
-/// Makes another member the leader as raftify_transfer_leader does, through the cluster's leader.
+/// Like raftify_transfer_leader, but sends the request to the cluster's leader.
 ///
-/// to: the id of the next leader; 0: the member that is most up to date.
+/// to: the id of the next leader, or 0 for the most up-to-date member.
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_transfer_leader(
@@ -366,12 +363,11 @@ pub unsafe extern "C" fn raftify_client_transfer_leader(
     unsafe { submit(client, token, timeout_ms, error, || Ok(Request::TransferLeader(transferee(to)))) }
 }
 
-/// Brings a version of the state machine into force as raftify_set_machine_version does, through the
-/// cluster's leader.
+/// Like raftify_set_machine_version, but sends the request to the cluster's leader.
 ///
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_set_machine_version(
@@ -385,12 +381,12 @@ pub unsafe extern "C" fn raftify_client_set_machine_version(
     unsafe { submit(client, token, timeout_ms, error, || Ok(Request::SetVersion(version))) }
 }
 
-/// Takes a snapshot as raftify_snapshot does, on the node that the client asks. That is mostly the
-/// leader, once the client has found it.
+/// Like raftify_snapshot, but takes the snapshot on the node that the client contacts. That is usually
+/// the leader, once the client has found it.
 ///
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   600 s.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_snapshot(
@@ -403,16 +399,16 @@ pub unsafe extern "C" fn raftify_client_snapshot(
     unsafe { submit(client, token, timeout_ms, error, || Ok(Request::Snapshot)) }
 }
 
-/// Writes a backup of the cluster to a new file, which has everything that was acknowledged before this
-/// call. It is a snapshot of the first member that gives one. The file has its name once it is whole,
-/// checked and synced; until then, ".part" is at the end of the name. COMPLETION: `data` is JSON
+/// Writes a backup of the cluster to a new file. The backup is a snapshot from the first member that
+/// provides one, and includes everything that was acknowledged before this call. The file name ends in
+/// ".part" until the file is complete, verified and synced. COMPLETION: `data` is JSON
 /// {"index", "term", "size", "path"}.
 ///
-/// path: where there is nothing yet; UTF-8, copied.
-/// timeout_ms: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is no deadline: the request ends
-///   when nothing has moved for 30 s.
+/// path: must not exist yet; UTF-8, copied.
+/// timeout_ms: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT sets no deadline. Instead, the
+///   request fails after 30 s without progress.
 /// token, error: as for raftify_client_propose.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, CLOSED, FORKED.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_backup(
@@ -432,11 +428,11 @@ pub unsafe extern "C" fn raftify_client_backup(
     unsafe { call(client, error, begin) }
 }
 
-/// Asks for the status of the first member that answers. COMPLETION: `data` is JSON as
-/// raftify_node_status returns it, without "held_index" and "durations".
+/// Requests the status of the first member that responds. COMPLETION: `data` is the same JSON as from
+/// raftify_node_status, without "held_index" and "durations".
 ///
 /// token, timeout_ms, error: as for raftify_client_propose.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_status(
@@ -449,11 +445,11 @@ pub unsafe extern "C" fn raftify_client_status(
     unsafe { submit(client, token, timeout_ms, error, || Ok(Request::Status)) }
 }
 
-/// Hands a raft message to the first node that answers, as raftify_send_message does.
+/// Like raftify_send_message, but delivers the Raft message to the first node that responds.
 ///
-/// message: in, an encoded eraftpb.Message of len bytes.
+/// message: an encoded eraftpb.Message of len bytes.
 /// token, timeout_ms, error: as for raftify_client_propose.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_send_message(
@@ -470,12 +466,11 @@ pub unsafe extern "C" fn raftify_client_send_message(
     }
 }
 
-/// Gives up a request of this client that nobody waits for any more: the client does not send it
-/// again. Its COMPLETION comes as always, with RAFTIFY_ERR_CLOSED unless there is an answer
-/// already. A request that was sent before may still be carried out. In a session it is not carried
-/// out any more once a later command has been.
+/// Withdraws a request whose result you no longer need. The client stops retrying it. It still gets its
+/// COMPLETION, with RAFTIFY_ERR_CLOSED unless it has already been answered. A request that was already
+/// sent may still take effect. In a session, it can no longer be applied once a later command has been.
 ///
-/// token: of the request; one that is not under way is ignored.
+/// token: the request's token; ignored if it is not pending.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: ABI 1.
 #[no_mangle]
@@ -492,13 +487,13 @@ pub unsafe extern "C" fn raftify_client_withdraw(
     unsafe { call(client, error, withdraw) }
 }
 
-/// Frees the client; NULL is ignored. Pending requests end with RAFTIFY_ERR_CLOSED, then CLOSED
-/// comes.
+/// Frees the client; NULL is ignored. Pending requests complete with RAFTIFY_ERR_CLOSED, and the CLOSED
+/// record follows.
 ///
-/// Threads: any; not inside a callback. Blocks: until CLOSED is in the queue, at most 2 s.
-/// Returns: 0; CLOSED if it was freed before; TIMEOUT if CLOSED had not come: the handle is gone;
-///   REENTRANT inside a callback: then nothing was done; FORKED in a forked child: the handle is
-///   gone. Since: ABI 1.
+/// Threads: any; not inside a callback. Blocks: until CLOSED is in the queue, for at most 2 s.
+/// Returns: 0 on success. CLOSED if the client was already freed. TIMEOUT if the CLOSED record did not
+///   arrive in time; the handle is invalid. REENTRANT inside a callback; the call has no effect. FORKED
+///   in a forked child; the handle is invalid. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_free(client: *mut ClientHandle) -> raftify_status {
     let end = |handle: &OpenClient| {

@@ -1,4 +1,4 @@
-//! `raftify_config`: the settings of nodes and clients, which are set by name.
+//! `raftify_config`: node and client settings, set by name.
 
 use std::ffi::c_char;
 use std::str::FromStr;
@@ -11,22 +11,21 @@ use crate::error::{raftify_status, ErrorObject};
 use crate::kept::Kept;
 use crate::pointer::{call, hand_out, live, text, Handle};
 
-/// The settings with which a node is started, beside its id and addresses.
+/// Everything that a node is started with, apart from its id and addresses.
 #[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) config: Config,
-    /// The least severe level for which log records are made. The engine has no such setting: the C
-    /// ABI filters.
+    /// The minimum severity of log records. This is not an engine setting: the C ABI does the filtering.
     pub(crate) log_level: FilterLevel,
     /// The index up to which a durable state machine has applied the log (see
-    /// `raftify_config_set`). The engine has no such setting either.
+    /// `raftify_config_set`). This is not an engine setting either.
     pub(crate) applied_index: Option<u64>,
     /// Whether a client sends its commands in a session. Nodes ignore it.
     pub(crate) session: bool,
 }
 
-/// Settings for nodes and clients, all with defaults. They may be changed after a node was started
-/// with them: the node has its own copy.
+/// Settings for nodes and clients. Every setting has a default. A node copies the settings when it
+/// starts, so later changes do not affect it.
 pub struct ConfigHandle(());
 
 impl Handle for ConfigHandle {
@@ -34,7 +33,7 @@ impl Handle for ConfigHandle {
     type Object = Mutex<Settings>;
 }
 
-/// Returns a copy of the settings, for a node or client of its own.
+/// Returns a copy of the settings for a new node or client.
 pub(crate) fn copy(settings: &Mutex<Settings>) -> Settings {
     settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
@@ -61,9 +60,9 @@ fn session(value: &str) -> Result<bool> {
     }
 }
 
-/// Makes settings with all defaults.
+/// Creates a config with the default settings.
 ///
-/// Returns: owned, free with raftify_config_free; NULL only after a defect of the library.
+/// Returns: owned, free with raftify_config_free. NULL only if there is a bug in the library.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
@@ -72,40 +71,40 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
     hand_out(Mutex::new(settings))
 }
 
-/// Sets one setting by its name. Times are in seconds ("0.1"), sizes in bytes, switches "true" or
-/// "false". Here each value is checked for itself; raftify_config_validate and raftify_node_start
-/// check all of them together. settings.md says more about them. These are all settings with their
-/// defaults (-: none):
+/// Sets one setting by name. Durations are in seconds ("0.1"), sizes are in bytes, and booleans are
+/// "true" or "false". This function validates each value on its own; raftify_config_validate and
+/// raftify_node_start validate the combination. See settings.md for details. The table lists every
+/// setting with its default ("-" means none):
 ///
-///   log_dir                       ./logs     parent of the node's directory
-///   cluster_id                    default    name of the cluster; the same on all initial members
-///   initial_learners              -          ids of initial members that begin as learners: "4,5"
-///   listen_addr                   -          address to listen on, if it is not raft_addr
-///   tls_cert                      -          PEM file with the certificate of this side: see below
+///   log_dir                       ./logs     parent of the node's data directory
+///   cluster_id                    default    cluster name; must match on all initial members
+///   initial_learners              -          ids of initial members that start as learners: "4,5"
+///   listen_addr                   -          address to listen on, if different from raft_addr
+///   tls_cert                      -          PEM file with this side's certificate: see below
 ///   tls_key                       -          PEM file with its private key
-///   tls_ca                        -          PEM file with the CAs that are trusted
-///   tls_server_name               -          name in the nodes' certificates, if it is not the host
-///   log_engine                    segment    or "lmdb"; counts when the directory is made
-///   disk_quota                    0          bytes that the log may take; 0: no limit
+///   tls_ca                        -          PEM file with the trusted CAs
+///   tls_server_name               -          name in the nodes' certificates, if not the host
+///   log_engine                    segment    or "lmdb"; used when the directory is created
+///   disk_quota                    0          maximum size of the log; 0: no limit
 ///   tick_interval                 0.1        length of a tick
-///   request_timeout               5          what RAFTIFY_TIMEOUT_DEFAULT stands for
-///   conf_change_request_timeout   30         the same for changes of members and leader
-///   hung_write                    0          time after which a write counts as hung; 0: 2 elections
-///   hung_program                  0          the same for a program that drains nothing; 0: 3 of them
-///   snapshot_entries              100000     snapshot after so many entries; 0: never by number
-///   snapshot_bytes                67108864   snapshot after so many bytes; 0: never by size
-///   snapshot_interval             0          snapshot after this time; 0: never by time
-///   trailing_entries              10000      entries kept before a snapshot, for slow followers
-///   max_proposal_size             16777216   bytes of a command; the same on all nodes
-///   max_pending_proposals         100000     proposals and reads that wait on this node
-///   max_pending_bytes             268435456  bytes of these
-///   max_unapplied_entries         1000000    entries committed and not yet applied here
-///   max_inflight_bytes            67108864   bytes of entries on their way to one peer
+///   request_timeout               5          timeout for RAFTIFY_TIMEOUT_DEFAULT
+///   conf_change_request_timeout   30         the same, for membership and leadership changes
+///   hung_write                    0          time until a write counts as hung; 0: 2 election timeouts
+///   hung_program                  0          the same, for an application that stops draining; 0: 3
+///   snapshot_entries              100000     snapshot after this many entries; 0: disabled
+///   snapshot_bytes                67108864   snapshot after this many bytes; 0: disabled
+///   snapshot_interval             0          snapshot after this much time; 0: disabled
+///   trailing_entries              10000      entries kept before a snapshot, for lagging followers
+///   max_proposal_size             16777216   maximum size of a command; must match on all nodes
+///   max_pending_proposals         100000     limit on pending proposals and reads on this node
+///   max_pending_bytes             268435456  limit on their total size
+///   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
+///   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
 ///   verify_results                false      nodes also compare the bytes of results
-///   terminate_on_remove           false      the node stops when it is removed
-///   accept_older_copy             false      see recovery.md; for one start alone
-///   versions                      -          versions of the state machine: see below
-///   activate_versions             false      the next version comes into force by itself
+///   terminate_on_remove           false      stop the node when it is removed
+///   accept_older_copy             false      see recovery.md; set it for one start only
+///   versions                      -          supported state machine versions: see below
+///   activate_versions             false      activate the next version automatically
 ///   format                        1          newest supported library format: see below
 ///   activate_format               true       the node may raise the library format: see below
 ///   reserved_prefix               -          commands that clients may not propose: see below
@@ -113,37 +112,35 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   language                      -          language of the state machine: see below
 ///   election_tick                 10         ticks without a leader before an election
 ///   heartbeat_tick                2          ticks between heartbeats
-///   min_election_tick             0          range of the election timeout; 0: election_tick
-///   max_election_tick             0          0: twice the lower end
-///   check_quorum                  true       a leader that hears no majority steps down
-///   pre_vote                      true       a node asks before it begins an election
-///   priority                      0          higher: preferred as leader
-///   max_size_per_msg              1048576    bytes of entries in one message
-///   max_inflight_msgs             256        messages on their way to one peer
-///   max_uncommitted_size          268435456  bytes proposed and not yet committed
-///   max_committed_size_per_ready  16777216   bytes handed to the state machine at a time
-///   log_level                     info       least severe level of log records: see below
+///   min_election_tick             0          lower bound of the election timeout; 0: election_tick
+///   max_election_tick             0          its upper bound; 0: twice the lower bound
+///   check_quorum                  true       a leader steps down if it loses contact with a majority
+///   pre_vote                      true       a node checks that it could win before an election
+///   priority                      0          nodes with a higher value are preferred as leader
+///   max_size_per_msg              1048576    limit on bytes of entries in one message
+///   max_inflight_msgs             256        limit on messages in flight to one peer
+///   max_uncommitted_size          268435456  limit on bytes proposed but not yet committed
+///   max_committed_size_per_ready  16777216   limit on bytes passed to the state machine at a time
+///   log_level                     info       minimum severity of log records: see below
 ///   applied_index                 -          for a durable state machine: see below
 ///   session                       false      for clients: see raftify_client_new_with
 ///
 /// "log_level": "off", "critical", "error", "warning", "info", "debug" or "trace".
 ///
-/// "applied_index": for a state machine that is durable by itself. It says that the state machine
-/// has applied everything up to this index of the log, and has the result on its disk. The node
-/// then asks it only to apply the entries after this index, without a restore. If the log begins
-/// later than that, the node asks it to restore a snapshot first. Without this setting the state
-/// machine starts empty.
+/// "applied_index": for a state machine that persists its own state. It declares that the state machine
+/// has applied the log up to this index, and has the result on disk. The node then skips the restore and
+/// delivers only later entries. If the log no longer goes back that far, the node asks the state machine
+/// to restore a snapshot first. Without this setting, the state machine starts empty.
 ///
-/// "initial_learners": the other initial members are voters. All initial members have to be given the
-/// same list.
+/// "initial_learners": all other initial members are voters. Give every initial member the same list.
 ///
-/// "versions": the versions of the state machine that the program knows, separated by commas, the
-/// oldest first: "1,2". A version may have a hash of what it means behind a colon, in hexadecimal:
-/// "1:9f3a,2:77b1". Then programs that mean different things by one number are told apart. A program
-/// without this setting knows version 1. See raftify_set_machine_version.
+/// "versions": the state machine versions that the application supports, comma-separated and oldest
+/// first: "1,2". A version may be followed by a colon and a hexadecimal hash of its definition:
+/// "1:9f3a,2:77b1". The hash detects applications that use the same number for different definitions.
+/// Without this setting, the application supports version 1. See raftify_set_machine_version.
 ///
-/// "activate_versions": "true" brings the next of these versions into force by itself, as soon as
-/// every member knows it.
+/// "activate_versions": with "true", the next of these versions is activated automatically as soon as
+/// every member supports it.
 ///
 /// "format": the newest library format that the state machine supports. Formats version the commands
 /// of the Python package's own state machines, so other applications leave it at 1. A node stops with
@@ -156,17 +153,17 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
 /// all members.
 ///
-/// "answers_queries": "true" says that the state machine answers queries: RAFTIFY_EVENT_QUERY comes for
-/// each. Without it the node refuses them. A raftify_machine says the same with its function `query`.
+/// "answers_queries": with "true", the node delivers each query as RAFTIFY_EVENT_QUERY. Otherwise it
+/// rejects queries. In the push form, set the `query` callback of raftify_machine instead.
 ///
-/// "language": the programming language in which the state machine runs, with the version on which its
-/// results may depend, such as "Node.js 22". Nodes report members whose languages differ.
+/// "language": the state machine's programming language, including any version that its results may
+/// depend on, such as "Node.js 22". Nodes report members whose languages differ.
 ///
-/// "tls_cert", "tls_key" and "tls_ca": paths of PEM files, which go together. With them every
-/// connection of the node is TLS 1.3, and both sides show a certificate of a CA in tls_ca. The
-/// certificate of a node names the host of its raft_addr, or "tls_server_name" where one name
-/// stands for all. The node reads the files when it starts, and again before a connection when they
-/// have changed. If the changed files cannot be used, the certificates from before stay in use.
+/// "tls_cert", "tls_key" and "tls_ca": paths of PEM files; set all three or none. They enable mutual
+/// TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
+/// A node's certificate must name the host of its raft_addr, or "tls_server_name" if all nodes share one
+/// name. The node reads the files at startup, and reloads them before a connection if they have changed.
+/// If the new files are unusable, it keeps using the previous certificates.
 ///
 /// name, value: UTF-8, borrowed for the call.
 /// error: optional; receives an error object on failure.
@@ -197,9 +194,9 @@ pub unsafe extern "C" fn raftify_config_set(
     }
 }
 
-/// Checks that the settings fit together.
+/// Checks that the settings are consistent with each other.
 ///
-/// error: optional; receives an error object that names field, value and remedy.
+/// error: optional; receives an error object that names the field, the value and how to fix it.
 /// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_config_validate(
@@ -210,14 +207,14 @@ pub unsafe extern "C" fn raftify_config_validate(
     unsafe { call(config, error, |config| raftify_engine::transport::validate(&copy(config).config)) }
 }
 
-/// Frees settings; NULL is ignored. Nodes that were started with them keep their own copy.
+/// Frees the config; NULL is ignored. Nodes that were started with it keep their own copy.
 ///
 /// Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_config_free(config: *mut ConfigHandle) {
     // SAFETY: NULL or settings (preface of the header).
     if unsafe { live(config) }.is_ok() {
-        // SAFETY: `live` has had the object from this cell.
+        // SAFETY: `live` has just read the object from this cell.
         unsafe { Kept::<Mutex<Settings>>::retire(config.cast()) };
     }
 }

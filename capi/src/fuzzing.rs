@@ -1,5 +1,5 @@
-//! The promises for arbitrary input at the C ABI, as functions that a fuzzer calls;
-//! `raftify_engine::fuzzing` says how. Not for use by programs.
+//! Fuzz targets that check how the C ABI handles arbitrary input. See `raftify_engine::fuzzing` for how
+//! to run them. Not for use by applications.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use raftify_engine::machine::{ApplyBatch, MachineRequest, Outcome};
@@ -9,7 +9,7 @@ use crate::answers::unpack;
 use crate::error::{raftify_error_code, raftify_error_free, raftify_event_error};
 use crate::record::{Entry, Event, Record};
 
-/// Packs one outcome as `raftify_apply_done_packed` takes it.
+/// Packs one outcome in the format of `raftify_apply_done_packed`.
 pub(crate) fn packed(index: u64, failed: u32, data: &[u8]) -> Vec<u8> {
     let mut bytes = index.to_le_bytes().to_vec();
     bytes.extend(failed.to_le_bytes());
@@ -18,7 +18,7 @@ pub(crate) fn packed(index: u64, failed: u32, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Checks the outcomes of a batch in one buffer: either all of them are taken, or none.
+/// Checks that a buffer of packed outcomes is either accepted or rejected as a whole.
 pub fn outcomes(bytes: &[u8]) {
     let Ok(outcomes) = unpack(bytes) else { return };
     let again = |(index, outcome): &(u64, Outcome)| match outcome {
@@ -28,8 +28,8 @@ pub fn outcomes(bytes: &[u8]) {
     assert_eq!(unpack(&outcomes.iter().flat_map(again).collect::<Vec<u8>>()).unwrap(), outcomes);
 }
 
-/// Checks a batch for a state machine in one buffer: each command is where its entry says. The
-/// input is a list of commands, each with its length in one byte before it.
+/// Checks that each entry of an APPLY record points at its command. The input is a sequence of commands,
+/// each with a one-byte length prefix.
 pub fn batches(bytes: &[u8]) {
     let (mut rest, mut commands) = (bytes, Vec::new());
     while let Some((len, behind)) = rest.split_first() {
@@ -44,9 +44,9 @@ pub fn batches(bytes: &[u8]) {
         return;
     }
     assert_eq!(event.data.align_offset(align_of::<Entry>()), 0);
-    // SAFETY: `record` is alive, and says that so many bytes are there.
+    // SAFETY: `record` is alive, and its event gives the length of its data.
     let all = unsafe { std::slice::from_raw_parts(event.data, event.len) };
-    // SAFETY: the pointer is aligned, and `count` entries stand at the beginning. Any bytes are a
+    // SAFETY: the pointer is aligned, and the buffer starts with `count` entries. Any bit pattern is a
     // valid entry.
     let table = unsafe { std::slice::from_raw_parts(event.data.cast::<Entry>(), commands.len()) };
     assert!(size_of_val(table) <= all.len());
@@ -55,7 +55,7 @@ pub fn batches(bytes: &[u8]) {
     }
 }
 
-/// Checks a record that failed, with these bytes as its error.
+/// Checks a failed record whose error payload is `bytes`.
 pub fn errors(bytes: &[u8]) {
     let (data, len) = (bytes.as_ptr(), bytes.len());
     let event = Event { token: 1, index: 0, term: 0, data, len, source: 1, kind: 1, status: -8, count: 0, reserved: 0 };
@@ -67,7 +67,7 @@ pub fn errors(bytes: &[u8]) {
     }
 }
 
-/// Sets settings by name. The input has one line for each, as in `raft_addr=host:port`.
+/// Applies settings by name. The input has one setting per line, such as `raft_addr=host:port`.
 pub fn settings(bytes: &[u8]) {
     let mut config = Config::default();
     for line in String::from_utf8_lossy(bytes).lines() {

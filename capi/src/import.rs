@@ -1,4 +1,4 @@
-//! The import of data directories that the crate raftify 0.1.x wrote.
+//! Imports data directories written by the raftify 0.1.x crate.
 
 use std::ffi::c_char;
 use std::path::Path;
@@ -12,26 +12,26 @@ use crate::node::{peers, Peer};
 use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, text};
 
-/// Makes a directory of this library, `<log_dir>/node-<node_id>`, from one that the crate raftify
-/// 0.1.x wrote. The snapshot and the entries of the old directory are taken over, and all of them
-/// count as committed. This includes the entries above the stored commit index, which lags behind.
-/// Only leftovers at the end of the log, which a later leader had replaced, are left out. Import
-/// one directory of a cluster; the other members join with empty directories. The old directory is
-/// only read.
+/// Creates the data directory `<log_dir>/node-<node_id>` from a directory written by the raftify 0.1.x
+/// crate. It copies the old snapshot and entries, and treats all of them as committed. That includes
+/// entries above the stored commit index, because that index lags. It drops only stale entries at the
+/// end of the log that a later leader had replaced. Import just one directory per cluster, and let the
+/// other members join with empty directories. The old directory is not modified.
 ///
-/// old: in, UTF-8 path of the old directory, whose node must not be running.
-/// log_dir: in, UTF-8 path.
-/// node_id: above 0.
-/// raft_addr: in, UTF-8 host:port that others will dial.
-/// cluster_id: in, UTF-8, as in the configuration that the node will be started with; len 0: the
-///   default.
-/// peers: in, the members to be, this node or not; NULL if peer_count is 0.
-/// out: out, owned JSON text {"directory", "snapshot", "first_index", "last_index", "term",
-///   "commands", "newly_committed", ...}: raftify_string_free.
-/// out_len: out, its bytes without the final NUL; NULL allowed.
-/// error: out, NULL allowed.
-/// Threads: any. Blocks: for the disk. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
-///   DIRECTORY_IN_USE, CORRUPT_DATA, DISK_FULL, STORAGE: nothing is left behind. Since: ABI 1.
+/// old: UTF-8 path of the old directory. Its node must not be running.
+/// log_dir: UTF-8 path.
+/// node_id: greater than 0.
+/// raft_addr: the host:port that other members will connect to; UTF-8.
+/// cluster_id: UTF-8; must match the settings that the node will be started with. A length of 0 selects
+///   the default.
+/// peers: the future members, with or without this node; NULL if peer_count is 0.
+/// out: receives JSON {"directory", "snapshot", "first_index", "last_index", "term", "commands",
+///   "newly_committed", ...}; owned, free with raftify_string_free.
+/// out_len: optional; receives its length without the NUL.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
+///   DIRECTORY_IN_USE, CORRUPT_DATA, DISK_FULL, STORAGE. A failed call leaves no files behind.
+///   Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_import(
     old: *const c_char,

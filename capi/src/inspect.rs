@@ -1,4 +1,4 @@
-//! A look into a node's directory, without running a node.
+//! Inspects a data directory without starting a node.
 
 use std::ffi::c_char;
 use std::path::Path;
@@ -9,25 +9,25 @@ use crate::error::{raftify_status, ErrorObject};
 use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, text};
 
-/// Shows the contents of the log in a directory, as JSON: {"identity",
+/// Returns the contents of the log in a data directory, as JSON: {"identity",
 /// "hard_state":{"term","vote","commit"}, "snapshot", "membership", "first_index", "last_index",
 /// "entries":[{"index","term","type","kind","time_us","proposer",
 /// "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
 ///
-/// "kind" is "command" for the program's own entries, otherwise "founding", "record_directory",
+/// "kind" is "command" for the application's own entries, otherwise "founding", "record_directory",
 /// "reserve_id", "open_session", "close_session", "roll_call", "membership", "empty" or "unknown".
-/// "time_us" and "proposer" are null where raft itself appended the entry. "session" is null where
-/// no client sent the entry in a session.
+/// "time_us" and "proposer" are null for entries that Raft itself appended. "session" is null unless a
+/// client sent the entry in a session.
 ///
-/// The function only reads and takes no lock: a node may run in that directory meanwhile.
+/// This function is read-only and takes no lock, so you can call it while the node is running.
 ///
-/// dir: a node's directory, or a log_dir that holds exactly one; UTF-8, borrowed for the call.
-/// from: index of the first entry to show; 0: the first there is.
-/// limit: how many at most; "next_index" says where to go on, or is null.
+/// dir: a data directory, or a log_dir that contains exactly one; UTF-8, borrowed for the call.
+/// from: the index of the first entry to return, or 0 to start at the oldest entry.
+/// limit: the maximum number of entries. "next_index" is the index to continue from, or null.
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY,
+/// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY,
 ///   CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_inspect(

@@ -11,7 +11,7 @@ macro_rules! layout {
     };
 }
 
-/// The layouts by the number of their struct, which is its place here. Only append.
+/// The struct layouts, indexed by `which`. Add new ones only at the end.
 const LAYOUTS: [&[usize]; 7] = [
     layout!(Event: token index term data len source kind status count reserved),
     layout!(Entry: index term time_us offset len wanted token),
@@ -22,14 +22,14 @@ const LAYOUTS: [&[usize]; 7] = [
     layout!(MachineOutcome: index data len failed reserved),
 ];
 
-/// Returns the size and the field offsets of a public struct as this library was compiled. Bindings
-/// compare them with their own. `which` is 0: raftify_event, 1: raftify_entry, 2: raftify_proposal,
+/// Returns the size and field offsets of a public struct in this build, so that bindings can check their
+/// own declarations. `which` is 0: raftify_event, 1: raftify_entry, 2: raftify_proposal,
 /// 3: raftify_peer, 4: raftify_member_change, 5: raftify_machine, 6: raftify_outcome.
 ///
-/// out: borrowed for the call; gets up to `capacity` numbers: the size, then the offset of each
-///   field in its order.
-/// Returns: how many numbers there are; 0 if there is no such struct.
-/// Threads: any. Blocks: no. Errors: none; with `out` NULL nothing is written. Since: ABI 1.
+/// out: borrowed for the call; receives up to `capacity` numbers: the size, then the offset of each
+///   field in declaration order.
+/// Returns: the total count of numbers, or 0 if there is no such struct.
+/// Threads: any. Blocks: no. Errors: none; if `out` is NULL, nothing is written. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_struct_layout(which: u32, out: *mut usize, capacity: usize) -> usize {
     let Some(layout) = usize::try_from(which).ok().and_then(|which| LAYOUTS.get(which)) else { return 0 };

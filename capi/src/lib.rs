@@ -1,26 +1,25 @@
-//! The C ABI of raftify: handles, the checks of arguments, and the queue that carries answers. The
-//! header `include/raftify.h` is generated from this crate.
+//! The C ABI of raftify: handles, argument checks, and the queue that delivers replies. The header
+//! `include/raftify.h` is generated from this crate.
 //!
-//! Lives here: everything that touches a pointer of a foreign program. Nearly all `unsafe` code of
-//! raftify is here; the engine has only the opening of LMDB's memory map, and an allocator for
-//! tests and fuzzing.
-//! May not live here: any decision of Raft, any I/O of a node.
+//! All code that touches a foreign pointer belongs here, and so does nearly all of raftify's `unsafe`
+//! code. The engine uses `unsafe` only to open LMDB's memory map, and in an allocator for tests and
+//! fuzzing. Raft decisions and node I/O do not belong here.
 //!
 //! Invariants of every exported function:
 //! - It never unwinds. A panic becomes `RAFTIFY_ERR_INTERNAL`, and closes the node or client in
 //!   which it happened ([`panic`]).
-//! - It refuses a NULL, a length without a pointer, and text that is not UTF-8 with
+//! - It rejects a NULL, a length without a pointer, and invalid UTF-8 with
 //!   `RAFTIFY_ERR_INVALID_ARGUMENT` ([`pointer`]).
-//! - In a forked child it refuses a handle of the parent with `RAFTIFY_ERR_FORKED`. The free of
-//!   such a handle leaks it ([`fork`]).
-//! - It refuses a handle that was freed with `RAFTIFY_ERR_CLOSED`, and one of another kind with
+//! - In a forked child, it rejects the parent's handles with `RAFTIFY_ERR_FORKED`. Freeing such a
+//!   handle leaks it ([`fork`]).
+//! - It rejects a freed handle with `RAFTIFY_ERR_CLOSED`, and a handle of the wrong type with
 //!   `RAFTIFY_ERR_INVALID_ARGUMENT` ([`kept`]).
-//! - Inside a callback it refuses to do what may wait for a callback, with `RAFTIFY_ERR_REENTRANT`
-//!   ([`panic`]).
+//! - Inside a callback, it rejects any operation that might wait for a callback, with
+//!   `RAFTIFY_ERR_REENTRANT` ([`panic`]).
 //! - It holds no lock while it calls a foreign function.
 //!
-//! The duties of a caller are written once, in the preface of the header: pointers are valid for
-//! the call, and handles are not freed meanwhile. Every `unsafe` block names the duty that it
+//! The caller's obligations are stated once, in the preface of the header: pointers are valid for
+//! the call, and handles are not freed during it. Every `unsafe` block names the obligation that it
 //! relies on.
 // Every exported function states its contract in the header, for callers in C.
 #![allow(clippy::missing_safety_doc)]

@@ -1,5 +1,5 @@
-//! `raftify_node`: the start, the status and the end of a node. Requests to a node are in
-//! `requests`, the answers of its state machine in `answers`.
+//! `raftify_node`: starting a node, reading its status and shutting it down. Requests to a node are
+//! in `requests`, and its state machine's replies are in `answers`.
 
 use std::collections::BTreeMap;
 use std::ffi::c_char;
@@ -21,21 +21,21 @@ use crate::requests::RAFTIFY_TIMEOUT_DEFAULT;
 use crate::runtime::{RuntimeHandle, JOIN};
 use crate::sink::{left, next_number, Ending, NodeSink};
 
-/// The time that raftify_node_close leaves a node for its end when the caller names none.
+/// The default time that raftify_node_close allows for a graceful shutdown.
 const CLOSE: Duration = Duration::from_secs(5);
-/// The time that stands for "no timeout" where a deadline is needed that a clock can still name.
+/// Stands in for "no timeout" where a deadline is required. It is small enough not to overflow the clock.
 const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// A member of a cluster, which runs in this process.
+/// A cluster member that runs in this process.
 pub struct NodeHandle(());
 
-/// What belongs to a node's handle.
+/// The state behind a node handle.
 pub(crate) struct OpenNode {
     number: u64,
     node: Node,
     sink: Arc<NodeSink>,
     machine: Option<Arc<MachineThread>>,
-    /// Keeps the runtime from being freed under the node.
+    /// Prevents the runtime from being freed while the node exists.
     _runtime: Arc<Runtime>,
 }
 
@@ -58,24 +58,24 @@ impl OpenNode {
     }
 }
 
-/// An initial member of the cluster, or a node to be contacted.
+/// An initial member of the cluster, or a node to contact.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Peer {
-    /// Above 0.
+    /// Must be greater than 0.
     pub id: u64,
     /// host:port, UTF-8.
     pub addr: *const c_char,
     pub addr_len: usize,
 }
 
-/// Copies the list into a map. Refuses an id that is named twice.
+/// Copies the list into a map. Rejects duplicate ids.
 pub(crate) unsafe fn peers(peers: *const Peer, count: usize) -> Result<BTreeMap<u64, String>> {
-    // SAFETY: this function's own caller promises it.
+    // SAFETY: guaranteed by the caller.
     let list = unsafe { slice(peers, count, "peers") }?;
     let mut map = BTreeMap::new();
     for peer in list {
-        // SAFETY: the header demands of each peer what it demands of every text.
+        // SAFETY: the header's rules for strings also apply to each peer's address.
         let addr = unsafe { text(peer.addr, peer.addr_len, "a peer's addr") }?;
         if map.insert(peer.id, addr.to_owned()).is_some() {
             return Err(invalid(format!("peers name id {} twice", peer.id)));
@@ -84,35 +84,36 @@ pub(crate) unsafe fn peers(peers: *const Peer, count: usize) -> Result<BTreeMap<
     Ok(map)
 }
 
-/// Opens the node's directory `<log_dir>/node-<id>`, checks it, and starts the node. After that the
-/// node restores its own snapshot and listens, and reports this with a COMPLETION of token 0. Only
-/// then does it serve: requests may come earlier, and wait. The directory and `peers` decide which
-/// cluster the node joins or founds: see settings.md.
+/// Opens and checks the node's data directory, `<log_dir>/node-<id>`, and starts the node. The node
+/// then restores its own snapshot, starts listening, and reports that it is ready with a COMPLETION for
+/// token 0. Requests that are submitted earlier wait until then. The directory and `peers` determine
+/// which cluster the node joins or bootstraps; see settings.md.
 ///
-/// Records of the node may be in the queue before this call has returned. A thread that answers them
-/// has to wait for `out`.
+/// The node's records may reach the queue before this call returns. A thread that answers them must
+/// wait until `out` is set.
 ///
-/// runtime, queue, config: borrowed for the call. The node keeps the queue itself alive, and copies
-///   the settings; the runtime must be freed after the node.
-/// node_id: above 0; in a cluster that is founded anew, at most 2^63 - 1, like all ids of `peers`.
-/// raft_addr: host:port that other members dial; UTF-8, borrowed for the call.
-/// peers, peer_count: the initial members of the cluster, this node included, and the same on each of
-///   them; borrowed for the call. They count only while the directory is empty. A node that is not
-///   among them waits until a member adds it.
-/// peers_given: 1 says that `peers` is the list, even if it is empty. 0 says that the caller names no
-///   peers (then peer_count must be 0): with an empty directory, node 1 then founds a cluster of one, and
-///   any other node waits until a member adds it.
-/// machine: push form of the state machine, copied; NULL: pull form (APPLY, SNAPSHOT and RESTORE
-///   arrive in the queue). Its `destroy` runs exactly once, also if this call fails (see
+/// runtime, queue, config: borrowed for the call. The node keeps the queue alive and copies the
+///   settings. Free the node before the runtime.
+/// node_id: greater than 0. When bootstrapping a cluster, this id and all ids in `peers` must be at
+///   most 2^63 - 1.
+/// raft_addr: the host:port that other members connect to; UTF-8, borrowed for the call.
+/// peers, peer_count: the cluster's initial members, including this node; borrowed for the call. Pass
+///   the same list to each of them. It is used only if the directory is empty. A node that is not in
+///   the list waits until a member adds it.
+/// peers_given: 1 to use `peers`, even if it is empty. 0 to give no list; peer_count must then be 0.
+///   With no list and an empty directory, node 1 bootstraps a single-node cluster, and any other node
+///   waits until a member adds it.
+/// machine: the state machine in push form, copied; or NULL for the pull form, in which APPLY, SNAPSHOT
+///   and RESTORE arrive in the queue. Its `destroy` runs exactly once, even if this call fails (see
 ///   raftify_machine).
 /// out: receives the node on success; owned, free with raftify_node_free.
 /// error: optional; receives an error object on failure.
-/// Threads: any; not inside a callback. Blocks: while the directory is opened and read through.
-///   Meanwhile other threads may call `wake`: it must not wait for the thread that makes this call.
+/// Threads: any; not inside a callback. Blocks: while it opens and scans the directory. Other threads
+///   may call `wake` during that time, so `wake` must not wait for the thread that makes this call.
 /// Errors: INVALID_CONFIG, INVALID_ARGUMENT, STORAGE, DISK_FULL, CORRUPT_DATA, WRONG_DIRECTORY,
-///   DIRECTORY_IN_USE, FORMAT_TOO_NEW, STATE_DIVERGED (the state machine's own state contains a
-///   command that had another outcome here than on the majority; the message says how to replace
-///   that state), TLS, CLOSED (the runtime has ended), REENTRANT, FORKED, INTERNAL. Since: ABI 1.
+///   DIRECTORY_IN_USE, FORMAT_TOO_NEW, STATE_DIVERGED (the state machine's own state includes a command
+///   whose outcome here differed from the majority's; the message explains how to replace that state),
+///   TLS, CLOSED (the runtime has shut down), REENTRANT, FORKED, INTERNAL. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_start(
     runtime: *mut RuntimeHandle,
@@ -128,7 +129,7 @@ pub unsafe extern "C" fn raftify_node_start(
     out: *mut *mut NodeHandle,
     error: *mut *mut ErrorObject,
 ) -> raftify_status {
-    // The machine is taken first of all: from here on it is destroyed on every way out.
+    // Take ownership of the machine first, so that it is destroyed on every exit path.
     let (machine, machine_ok) = if machine.is_null() {
         (None, Ok(()))
     } else {
@@ -194,8 +195,8 @@ fn open(
         Err(error) => {
             ending.cancel();
             if let Some(machine) = &machine {
-                // The machine has no request yet, so that nothing holds it up: it is destroyed when
-                // this returns.
+                // The machine has received no requests yet, so nothing can block it. It is destroyed
+                // before this function returns.
                 machine.stop();
                 machine.wait(FOR_EVER);
             }
@@ -204,10 +205,10 @@ fn open(
     }
 }
 
-/// Returns the number that records of this node carry as `source`. It is unique among all nodes and
-/// clients of this process.
+/// Returns the number that identifies this node in the `source` field of its records. It is unique
+/// among all nodes and clients in this process.
 ///
-/// Returns: above 0; 0 for NULL.
+/// Returns: a number greater than 0, or 0 for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
@@ -219,22 +220,26 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "last_index", "commit_index", "applied_index", "snapshot_index", "voters", "learners",
 /// "peers":{"2":{"addr", "match_index", "lag", "connected", "last_seen", "refused"}}, "error",
 /// "uptime", "held_index", "durations":{"bounds", "sync":{"counts", "seconds"}, "commit":{"counts",
-/// "seconds"}}}. "held_index" is the last index of the node's log at the time it was started. Where
-/// versions of the state machine are in use, there is also "versions":{"in_force", "since_index",
-/// "known":{"1":[1,2]}}: the versions that each member's program knows, as far as this node was told. It has
-/// "refused" if the state machine could not go over to the version in force. "languages" is a text that is
-/// there if the members' state machines run in different languages.
-/// Once a member supports a library format above 1, there is "format":{"active", "since_index",
-/// "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
-/// "durations" has histograms of the writes to the log, each with its sync, and of a leader's commits.
-/// "bounds" are the upper bounds of their buckets in seconds. "counts" has a number for each of them, and
-/// one for what is above the last; "seconds" is the sum.
-/// Newer libraries may add keys.
+/// "seconds"}}}. Newer versions of the library may add keys.
 ///
 /// "role" is "leader", "follower", "candidate", "learner", "waiting" (not a member yet), "removed" or
-/// "stopped". "error" says what ended the node or keeps it from its cluster; otherwise it is null.
+/// "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
+/// "held_index" is the last index that was in the node's log at startup.
 ///
-/// The status is that of a moment ago: right after a COMPLETION its indexes may be a little behind.
+/// "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
+/// lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for
+/// values above the last bound. "seconds" is the sum of all values.
+///
+/// If state machine versions are in use, there is also "versions":{"in_force", "since_index",
+/// "known":{"1":[1,2]}}. "in_force" is the active version. "known" lists the versions that each member
+/// supports, as far as this node knows. "refused" is present if the state machine could not switch to
+/// the active version.
+///
+/// Once a member supports a library format above 1, there is "format":{"active", "since_index",
+/// "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
+/// "languages" is a string that is present if the members' state machines run in different languages.
+///
+/// The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
 ///
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
 /// len: optional; receives its length without the NUL.
@@ -264,8 +269,8 @@ pub unsafe extern "C" fn raftify_node_status(
     }
 }
 
-/// Sets the least severe level for which records of RAFTIFY_EVENT_LOG are made from now on. The
-/// levels have the names of the setting "log_level".
+/// Sets the minimum severity of future RAFTIFY_EVENT_LOG records. The level names are the same as for
+/// the "log_level" setting.
 ///
 /// level: UTF-8, borrowed for the call.
 /// error: optional; receives an error object on failure.
@@ -287,11 +292,11 @@ pub unsafe extern "C" fn raftify_node_set_log_level(
 }
 
 /// Changes one setting of a running node: "request_timeout", "conf_change_request_timeout",
-/// "snapshot_entries", "snapshot_bytes", "snapshot_interval" or "trailing_entries". Values are written as
-/// for raftify_config_set. The change holds until the node ends.
+/// "snapshot_entries", "snapshot_bytes", "snapshot_interval" or "trailing_entries". Values have the same
+/// format as for raftify_config_set. The change lasts until the node stops.
 ///
 /// name, value: UTF-8, borrowed for the call.
-/// error: optional; receives an error object that names field, value and remedy.
+/// error: optional; receives an error object that names the field, the value and how to fix it.
 /// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_set(
@@ -310,11 +315,11 @@ pub unsafe extern "C" fn raftify_node_set(
     }
 }
 
-/// Begins to close the node. Pending requests end, with RAFTIFY_ERR_CLOSED if nothing else becomes
-/// known of them, and CLOSED comes as the node's last record. A second call has no effect.
+/// Starts shutting down the node. Pending requests complete with RAFTIFY_ERR_CLOSED, unless their outcome
+/// becomes known first. CLOSED is the node's last record. A second call has no effect.
 ///
-/// timeout_ms: the time that the node may take to end in order (finish a write, hand over
-///   leadership); after it the node ends hard. -1: no limit, -2: 5 s.
+/// timeout_ms: the time allowed for a graceful shutdown (finishing a write, transferring leadership).
+///   After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
 /// Threads: any; not inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, REENTRANT, FORKED.
 ///   Since: ABI 1.
 #[no_mangle]
@@ -336,15 +341,15 @@ pub unsafe extern "C" fn raftify_node_close(node: *mut NodeHandle, timeout_ms: i
     }
 }
 
-/// Frees the node; NULL is ignored. A node that is still open is closed hard: its pending requests
-/// end with RAFTIFY_ERR_CLOSED. For an end in order, call raftify_node_close first and drain the
-/// queue until CLOSED.
+/// Frees the node; NULL is ignored. If the node is still open, it is stopped forcibly and its pending
+/// requests complete with RAFTIFY_ERR_CLOSED. To shut down gracefully, first call raftify_node_close and
+/// drain the queue until CLOSED arrives.
 ///
-/// Threads: any; not inside a callback. Blocks: until its threads have ended, at most 2 s.
-/// Returns: 0; CLOSED if it was freed before; TIMEOUT if a thread had not ended (a write on a hung
-///   disk, a callback that does not return): it is left behind and the handle is gone; REENTRANT
-///   inside a callback: then nothing was done; FORKED in a forked child: the handle is gone.
-///   Since: ABI 1.
+/// Threads: any; not inside a callback. Blocks: until the node's threads exit, for at most 2 s.
+/// Returns: 0 on success. CLOSED if the node was already freed. TIMEOUT if a thread did not exit (a write
+///   to a hung disk, or a callback that does not return); the thread is abandoned and the handle is
+///   invalid. REENTRANT inside a callback; the call has no effect. FORKED in a forked child; the handle
+///   is invalid. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_free(node: *mut NodeHandle) -> raftify_status {
     let end = |handle: &OpenNode| {

@@ -1,4 +1,4 @@
-//! Whether directories and backups are whole, and new clusters that are made from them.
+//! Checks the integrity of data directories and backups, and builds new clusters from them.
 
 use std::ffi::c_char;
 use std::path::Path;
@@ -12,22 +12,23 @@ use crate::node::{peers, Peer};
 use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, text};
 
-/// Reads all of a node's directory, or of a backup, and says whether it is whole. Only reads, and
-/// takes no lock: a node may run in that directory meanwhile.
+/// Reads an entire data directory or backup, and reports whether it is intact. This function is
+/// read-only and takes no lock, so you can call it while the node is running.
 ///
-/// The JSON has {"kind": "directory" or "backup", "whole", "problems": [texts]}, and as far as they can
-/// be read "index" and "term" of the last entry, "time_us", "cluster_id", "incarnation", "voters",
-/// "learners", "members": {id: addr} and "version". A backup also has "size", "sessions" and "head": the
-/// first value of a state that begins as MessagePack's bin 32, in hexadecimal, or null. A directory also
-/// has "node_id", "commit", "snapshot": {"index", "size"} or null, and "notes": [texts].
+/// The JSON always has {"kind": "directory" or "backup", "whole", "problems": [strings]}. If they are
+/// readable, it also has the last entry's "index" and "term", "time_us", "cluster_id", "incarnation",
+/// "voters", "learners", "members": {id: addr} and "version". A backup adds "size", "sessions" and "head".
+/// If the state starts with a MessagePack bin 32 value, "head" is that value in hexadecimal; otherwise it
+/// is null. A directory adds "node_id", "commit", "snapshot": {"index", "size"} or null, and
+/// "notes": [strings].
 ///
-/// path: a node's directory, a log_dir that holds exactly one, or a backup; UTF-8, borrowed for the
+/// path: a data directory, a log_dir that contains exactly one, or a backup; UTF-8, borrowed for the
 ///   call.
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY (it is
-///   something else), FORMAT_TOO_NEW. Since: ABI 1.
+/// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY (the path is
+///   none of these), FORMAT_TOO_NEW. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_check(
     path: *const c_char,
@@ -42,32 +43,32 @@ pub unsafe extern "C" fn raftify_check(
     unsafe { finish(catch(look), error) }
 }
 
-/// Makes the directories `<into>/node-<id>` for the members of a new cluster. All of them have the state,
-/// the sessions and the versions of a backup, or everything that the directory of a stopped node holds.
-/// Every entry in that directory counts as committed from then on. `from` is only read.
+/// Creates the data directories `<into>/node-<id>` for the members of a new cluster. Each gets the state,
+/// sessions and versions from a backup, or the full contents of a stopped node's directory. Every entry
+/// in that directory is treated as committed from then on. `from` is not modified.
 ///
-/// The nodes of the old cluster are refused by the new one. If `from` is a directory, they end when they
-/// come back and hear of the new cluster.
+/// The new cluster rejects nodes of the old one. If `from` is a directory, old nodes that come back stop
+/// when they learn of the new cluster.
 ///
-/// from: a backup, or a node's directory whose node does not run; UTF-8.
-/// into: a directory that does not exist yet, or is empty; UTF-8.
-/// peers: all members of the new cluster, at least one. They are voters.
-/// node_id: 0: make the directories of all members. Otherwise only that of this one.
-/// token: empty: a new cluster. Otherwise the "token" that an earlier call returned within a day, for
-///   another directory of the same cluster: from the same data and with the same peers. UTF-8.
-/// skip: 0, or the index of a command to leave out of a node's directory: one at which the state machine
-///   of every node stops, again at each start. No state machine may have applied it; INVALID_CONFIG if the
-///   directory says that its own has, or if there is no command.
+/// from: a backup, or the data directory of a stopped node; UTF-8.
+/// into: a directory that is empty or does not exist yet; UTF-8.
+/// peers: all members of the new cluster, at least one. They become voters.
+/// node_id: the member whose directory to create, or 0 for all members.
+/// token: UTF-8; empty for a new cluster. To create another directory for the same cluster, pass the
+///   "token" that an earlier call returned within the last day, with the same data and the same peers.
+/// skip: 0, or the index of a command to omit from a data directory. Use it for a command that stops
+///   every node's state machine at each start. No state machine may have applied it. The call fails with
+///   INVALID_CONFIG if the directory shows that its own did, or if there is no command at that index.
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free. JSON: {"directories",
 ///   "token", "incarnation", "snapshot_index", "last_index", "last_term", "resume_index",
 ///   "clock_behind", "unconfirmed"}. New entries come after "resume_index", which is derived from the system
-///   clock; "clock_behind" says that the data was ahead of that clock. "unconfirmed" counts the entries of
-///   which the old directory did not know that they were committed.
+///   clock; "clock_behind" means that the data was ahead of that clock. "unconfirmed" is the number of
+///   entries that the old directory did not know to be committed.
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
-///   DIRECTORY_IN_USE, CORRUPT_DATA, FORMAT_TOO_NEW, STATE_DIVERGED, DISK_FULL, STORAGE: nothing is left
-///   behind. Since: ABI 1.
+/// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
+///   DIRECTORY_IN_USE, CORRUPT_DATA, FORMAT_TOO_NEW, STATE_DIVERGED, DISK_FULL, STORAGE. A failed call
+///   leaves no files behind. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_rebuild(
     from: *const c_char,

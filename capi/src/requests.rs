@@ -1,4 +1,4 @@
-//! The requests to a node. Each accepted request is answered by exactly one COMPLETION.
+//! Requests to a node. Each accepted request gets exactly one COMPLETION.
 
 use std::ffi::c_char;
 
@@ -11,30 +11,29 @@ use crate::error::{raftify_status, ErrorObject};
 use crate::node::NodeHandle;
 use crate::pointer::{call, invalid, slice, text, timeout, token};
 
-/// No deadline: the request ends when its outcome is decided, or when the node closes.
+/// No deadline: the request completes when its outcome is decided, or when the node closes.
 pub const RAFTIFY_TIMEOUT_NONE: i64 = -1;
 /// The default deadline for this kind of request: `conf_change_request_timeout` for a change of
 /// membership or leadership, 600 s for a snapshot, otherwise `request_timeout`.
 pub const RAFTIFY_TIMEOUT_DEFAULT: i64 = -2;
 
-/// Add `id` at `addr` as a voter: first a learner, promoted when it has caught up.
+/// Add `id` at `addr` as a voter. It starts as a learner, and is promoted once it has caught up.
 pub const RAFTIFY_MEMBER_ADD: i32 = 1;
-/// Add `id` at `addr` as a learner, which has no vote.
+/// Add `id` at `addr` as a learner (a non-voting member).
 pub const RAFTIFY_MEMBER_ADD_LEARNER: i32 = 2;
-/// Make the learner `id` a voter.
+/// Promote the learner `id` to a voter.
 pub const RAFTIFY_MEMBER_PROMOTE: i32 = 3;
-/// Make the voter `id` a learner.
+/// Demote the voter `id` to a learner.
 pub const RAFTIFY_MEMBER_DEMOTE: i32 = 4;
-/// Remove `id`. The id is never used again.
+/// Remove `id`. The id is never reused.
 pub const RAFTIFY_MEMBER_REMOVE: i32 = 5;
-/// Change the address of the member `id`: the other members dial it at `addr` from now on.
+/// Change the address of member `id`. The other members connect to it at `addr` from now on.
 pub const RAFTIFY_MEMBER_UPDATE_ADDRESS: i32 = 6;
 
-/// The most memory, in bytes, that is taken for several commands before the library has looked at
-/// them.
+/// The maximum number of bytes to preallocate for a batch of commands that has not been validated yet.
 const RESERVED: usize = 1 << 20;
 
-/// A command of raftify_propose_many.
+/// One command for raftify_propose_many.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Proposal {
@@ -44,7 +43,7 @@ pub struct Proposal {
     pub len: usize,
 }
 
-/// A change of membership.
+/// A membership change.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct MemberChange {
@@ -53,21 +52,21 @@ pub struct MemberChange {
     /// Must be 0.
     pub reserved: u32,
     pub id: u64,
-    /// host:port, UTF-8; for the kinds that name an address.
+    /// host:port, UTF-8; only for the kinds that take an address.
     pub addr: *const c_char,
     pub addr_len: usize,
 }
 
 /// Checks the changes and copies them.
 pub(crate) unsafe fn changes(changes: *const MemberChange, count: usize) -> Result<Vec<Change>> {
-    // SAFETY: this function's own caller promises it.
+    // SAFETY: guaranteed by the caller.
     let list = unsafe { slice(changes, count, "changes") }?;
     if list.is_empty() {
         return Err(invalid("changes are none; name at least one"));
     }
     let change = |change: &MemberChange| -> Result<Change> {
         let id = change.id;
-        // SAFETY: the header demands of each change what it demands of every text.
+        // SAFETY: the header's rules for strings also apply to each change's address.
         let addr = unsafe { text(change.addr, change.addr_len, "a change's addr") }?.to_owned();
         match change.kind {
             RAFTIFY_MEMBER_ADD => Ok(Change::Add { id, addr, learner: false }),
@@ -82,8 +81,7 @@ pub(crate) unsafe fn changes(changes: *const MemberChange, count: usize) -> Resu
     list.iter().map(change).collect()
 }
 
-/// Reads the id of the next leader. 0 leaves the choice to the cluster: the member that is most up
-/// to date.
+/// Converts the id of the next leader. 0 lets the cluster choose the most up-to-date member.
 pub(crate) fn transferee(to: u64) -> Option<u64> {
     (to != 0).then_some(to)
 }
@@ -96,19 +94,19 @@ unsafe fn submit(
     error: *mut *mut ErrorObject,
     request: impl FnOnce() -> Result<Request>,
 ) -> raftify_status {
-    // SAFETY: this function's own caller promises it.
+    // SAFETY: guaranteed by the caller.
     unsafe { call(node, error, |node| node.node().submit(self::token(token)?, request()?, timeout(timeout_ms)?)) }
 }
 
-/// Proposes a command. COMPLETION: `data` is the result that the state machine of this node
-/// returned for the command; `index` and `term` are those of its entry.
+/// Proposes a command. COMPLETION: `data` is the result that this node's state machine returned for the
+/// command, and `index` and `term` identify its log entry.
 ///
-/// token: 1 to 2^63 - 1; the caller's number for this request, best not used twice at a time.
-/// data: copied; NULL is right for len 0.
+/// token: your id for this request, from 1 to 2^63 - 1. Avoid reusing a token while it is pending.
+/// data: copied; may be NULL if len is 0.
 /// timeout_ms: milliseconds, RAFTIFY_TIMEOUT_NONE or RAFTIFY_TIMEOUT_DEFAULT.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no.
-/// Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+/// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose(
@@ -127,13 +125,12 @@ pub unsafe extern "C" fn raftify_propose(
     }
 }
 
-/// Proposes several commands, in this order, with one call: either all are accepted or none. Each
-/// has its own COMPLETION.
+/// Proposes several commands in order. Either all are accepted or none is. Each gets its own COMPLETION.
 ///
-/// proposals, count: copied with all they point to.
-/// timeout_ms, error: as for raftify_propose, for all of them.
+/// proposals, count: copied, including the data that they point to.
+/// timeout_ms, error: as for raftify_propose; they apply to the whole batch.
 /// Threads: any, also inside a callback. Blocks: no.
-/// Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+/// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_many(
@@ -162,15 +159,15 @@ pub unsafe extern "C" fn raftify_propose_many(
     }
 }
 
-/// Proposes several commands as raftify_propose_many does. The commands lie one behind the other in
-/// one buffer, and their tokens are consecutive numbers.
+/// Like raftify_propose_many, but the commands are concatenated in one buffer and have consecutive
+/// tokens.
 ///
 /// first_token: the token of the first command.
-/// data, len: all commands; copied; NULL is right for len 0.
-/// lens, count: the length of each command, in order, together `len`; copied.
-/// timeout_ms, error: as for raftify_propose, for all of them.
+/// data, len: the concatenated commands; copied; may be NULL if len is 0.
+/// lens, count: the length of each command, in order; copied. The lengths must add up to `len`.
+/// timeout_ms, error: as for raftify_propose; they apply to the whole batch.
 /// Threads: any, also inside a callback. Blocks: no.
-/// Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+/// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_row(
@@ -193,7 +190,7 @@ pub unsafe extern "C" fn raftify_propose_row(
     }
 }
 
-/// Separates the commands that lie one behind the other, and gives them their tokens.
+/// Splits a buffer of concatenated commands, and assigns consecutive tokens to them.
 pub(crate) fn row(first_token: u64, data: &[u8], lens: &[u64]) -> Result<Vec<(u64, Bytes)>> {
     let mut rest = Bytes::copy_from_slice(data);
     let mut commands = Vec::with_capacity(lens.len());
@@ -208,19 +205,19 @@ pub(crate) fn row(first_token: u64, data: &[u8], lens: &[u64]) -> Result<Vec<(u6
     Ok(commands)
 }
 
-/// Proposes a command as raftify_propose does, and sends it again, until its deadline, as long as its
-/// outcome is unknown: after a lost leader, for example. It is applied once all the same.
+/// Like raftify_propose, but retries the command until its deadline while the outcome is unknown, for
+/// example after the leader is lost. Retries are deduplicated, so the command is applied at most once.
 ///
-/// For this the node has a session in the cluster. The first such command opens it, and it ends with
-/// the node: a program that proposes a command again after its own restart has proposed two. A
-/// cluster keeps the 4096 sessions that were used last. If it has forgotten this one while the
-/// outcome of a sending was unknown, the command ends with RAFTIFY_ERR_SESSION_EXPIRED; if only its
-/// result is not kept any more, with RAFTIFY_ERR_RESULT_LOST. Up to 1024 commands are under way at a
-/// time, counted from the oldest one without an answer; more wait in the node.
+/// Deduplication uses a session, which the first such command opens. The session ends with the node, so
+/// a command that you propose again after a restart counts as a new command. The cluster keeps the 4096
+/// most recently used sessions. If it evicts this session while the outcome of an attempt is unknown,
+/// the command fails with RAFTIFY_ERR_SESSION_EXPIRED. If only the result has been discarded, it fails
+/// with RAFTIFY_ERR_RESULT_LOST. Up to 1024 commands are in flight at a time, counted from the oldest
+/// unanswered one; the rest wait in the node.
 ///
 /// token, data, len, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no.
-/// Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+/// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_in_session(
@@ -240,12 +237,12 @@ pub unsafe extern "C" fn raftify_propose_in_session(
     }
 }
 
-/// Proposes several commands as raftify_propose_in_session does each of them. They are given as for
-/// raftify_propose_row, and reach the log in this order.
+/// Proposes several commands, each as with raftify_propose_in_session. Pass them as for
+/// raftify_propose_row. They reach the log in order.
 ///
 /// first_token, data, len, lens, count, timeout_ms, error: as for raftify_propose_row.
 /// Threads: any, also inside a callback. Blocks: no.
-/// Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+/// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
 ///   FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_in_session_row(
@@ -268,12 +265,12 @@ pub unsafe extern "C" fn raftify_propose_in_session_row(
     }
 }
 
-/// Gives up requests of this node that nobody waits for any more. The COMPLETION of each comes as
-/// always, with RAFTIFY_ERR_CLOSED unless there is an answer already. A request that was sent before
-/// may still be carried out. A command of raftify_propose_in_session is not sent again, and is not carried
-/// out any more once a later one has been.
+/// Withdraws requests to this node whose results you no longer need. Each still gets its COMPLETION, with
+/// RAFTIFY_ERR_CLOSED unless it has already been answered. A request that was already sent may still take
+/// effect. A command from raftify_propose_in_session is not retried, and can no longer be applied once a
+/// later command has been.
 ///
-/// tokens, count: of the requests; copied. One that is not under way is ignored.
+/// tokens, count: the tokens of the requests; copied. Tokens that are not pending are ignored.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: ABI 1.
@@ -288,12 +285,12 @@ pub unsafe extern "C" fn raftify_withdraw(
     unsafe { call(node, error, |node| node.node().withdraw(slice(tokens, count, "tokens")?.to_vec())) }
 }
 
-/// Prepares a linearizable read. COMPLETION: the state machine of this node now contains every
-/// command that was acknowledged anywhere before this call; `index` says up to which entry. `data`
-/// is empty: the caller reads its own state machine.
+/// Prepares a linearizable read. COMPLETION: this node's state machine has applied every command that
+/// was acknowledged anywhere before this call, and `index` is the entry that it has reached. `data` is
+/// empty; read your state machine directly.
 ///
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_read(
@@ -306,12 +303,11 @@ pub unsafe extern "C" fn raftify_read(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::Read)) }
 }
 
-/// Prepares several linearizable reads with one call: either all are accepted or none. Each has its
-/// own COMPLETION.
+/// Prepares several linearizable reads. Either all are accepted or none is. Each gets its own COMPLETION.
 ///
 /// tokens, count: copied; each as for raftify_propose.
-/// timeout_ms, error: as for raftify_propose, for all of them.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// timeout_ms, error: as for raftify_propose; they apply to the whole batch.
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_read_many(
@@ -331,25 +327,26 @@ pub unsafe extern "C" fn raftify_read_many(
     }
 }
 
-/// Asks the cluster's state machine, and changes nothing. COMPLETION: `data` is the answer that the
-/// state machine of this node has given, `index` and `term` are for the next question, and `count` is 1.
+/// Runs a read-only query on the state machine. COMPLETION: `data` is the answer from this node's state
+/// machine, `index` and `term` are the values to pass to the next call, and `count` is 1.
 ///
-/// With `seen` NULL the answer has everything that was acknowledged anywhere before this call. Otherwise
-/// the caller watches the query: it has an answer, and the COMPLETION comes once there is another one, at
-/// most every 50 ms. Pass the address of the `term` that came with the last answer, and its `index` as
-/// `not_before`. If nothing has changed by the deadline, the COMPLETION has that same `term` and no
-/// `data`: ask again for as long as you watch. Answers in between may be left out, and none is older than
-/// the one before, also if another node gave that.
+/// If `seen` is NULL, the answer reflects everything that was acknowledged anywhere before this call.
 ///
-/// data, len: the query, as the state machine understands it; copied.
-/// not_before: the `index` of the last answer; 0 if there is none.
-/// seen: NULL or the `term` of the last answer; borrowed for the call.
-/// token, timeout_ms, error: as for raftify_propose. A query that fails was certainly not done.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
-///   INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED, FORKED; in the COMPLETION, among others:
-///   APPLY_FAILED with the text of the state machine's failure, TIMEOUT also if the program has not
-///   answered, INVALID_ARGUMENT if it answers no queries, RESULT_LOST if the answer is too large.
-///   Since: ABI 1.
+/// To watch a query, point `seen` at the `term` of the last answer, and pass its `index` as `not_before`.
+/// The COMPLETION then arrives when the answer changes, at most once every 50 ms. If nothing has changed
+/// by the deadline, the COMPLETION has the same `term` and no `data`; call again to keep watching.
+/// Intermediate answers may be skipped, but an answer is never older than the previous one, even if that
+/// came from another node.
+///
+/// data, len: the query, in your state machine's own format; copied.
+/// not_before: the `index` of the last answer, or 0 if there is none.
+/// seen: NULL, or a pointer to the `term` of the last answer; borrowed for the call.
+/// token, timeout_ms, error: as for raftify_propose. A failed query is always reported as not committed.
+/// Threads: any, also inside a callback. Blocks: no.
+/// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED, FORKED.
+/// Errors in the COMPLETION include: APPLY_FAILED, with the state machine's error message; TIMEOUT, also
+///   if the application did not answer; INVALID_ARGUMENT if it does not answer queries; RESULT_LOST if
+///   the answer is too large. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_query(
     node: *mut NodeHandle,
@@ -367,20 +364,20 @@ pub unsafe extern "C" fn raftify_query(
 
 /// SAFETY: every pointer is NULL or as the preface of the header demands.
 pub(crate) unsafe fn query(data: *const u8, len: usize, not_before: u64, seen: *const u64) -> Result<Request> {
-    // SAFETY: as this function's own caller must see to it.
+    // SAFETY: guaranteed by the caller.
     let (data, seen) = unsafe { (slice(data, len, "data")?, seen.as_ref().copied()) };
     Ok(Request::Query(Query { data: Bytes::copy_from_slice(data), not_before, seen }))
 }
 
-/// Reserves an id for the node at `addr`, or finds the id that the node has already. COMPLETION:
-/// `data` is a ticket as JSON: {"reserved_id", "raft_addr", "leader_id", "leader_addr", "peers":{id: addr},
-/// "incarnation"}. Start the new node with the id "reserved_id" and without peers, and give it the whole
-/// ticket with raftify_join. It needs the ticket once: when it is started again, its directory knows the
-/// cluster.
+/// Reserves an id for the node at `addr`, or returns the id that it already has. COMPLETION: `data` is a
+/// ticket as JSON: {"reserved_id", "raft_addr", "leader_id", "leader_addr", "peers":{id: addr},
+/// "incarnation"}. Start the new node with "reserved_id" as its id and without peers, then pass the whole
+/// ticket to raftify_join. The ticket is needed only once: after a restart, the node finds its cluster
+/// in its data directory.
 ///
-/// addr: host:port of the node that will join, UTF-8, copied; empty: not known yet.
+/// addr: host:port of the joining node, or empty if it is not known yet; UTF-8, copied.
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_reserve_id(
@@ -399,15 +396,15 @@ pub unsafe extern "C" fn raftify_reserve_id(
     }
 }
 
-/// Joins the cluster that the ticket names. The node is a learner first, and becomes a voter once
-/// it has caught up. COMPLETION: the node is a voter; `data` is as for raftify_change_members. It
-/// comes at once if the node is a voter already, or a learner that is to stay one.
+/// Joins the cluster named in the ticket. The node starts as a learner, and becomes a voter once it has
+/// caught up. COMPLETION: the node is a voter; `data` is as for raftify_change_members. The request
+/// completes immediately if the node is already a voter, or is meant to remain a learner.
 ///
 /// ticket_json: UTF-8, copied.
-/// timeout_ms: as for raftify_propose, but RAFTIFY_TIMEOUT_DEFAULT is how long a leader is waited for.
-///   While one serves the node, the request goes on, for 600 s at most: a large state takes its time.
+/// timeout_ms: as for raftify_propose, but RAFTIFY_TIMEOUT_DEFAULT limits only the wait for a leader. While
+///   a leader is serving the node, the request continues for up to 600 s, to allow for a large state.
 /// token, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_join(
@@ -428,13 +425,13 @@ pub unsafe extern "C" fn raftify_join(
     }
 }
 
-/// Changes the membership. All changes happen in one step (joint consensus). COMPLETION: `data` is
-/// the cluster after the change, as JSON: {"members":[{"id","addr","promote"}], "voters":[ids],
+/// Changes the membership. All changes are made atomically, using joint consensus. COMPLETION: `data` is
+/// the new membership as JSON: {"members":[{"id","addr","promote"}], "voters":[ids],
 /// "learners":[ids], ...}.
 ///
-/// changes, count: at least one; copied with all they point to.
+/// changes, count: at least one change; copied, including the addresses.
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_change_members(
@@ -450,11 +447,11 @@ pub unsafe extern "C" fn raftify_change_members(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::ChangeMembers(self::changes(changes, count)?))) }
 }
 
-/// Removes this node from its cluster for good; its id is never used again. COMPLETION: the node is
+/// Permanently removes this node from its cluster. Its id is never reused. COMPLETION: the node has been
 /// removed.
 ///
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_leave(
@@ -467,11 +464,11 @@ pub unsafe extern "C" fn raftify_leave(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::Leave)) }
 }
 
-/// Makes another member the leader. COMPLETION: `data` is {"leader_id":2}.
+/// Transfers leadership to another member. COMPLETION: `data` is JSON such as {"leader_id":2}.
 ///
-/// to: the id of the next leader; 0: the member that is most up to date.
+/// to: the id of the next leader, or 0 for the most up-to-date member.
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_transfer_leader(
@@ -485,17 +482,17 @@ pub unsafe extern "C" fn raftify_transfer_leader(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::TransferLeader(transferee(to)))) }
 }
 
-/// Brings the next version of the state machine into force, for all commands from then on. Every
-/// node applies each command in the version that was in force at its place in the log, at each
-/// replay too. There is no way back to an older version. COMPLETION: the state machine of this node
-/// has gone over to the version; `index` says up to which entry it has applied the log.
+/// Activates the next version of the state machine for all later commands. Every node applies each
+/// command with the version that was active at that point in the log, including during replay. You cannot
+/// go back to an older version. COMPLETION: this node's state machine has switched to the version, and
+/// `index` is its applied index.
 ///
-/// Every member has to be there and to know the version (see "versions" of raftify_config_set).
-/// Otherwise the status is RAFTIFY_ERR_MEMBERSHIP, the message names the members, and nothing has
-/// changed.
+/// Every member must be available and support the version (see "versions" in raftify_config_set).
+/// Otherwise nothing changes, and the request fails with RAFTIFY_ERR_MEMBERSHIP and a message that names
+/// those members.
 ///
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_set_machine_version(
@@ -509,11 +506,11 @@ pub unsafe extern "C" fn raftify_set_machine_version(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::SetVersion(version))) }
 }
 
-/// Gives up leadership without naming a successor. COMPLETION: this node does not lead any more. If
+/// Gives up leadership without choosing a successor. COMPLETION: this node is no longer the leader. If
 /// it was not the leader, the status is RAFTIFY_ERR_NOT_LEADER.
 ///
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_step_down(
@@ -526,11 +523,11 @@ pub unsafe extern "C" fn raftify_step_down(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::StepDown)) }
 }
 
-/// Takes a snapshot on this node, unless nothing is new since the last one. COMPLETION: `data` is
-/// {"index","term","size","path"} of the new snapshot, or else of the last one.
+/// Takes a snapshot on this node, unless nothing has changed since the last one. COMPLETION: `data` is
+/// {"index","term","size","path"} for the new snapshot, or for the last one if none was taken.
 ///
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot(
@@ -543,13 +540,13 @@ pub unsafe extern "C" fn raftify_snapshot(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::Snapshot)) }
 }
 
-/// Hands the node a raft message as if it had come over the wire. This is for programs written for
-/// earlier releases. The node checks the message like one from the wire, and drops it if the check
-/// fails. COMPLETION says only that the node has looked at the message.
+/// Delivers a Raft message to the node as if it had arrived over the network. This function exists for
+/// applications written for earlier releases. The node validates the message like any other, and drops
+/// it if it is invalid. COMPLETION means only that the node has examined the message.
 ///
-/// message: in, an encoded eraftpb.Message of len bytes.
+/// message: an encoded eraftpb.Message of len bytes.
 /// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
 ///   CLOSED, FORKED; in the COMPLETION: INVALID_ARGUMENT if it cannot be decoded. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_send_message(

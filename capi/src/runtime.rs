@@ -9,17 +9,17 @@ use crate::error::{left_behind, raftify_status, ErrorObject};
 use crate::panic::catch;
 use crate::pointer::{finish, free, hand_out, invalid, place, Handle};
 
-/// The time that a free waits for threads to end.
+/// How long a `*_free` function waits for threads to exit.
 pub(crate) const JOIN: Duration = Duration::from_secs(2);
 
-/// A thread that drives nodes and clients and carries their network traffic. A program needs one
-/// runtime; further ones spread nodes over processors.
+/// A thread that drives nodes and clients, and handles their network traffic. One runtime per process
+/// is enough. Create more to spread nodes across CPU cores.
 pub struct RuntimeHandle(());
 
 impl Handle for RuntimeHandle {
     const NAME: &'static str = "runtime";
-    /// Nodes and clients hold a reference for as long as they live, so that the runtime is not freed
-    /// under them.
+    /// Each node and client holds a reference for its lifetime, so the runtime cannot be freed while it
+    /// is in use.
     type Object = Arc<Runtime>;
 
     fn in_use(runtime: &Arc<Runtime>) -> Result<()> {
@@ -30,13 +30,13 @@ impl Handle for RuntimeHandle {
     }
 }
 
-/// Starts a runtime. It has one thread for the work, and one that starts another should a disk hold
-/// up the first.
+/// Starts a runtime. It has one worker thread, and a watchdog thread that starts another worker if the
+/// first one blocks on the disk.
 ///
 /// out: receives the runtime on success; owned, free with raftify_runtime_free.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no thread or descriptor to be
-///   had). Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (out of threads or file descriptors).
+///   Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_runtime_new(
     out: *mut *mut RuntimeHandle,
@@ -52,13 +52,14 @@ pub unsafe extern "C" fn raftify_runtime_new(
     unsafe { finish(catch(made), error) }
 }
 
-/// Ends the runtime's thread and frees the runtime; NULL is ignored. All nodes and clients on it
-/// must have been freed before.
+/// Stops the runtime's thread and frees the runtime; NULL is ignored. Free all of its nodes and clients
+/// first.
 ///
-/// Threads: any. Blocks: until the thread has ended, at most 2 s.
-/// Returns: 0; CLOSED if it was freed before; INVALID_ARGUMENT while a node or client uses it, and
-///   REENTRANT inside a callback: then nothing was done; TIMEOUT if the thread had not ended: it is
-///   left behind and the handle is gone; FORKED in a forked child: the handle is gone. Since: ABI 1.
+/// Threads: any. Blocks: until the thread exits, for at most 2 s.
+/// Returns: 0 on success. CLOSED if the runtime was already freed. INVALID_ARGUMENT if a node or client
+///   still uses it, or REENTRANT inside a callback; in both cases the call has no effect. TIMEOUT if the
+///   thread did not exit; the thread is abandoned and the handle is invalid. FORKED in a forked child;
+///   the handle is invalid. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_runtime_free(runtime: *mut RuntimeHandle) -> raftify_status {
     let end = |runtime: &Arc<Runtime>| {

@@ -1,21 +1,21 @@
-//! The version numbers, which a binding compares before it uses anything else.
+//! Version numbers, which a binding checks before it makes any other call.
 
 use std::ffi::c_char;
 
-/// The number of this ABI. A program compiled against this header works with every library that
-/// reports the same number.
+/// The ABI version. A program compiled against this header works with any library that reports the
+/// same ABI version.
 pub const RAFTIFY_ABI_VERSION: u32 = 1;
 
-/// The first number of the version of this header. With the other two it tells at compile time which
-/// functions and constants there are; raftify_version tells it of the library that is loaded.
+/// The major version of this header. Use the three version numbers to check at compile time which
+/// functions and constants exist. raftify_version returns the version of the loaded library.
 pub const RAFTIFY_VERSION_MAJOR: u32 = 0;
-/// The second number of the version of this header.
+/// The minor version of this header.
 pub const RAFTIFY_VERSION_MINOR: u32 = 1;
-/// The third number of the version of this header.
+/// The patch version of this header.
 pub const RAFTIFY_VERSION_PATCH: u32 = 0;
 
-/// Returns the ABI number of the library that is loaded. Compare it with `RAFTIFY_ABI_VERSION` of
-/// the header before any other call.
+/// Returns the ABI version of the loaded library. Compare it with the header's `RAFTIFY_ABI_VERSION`
+/// before any other call.
 ///
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
@@ -23,9 +23,9 @@ pub extern "C" fn raftify_abi_version() -> u32 {
     RAFTIFY_ABI_VERSION
 }
 
-/// Returns the version of the library that is loaded, for people: "0.1.0".
+/// Returns the version of the loaded library as a human-readable string, such as "0.1.0".
 ///
-/// Returns: static text, NUL-terminated; never freed.
+/// Returns: a static, NUL-terminated string; do not free it.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub extern "C" fn raftify_version() -> *const c_char {
