@@ -1,5 +1,5 @@
-//! The actions that the core asks the driver to carry out. None of them is optional: a driver that
-//! drops one breaks a promise. Only messages may be lost.
+//! The actions that the core asks the driver to perform. All are mandatory: skipping one breaks a guarantee.
+//! Only messages may be lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use crate::types::request::Completion;
 use crate::types::status::Event;
 use crate::types::wire::{DigestAnswer, DigestReport, Forward, ForwardAnswer};
 
-// Nearly all peer messages are raft's: a box for each would cost more than it saves.
+// Nearly all peer messages are raft messages, so boxing them would cost more than it saves.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug)]
 pub enum PeerMessage {
-    /// Any message of raft's except an append.
+    /// Any raft message except an append.
     Raft(Message),
     Append(Append),
     Forward(Forward),
@@ -34,8 +34,7 @@ pub struct Outbound {
 }
 
 impl PeerMessage {
-    /// Returns the message as a peer receives it, where an append is a message of raft's like any
-    /// other.
+    /// Returns the message in the form that a peer receives, where an append is an ordinary raft message.
     pub fn whole(self) -> PeerMessage {
         match self {
             PeerMessage::Append(append) => PeerMessage::Raft(append.received().into()),
@@ -44,7 +43,7 @@ impl PeerMessage {
     }
 }
 
-/// An order to read entries from the disk. The answer names `id`.
+/// A request to read entries from disk. The response carries the same `id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
     pub id: u64,
@@ -53,7 +52,7 @@ pub struct Fetch {
     pub max_bytes: u64,
 }
 
-/// An order to send a snapshot's file, and then the message that tells raft of it.
+/// A request to send a snapshot file, followed by the raft message that announces it.
 #[derive(Debug)]
 pub struct SnapshotSend {
     pub to: NodeId,
@@ -69,34 +68,33 @@ pub struct Actions {
     pub writes: Vec<LogWrite>,
     /// Requests for the state machine, in order.
     pub machine: Vec<MachineRequest>,
-    /// Queries for the state machine. Each sees a state that has everything that the machine has said
-    /// to have applied. They come after the requests above.
+    /// Queries for the state machine, issued after the requests above. Each must see at least everything that
+    /// the state machine has reported as applied.
     pub queries: Vec<MachineQuery>,
     pub fetches: Vec<Fetch>,
     pub snapshot_sends: Vec<SnapshotSend>,
-    /// Peers to which the sending of a snapshot is to be broken off (S19, snapshot pace).
+    /// Peers whose snapshot transfer must be cancelled (S19, snapshot pace).
     pub cancel_sends: Vec<NodeId>,
-    /// The snapshot that the log names now. Files of older ones may be deleted (S6, snapshot before
+    /// The snapshot that the log now references. Older snapshot files may be deleted (S6, snapshot before
     /// log).
     pub prune: Option<Arc<SnapshotMeta>>,
     pub completions: Vec<Completion>,
     pub events: Vec<Event>,
     /// The peers to dial from now on, if that has changed.
     pub peers: Option<BTreeMap<NodeId, String>>,
-    /// Whether this node's greeting has changed.
+    /// Whether this node's `Hello` has changed.
     pub hello_changed: bool,
-    /// Peers whose streams are to be closed in both directions. A peer that is still to be dialled
-    /// gets a new greeting.
+    /// Peers whose streams must be closed in both directions. Those that are still dialled get a new
+    /// handshake.
     pub disconnect: Vec<NodeId>,
-    /// Notes about outcomes, to be given to the next start
-    /// ([`CoreOptions::digest_notes`](super::CoreOptions)). They replace the notes before, and need
-    /// no sync (S17, divergence).
+    /// Result digest notes to pass to the next start ([`CoreOptions::digest_notes`](super::CoreOptions)).
+    /// They replace the previous notes and need not be synced (S17, divergence).
     pub digest_notes: Option<Vec<u8>>,
-    /// Whether later starts need not know of an earlier divergence any more
+    /// Whether the record of an earlier divergence can be cleared
     /// ([`CoreOptions::suspect`](super::CoreOptions)).
     pub suspicion_ended: bool,
-    /// Whether the state machine has just reached the state from which it starts. Told once.
+    /// Whether the state machine has just reached its starting state. Reported once.
     pub restored: bool,
-    /// The end of the node: `Ok` after its removal, or the error with which it failed.
+    /// Set when the node stops: `Ok` after its removal, or the error that it failed with.
     pub stop: Option<crate::types::error::Result<()>>,
 }

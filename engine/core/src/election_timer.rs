@@ -1,12 +1,12 @@
-//! The election timeout: how long a node that hears no leader waits before it campaigns, and when
-//! that time does not run at all.
+//! The election timeout: how long a node waits for a leader before it campaigns, and when the timer is
+//! paused.
 //!
-//! A lone voter does not wait at its start, because nobody could contest its election. If the log
-//! or the `peers` of this start name another node, that node is given time to speak first: it may
-//! know that this node's directory is an older copy.
+//! A sole voter campaigns immediately at startup, because its election is uncontested. But if the log or this
+//! start's `peers` mention another node, that node gets time to connect first: it may know that this node's
+//! directory is an older copy.
 //!
-//! Raft draws election timeouts from the thread's random source. Here they come from the core's
-//! seed, and a new one is drawn whenever raft starts a new wait.
+//! Raft draws election timeouts from the thread's random generator. We derive them from the core's seed
+//! instead, and draw a new one whenever raft restarts its timer.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ use crate::types::log_state::LogState;
 
 #[derive(Default)]
 pub(super) struct ElectionTimer {
-    /// The term, role and leader in which raft waits now. If one of them changes, a new wait
-    /// begins.
+    /// The term, role and leader for which the timeout was drawn. A change to any of them starts a new
+    /// timeout.
     epoch: Option<(u64, StateRole, NodeId)>,
     ticks: usize,
     /// Whether the node campaigns as soon as it may, without a wait.
@@ -52,12 +52,12 @@ impl ElectionTimer {
 }
 
 impl Core {
-    /// Whether raft's clock runs, and with it the election timeout. It always runs on a leader and
-    /// never on a removed node. Any other node first waits for five things:
-    /// - a disk that answers (S4, hung disk);
-    /// - a majority of fresh founders (S11, who founds);
-    /// - its whole log on the disk, because a voter that wins at once must not lead over entries
-    ///   that a crash could take;
+    /// Whether raft's clock, and so the election timer, is running. It always runs on a leader and never on a
+    /// removed node. Any other node first waits for five things:
+    /// - a responsive disk (S4, hung disk);
+    /// - a majority of initial members with fresh directories (S11, who founds);
+    /// - its entire log to be durable, because a voter that wins immediately must not lead with entries that
+    ///   a crash could lose;
     /// - a newer copy of its directory, where there may be one (S21, older copies);
     /// - the index jump of a recovered cluster (S23, rebuilt clusters).
     pub(super) fn may_tick(&self) -> bool {
@@ -76,7 +76,7 @@ impl Core {
     pub(super) fn campaign_alone(&mut self) {
         if self.timer.at_once && self.may_tick() {
             self.timer.at_once = false;
-            // This cannot fail: without another voter, the node has won.
+            // This cannot fail: the only voter always wins.
             let _ = self.raw.campaign();
         }
     }
@@ -87,7 +87,7 @@ impl Core {
         if self.timer.epoch != Some(epoch) {
             self.timer.epoch = Some(epoch);
             let (low, high) = self.config.election_range();
-            // A node that could not serve lets others win (S22, versions).
+            // A node that could not serve requests waits longer, so that others win (S22, versions).
             let low = if self.is_held_back() { low.midpoint(high) } else { low };
             self.timer.ticks = self.rng.range(low, high) as usize;
         }

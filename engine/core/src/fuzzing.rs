@@ -1,5 +1,4 @@
-//! Fuzz targets for the core: the promises about strange input that reaches the node itself (called
-//! by `raftify_engine::fuzzing`).
+//! Fuzz targets that check how the core handles malformed input (called by `raftify_engine::fuzzing`).
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,8 +26,8 @@ use crate::types::wire::{
     Welcome, PROTOCOL_VERSION,
 };
 
-/// Reads an entry's context, which the library writes beside a command. It is read exactly as it
-/// was written, or not at all.
+/// Decodes an entry's context, which the library stores next to a command. It must either round-trip exactly
+/// or be rejected.
 pub fn entry_contexts(bytes: &[u8]) {
     let entry = Entry { context: EntryContext::from_slice(bytes), ..Entry::default() };
     let _ = crate::log_cache::entry_context::is_too_new(&entry);
@@ -40,11 +39,11 @@ pub fn entry_contexts(bytes: &[u8]) {
     assert!(bytes.starts_with(&again));
 }
 
-/// Reads the table of client sessions of a snapshot, and then uses it.
+/// Decodes a snapshot's client session table, and then uses it.
 pub fn session_tables(bytes: &[u8]) {
     const AT: u64 = 1000;
     let read = |bytes: &[u8]| Sessions::decode(bytes, 4096, AT);
-    // The table knows each finished command by its number and by the index of its result.
+    // The table indexes each finished command by its sequence number and by the log index of its result.
     let Ok(mut sessions) = bounded(4 * PER_BYTE * bytes.len() + ROOM, || read(bytes)) else { return };
     if !sessions.is_empty() {
         assert_eq!(read(&sessions.encode()).unwrap(), sessions);
@@ -58,8 +57,8 @@ pub fn session_tables(bytes: &[u8]) {
     sessions.close(2001, 7);
 }
 
-/// Runs a node among members that say anything at all, in any order. Raft panics on impossible
-/// messages, so it must never see one.
+/// Runs a node whose peers send arbitrary messages in any order. Raft panics on impossible messages, so it
+/// must never see one.
 pub fn nodes(bytes: &[u8]) {
     let input = &mut Unstructured::new(bytes);
     let core = match input.int_in_range(0..=2u8) {
@@ -80,7 +79,7 @@ pub fn nodes(bytes: &[u8]) {
     }
 }
 
-/// A driver in miniature: as much of a node's surroundings as the core needs to go on.
+/// A minimal driver: just enough of a node's environment for the core to make progress.
 struct Shell {
     core: Core,
     now: u64,
@@ -173,7 +172,7 @@ impl Shell {
         Ok(())
     }
 
-    /// Gives the state machine's next answer, which is right except for what the input changes.
+    /// Delivers the state machine's next response, which is correct unless the fuzz input alters it.
     fn answer(&mut self, input: &mut Unstructured<'_>) -> Result<()> {
         let Some(request) = self.machine.pop_front() else { return Ok(()) };
         let mut outcomes = Vec::new();
@@ -199,7 +198,7 @@ fn tell(what: &impl Debug) {
     }
 }
 
-/// Returns a number near this one, and now and then any number.
+/// Returns a number close to this one, or occasionally an arbitrary number.
 fn near(input: &mut Unstructured<'_>, number: u64) -> Result<u64> {
     match input.int_in_range(0..=31u8)? {
         31 => input.arbitrary(),

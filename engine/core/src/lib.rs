@@ -16,7 +16,7 @@
 //! Invariants:
 //! - The indexes keep their order: `machine applied <= core_applied <= commit <= last`, and
 //!   `snapshot <= core_applied`.
-//! - A message that promises durability leaves only after its write (S1–S3, persist before send).
+//! - A message that promises durability is sent only after its write is durable (S1–S3, persist before send).
 //! - Every accepted request completes exactly once.
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
@@ -108,8 +108,8 @@ use requests::watches::Watches;
 use requests::Requests;
 use snapshot::Snapshots;
 
-/// The index of the founding snapshot, behind which the log of a new cluster starts. A node that
-/// joins later therefore gets the members by snapshot, never by replay.
+/// The index of the bootstrap snapshot. A new cluster's log starts after it, so a node that joins later
+/// always learns the membership from a snapshot, never by replay.
 pub const FOUNDING_INDEX: u64 = 1;
 pub const FOUNDING_TERM: u64 = 1;
 
@@ -129,9 +129,9 @@ pub struct Core {
     wall_us: u64,
     /// The cluster as of `core_applied`.
     cluster: Arc<ClusterState>,
-    /// The recent versions of the cluster, as (index since which it holds, cluster), ascending;
-    /// never empty. The list begins at the state machine's index, or at the stored configuration's
-    /// index while older entries are replayed.
+    /// Recent cluster states, as (first index at which it applies, state), in ascending order; never empty.
+    /// The list starts at the state machine's index, or at the stored configuration's index while older
+    /// entries are replayed.
     versions: VecDeque<(u64, Arc<ClusterState>)>,
     /// The leader's clock at the newest entry that the core has applied.
     time_us: u64,
@@ -142,7 +142,7 @@ pub struct Core {
     core_applied: u64,
     timer: ElectionTimer,
     payloads: EntryPayloads,
-    /// Messages of raft's that could not be sent, as (peer, kind), until raft may be told.
+    /// Raft messages that could not be sent, as (peer, kind). They are kept until it is safe to notify raft.
     unsent: Vec<(NodeId, MessageType)>,
     writes: PendingWrites,
     requests: Requests,
@@ -154,7 +154,7 @@ pub struct Core {
     sessions: Sessions,
     result_digest: ResultDigest,
     outcomes_window: u64,
-    /// The applied index at which the notes about outcomes were last made.
+    /// The applied index at which result digest notes were last written.
     notes_upto: u64,
     divergence: Divergence,
     snapshots: Snapshots,
@@ -170,19 +170,19 @@ pub struct Core {
     apply_delay: ApplyDelay,
     last_role: Role,
     last_leader: (u64, NodeId),
-    /// What the node tells whoever asks it once it is no member any more.
+    /// The reason given to callers once this node is no longer a member.
     removed: Option<String>,
     failed: Option<Error>,
-    /// A storage problem that the driver has found and that does not stop the node.
+    /// A non-fatal storage problem that the driver has reported.
     storage_error: Option<String>,
-    /// The snapshot that the log names, while files of older ones still have to be deleted. They
-    /// are deleted once no restore needs them any more.
+    /// The snapshot that the log references, set while older snapshot files await deletion. They are deleted
+    /// once no restore needs them.
     prune: Option<Arc<SnapshotMeta>>,
     out: Actions,
 }
 
-/// Returns the membership change that an entry carries, in raft's newer form. `None` if it cannot
-/// be read, or is of a kind that raft does not know: raft would panic at it.
+/// Returns an entry's membership change in raft's V2 form. Returns `None` if it is malformed or of an unknown
+/// kind, since raft would panic on it.
 pub(crate) fn conf_change_of(entry: &Entry) -> Option<ConfChangeV2> {
     let change = if entry.entry_type == EntryType::EntryConfChange as i32 {
         let one = ConfChange::decode(entry.data.as_ref()).ok()?;
@@ -210,9 +210,8 @@ impl Core {
         self.config = config;
     }
 
-    /// Returns when the core has to be called even if no input comes: [`Core::expire`], then
-    /// [`Core::poll`]. A core that [owes entries](Core::owes_entries) has to be called at once,
-    /// whatever this returns.
+    /// Returns when to call [`Core::expire`] and then [`Core::poll`], even if no input arrives. A core that
+    /// [owes entries](Core::owes_entries) must be called immediately, regardless of this value.
     pub fn next_deadline(&self) -> Option<Micros> {
         let commit = self.commit_coalescer.next_due().filter(|_| self.failed.is_none());
         let rest = self.raw.store().quota().throttled_until().filter(|_| self.failed.is_none());
@@ -233,7 +232,7 @@ impl Core {
         &self.cluster
     }
 
-    /// Returns the number of the cluster that this node belongs to, once it knows one.
+    /// Returns the incarnation of this node's cluster, once it is known.
     pub fn incarnation(&self) -> Option<Uid> {
         self.identity.incarnation
     }
@@ -265,9 +264,8 @@ impl Core {
         self.raw.store().first()
     }
 
-    /// Returns the index up to which the state machine has applied. A durable state machine may
-    /// have applied more than the core has acted on since the start; the part beyond does not count
-    /// yet.
+    /// Returns the state machine's applied index. After a restart, a durable state machine may be ahead of
+    /// the core, so the result is capped at the index that the core has processed.
     pub fn applied(&self) -> u64 {
         self.pipeline.stands_at().min(self.core_applied)
     }
@@ -277,9 +275,8 @@ impl Core {
     pub fn tick(&mut self) {
         self.watch_disk();
         if self.removed.is_some() && self.leader_id() != 0 {
-            // A removed node does not tick, so it would believe in its last leader for ever and
-            // refuse its vote to others. It forgets that leader, because a member that has lost the
-            // removal in a crash needs the vote.
+            // A removed node does not tick, so it would trust its last leader forever and never grant a vote.
+            // Forget that leader: a member that lost the removal in a crash needs this vote.
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
         }
@@ -305,13 +302,12 @@ impl Core {
         self.tick_versions();
     }
 
-    /// Tells raft that a peer could not be reached. Raft then probes the peer instead of streaming
-    /// on.
+    /// Tells raft that a peer is unreachable. Raft then switches from streaming entries to probing.
     pub fn unreachable(&mut self, peer: NodeId) {
         self.raw.report_unreachable(peer);
     }
 
-    /// Returns everything that follows from the inputs since the last call.
+    /// Returns all actions that result from the inputs since the last call.
     pub fn poll(&mut self) -> Actions {
         if self.failed.is_none() {
             if known_bugs::on(Bug::CommitsEntriesOfOldTerms) && self.is_leader() {
@@ -356,7 +352,7 @@ impl Core {
         std::mem::take(&mut self.out)
     }
 
-    /// Whether there is more to do although no input came.
+    /// Whether there is more work to do without further input.
     pub fn has_more(&self) -> bool {
         self.failed.is_none() && self.raw.has_ready()
     }
@@ -392,8 +388,8 @@ impl Core {
         }
     }
 
-    /// Stops a node that cannot go on. All pending requests end with this error, and after that the
-    /// node answers nothing any more (P7, a node survives its input).
+    /// Stops the node after a fatal error. All pending requests fail with this error, and the node no longer
+    /// responds (P7, a node survives its input).
     pub fn fail(&mut self, error: Error) {
         if self.failed.is_none() {
             self.end_requests(&error);
@@ -402,7 +398,7 @@ impl Core {
         }
     }
 
-    /// Ends all pending requests. The core is to be dropped after one more [`Core::poll`].
+    /// Fails all pending requests. Call [`Core::poll`] once more, then drop the core.
     pub fn close(&mut self) {
         if self.failed.is_none() {
             let error = Error::unknown(ErrorCode::Closed, "the node was closed");
@@ -435,9 +431,9 @@ impl Core {
             }
         }
         if before.incarnation.is_empty() && !self.cluster.incarnation.is_empty() {
-            // The cluster has just been founded. Members that greeted before, and whom the founding
-            // entry does not name, have to greet again, so that their directories are recorded
-            // (S11, who founds).
+            // The cluster has just been bootstrapped. Members that connected earlier but are not listed in
+            // the bootstrap entry must repeat the handshake, so that their directories are recorded (S11, who
+            // founds).
             self.out.disconnect.extend(self.peers_without_directory());
         }
         if members_changed {
@@ -460,7 +456,7 @@ impl Core {
         self.out.hello_changed = true;
         self.step_down();
         self.disconnect_all();
-        // Requests to leave have reached their goal.
+        // Pending requests to leave have now succeeded.
         self.requests_to_leave().into_iter().for_each(|request| self.complete(request, Ok(Reply::Done)));
         if self.requests.leaving {
             let error = self.left_while_joining();

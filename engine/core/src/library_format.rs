@@ -85,8 +85,8 @@ impl Core {
         self.announced_format(id).filter(|_| connected || self.cluster.incarnation.is_empty()).unwrap_or(1)
     }
 
-    /// On the leader, appends an entry for the newest format that all members support. In a new
-    /// cluster it directly follows the founding entry, so it precedes the first command.
+    /// On the leader, appends an entry for the newest format that all members support. In a new cluster it
+    /// directly follows the bootstrap entry, so it precedes the first command.
     pub(crate) fn raise_format(&mut self) {
         let active = self.cluster.format().number;
         // A pending membership change may add a node that has not announced its format yet.

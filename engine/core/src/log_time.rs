@@ -1,8 +1,8 @@
-//! The time that entries carry (`Applied.time`). It follows the leader's clock and never goes back.
+//! The timestamps of entries (`Applied.time`). Log time follows the leader's clock and never goes backwards.
 //!
-//! A leader whose clock is far ahead must not make this time stand still until the other clocks get
-//! there: leases would never run out. So while a later leader's clock is behind, the log's time
-//! goes on at half the speed of that clock, until the two meet.
+//! If one leader's clock is far ahead, log time must not freeze until the other clocks catch up, or leases
+//! would not expire. So while a later leader's clock is behind log time, log time advances at half speed
+//! until the two meet.
 
 use super::clock::Micros;
 
@@ -10,7 +10,7 @@ use super::clock::Micros;
 pub(super) struct LogTime {
     /// The time of the newest entry, in microseconds since 1970.
     newest: u64,
-    /// When this node first knew of that time, by its monotonic clock.
+    /// When this node first saw that timestamp, on its monotonic clock.
     at: Micros,
 }
 
@@ -19,7 +19,7 @@ impl LogTime {
         LogTime { newest, at: now }
     }
 
-    /// Takes note of the time that an entry or a snapshot carries.
+    /// Records the timestamp of an entry or a snapshot.
     pub fn observe(&mut self, time_us: u64, now: Micros) {
         if time_us > self.newest {
             *self = LogTime::new(time_us, now);
@@ -30,7 +30,7 @@ impl LogTime {
     pub fn next(&mut self, wall_us: u64, now: Micros) -> u64 {
         let passed = now.saturating_sub(self.at) / 2;
         let time_us = self.newest.saturating_add(passed).max(wall_us);
-        // `at` moves only when the time does, so that the halves of single microseconds add up.
+        // Update `at` only when the time advances, so that half microseconds are not lost to rounding.
         if time_us > self.newest {
             *self = LogTime::new(time_us, now);
         }

@@ -1,5 +1,5 @@
-//! Versions of the state machine (S22, versions): when a leader changes the one in force, and what a
-//! node does whose program lacks it.
+//! State machine versions (S22, versions): when a leader changes the active version, and what a node does if
+//! its application does not support it.
 //!
 //! ```text
 //!  asked for ──► leader: does every member know it? ─┬─ no ──► refused, with the names of those that do not
@@ -8,8 +8,8 @@
 //!                                                                          └─ no ──► held back: stores, votes, hands over the leadership
 //! ```
 //!
-//! The question before the entry keeps the service up. The question behind it keeps the data safe,
-//! whatever a member was started with in between.
+//! The check before the entry keeps the cluster available. The check after it keeps the data safe, even if a
+//! member was restarted with different code in between.
 
 use prost::Message as _;
 
@@ -28,42 +28,41 @@ use crate::types::status::{Event, VersionStatus};
 use crate::types::wire::{Hello, Verdict};
 use crate::Core;
 
-/// What this node knows of its program and the versions of the state machine.
+/// Tracks how this node's application relates to the cluster's state machine versions.
 #[derive(Default)]
 pub(crate) struct Program {
-    /// The first index from which on the program cannot apply the log.
+    /// The first index that the application cannot apply.
     stops_at: Option<u64>,
-    /// Why it cannot. `None` while it can.
+    /// The reason why it cannot. `None` unless the node is held back.
     held: Option<String>,
-    /// Whether another node has told versions. A node whose program names none tells the first
-    /// version then. Without this its greeting would be that of an older release.
+    /// Whether another node has announced versions. If so, a node whose application declares none announces
+    /// the first version. Otherwise its handshake would look like that of an older release.
     heard: bool,
-    /// The index and number of each version that an entry of the log names and that is not in force
-    /// yet.
+    /// The index and number of each version that appears in the log but is not active yet.
     ahead: Vec<(u64, u32)>,
-    /// The term and number of the last change that this node has proposed by itself.
+    /// The term and number of the last change that this node proposed automatically.
     proposed: (u64, u32),
-    /// The time from which on the leadership may be handed over (again).
+    /// The earliest time for the next leadership transfer.
     hands_over_at: Micros,
-    /// Whether the state machine of this node could not go over to the version in force. It applies
-    /// what follows as before, until the version is set once more.
+    /// Whether this node's state machine failed to switch to the active version. It keeps applying commands
+    /// as before until the version is set again.
     machine_refused: bool,
 }
 
 impl Program {
-    /// Begins with the versions that these entries of the log name.
+    /// Starts with the versions that appear in these log entries.
     pub fn new(entries: &[Entry]) -> Self {
         let ahead = entries.iter().filter_map(|entry| Some((entry.index, named_by(entry)?))).collect();
         Program { ahead, ..Program::default() }
     }
 
-    /// Forgets the versions named from this index on: the log has removed those entries.
+    /// Forgets versions at or after this index, because their entries were removed from the log.
     pub fn overwritten_from(&mut self, index: u64) {
         self.ahead.retain(|(at, _)| *at < index);
     }
 }
 
-/// The number of the version that this entry brings into force, or with which it founds a cluster.
+/// The version number that this entry activates, or bootstraps a cluster with.
 fn named_by(entry: &Entry) -> Option<u32> {
     let version = match Context::of(entry)?.kind {
         EntryKind::SetVersion => MachineVersion::decode(entry.data.as_ref()).ok(),
@@ -83,9 +82,9 @@ pub(crate) fn nodes(ids: &[NodeId]) -> String {
 }
 
 impl Core {
-    // ---- what the program can apply
+    // ---- what the application can apply
 
-    /// The index up to which the state machine may be given the log.
+    /// The last index that may be passed to the state machine.
     pub(crate) fn applicable(&self) -> u64 {
         if known_bugs::on(Bug::AppliesUnknownVersions) {
             return self.core_applied;
@@ -101,7 +100,7 @@ impl Core {
         self.program.held.clone()
     }
 
-    /// Returns the error for a call that needs the state machine, if that applies nothing more.
+    /// Returns the error for calls that need the state machine, if this node is held back.
     pub(crate) fn held_back(&self) -> Option<Error> {
         let why = self.program.held.as_ref()?;
         let text =
@@ -109,14 +108,14 @@ impl Core {
         Some(Error::not_done(ErrorCode::FormatTooNew, text))
     }
 
-    /// Whether the program knows the version in which this snapshot's state is.
+    /// Whether the application supports the version of this snapshot's state.
     pub(crate) fn can_restore(&self, meta: &SnapshotMeta) -> bool {
         meta.cluster.incarnation.is_empty() || knows(&self.config.versions, &meta.cluster.machine_version())
     }
 
     fn first_unknown(&self) -> Option<(u64, MachineVersion)> {
         let (known, cluster) = (&self.config.versions, &self.cluster);
-        // The founding entry says in which version a cluster begins.
+        // The bootstrap entry determines a cluster's initial version.
         if cluster.incarnation.is_empty() || (known.is_empty() && cluster.machine_versions().is_empty()) {
             return None;
         }
@@ -150,11 +149,11 @@ impl Core {
         )
     }
 
-    /// Looks anew at how far the program can apply the log. Called whenever the cluster's state has
-    /// changed, or the place at which the state machine goes on.
+    /// Recomputes how far the application can apply the log. Called whenever the cluster state or the state
+    /// machine's next index changes.
     pub(crate) fn weigh_versions(&mut self) {
         if self.pipeline.is_replaced() {
-            // The place at which the state machine goes on is known once the snapshot is in the log.
+            // The state machine's next index is not known until the snapshot is in the log.
             return;
         }
         let unknown = self.first_unknown();
@@ -169,7 +168,7 @@ impl Core {
         self.end_calls_from(at);
     }
 
-    /// Ends the calls that wait for what the state machine makes of entries from this index on.
+    /// Fails the calls that depend on the state machine applying entries at or after this index.
     fn end_calls_from(&mut self, at: u64) {
         let waits = |pending: &Pending| match (&pending.operation, pending.state) {
             (
@@ -193,11 +192,11 @@ impl Core {
         }
     }
 
-    // ---- what members tell each other
+    // ---- version announcements
 
-    /// Notes the version that this entry names, which raft has just put into the log. From now on
-    /// this node does not listen to peers that tell no versions (S22, versions): an older release
-    /// would pass over the entry, and go on in the version before.
+    /// Records the version in an entry that raft has just appended. From now on, this node ignores peers that
+    /// announce no versions (S22, versions): an older release would skip the entry and continue in the
+    /// previous version.
     pub(crate) fn note_named_version(&mut self, entry: &Entry) {
         if let Some(number) = named_by(entry) {
             let applied = self.core_applied;
@@ -207,21 +206,22 @@ impl Core {
         }
     }
 
-    /// The newest version that the log names, if it names any.
+    /// The newest version that appears in the log, if any.
     fn named_version(&self) -> Option<u32> {
         let ahead =
             self.program.ahead.last().filter(|(index, _)| *index > self.core_applied).map(|(_, number)| *number);
         ahead.or_else(|| self.cluster.machine_versions().last().map(|version| version.number))
     }
 
-    /// Lets peers greet anew that have told no versions. They are refused if they still tell none.
+    /// Forces a new handshake with peers that announced no versions. They are rejected if they still announce
+    /// none.
     fn greet_silent_peers_anew(&mut self) {
         let silent = self.peers.infos.iter().filter(|(_, info)| info.versions.is_empty()).map(|(id, _)| *id);
         self.out.disconnect.extend(silent.collect::<Vec<_>>());
         self.out.hello_changed = true;
     }
 
-    /// The versions for this node's greeting. Empty where nobody uses versions.
+    /// The versions to announce in this node's `Hello`. Empty if no node uses versions.
     pub(crate) fn told_versions(&self) -> Vec<MachineVersion> {
         let used = self.program.heard || self.named_version().is_some();
         match self.config.versions.is_empty() && used {
@@ -230,7 +230,7 @@ impl Core {
         }
     }
 
-    /// Notes that versions are in use, if the greeting says so.
+    /// Records that versions are in use if the `Hello` announces any.
     pub(crate) fn hear_versions(&mut self, hello: &Hello) {
         if !self.program.heard && !hello.versions.is_empty() {
             self.program.heard = true;
@@ -238,8 +238,8 @@ impl Core {
         }
     }
 
-    /// Refuses a peer that tells no versions while the log names one. It may be of a release that
-    /// would pass over what the log and snapshots say of them.
+    /// Rejects a peer that announces no versions while the log contains one. It may run a release that would
+    /// ignore the versions in the log and in snapshots.
     pub(crate) fn check_versions(&self, hello: &Hello) -> (Verdict, String) {
         let Some(number) = self.named_version().filter(|_| hello.versions.is_empty()) else {
             return (Verdict::Accepted, String::new());
@@ -252,7 +252,7 @@ impl Core {
         (Verdict::Version, text)
     }
 
-    /// Refuses a node that wants to join with a program that could not serve.
+    /// Rejects a joining node whose application does not support the active version.
     pub(crate) fn check_joiner(&self, id: NodeId, versions: &[MachineVersion]) -> Result<()> {
         let in_force = self.cluster.machine_version();
         let used = !self.cluster.machine_versions().is_empty();
@@ -267,8 +267,8 @@ impl Core {
         .lasting())
     }
 
-    /// The version with which a new cluster begins: the newest that this program and those of the
-    /// other founders know. `None` if there is none, and no cluster can begin.
+    /// The initial version of a new cluster: the newest one that this node and the other initial members
+    /// support. `None` if there is none, in which case the cluster cannot be bootstrapped.
     pub(crate) fn founding_version<'a>(
         &self,
         others: impl Iterator<Item = &'a NodeId> + Clone,
@@ -282,8 +282,8 @@ impl Core {
         own.iter().rev().find(common).copied()
     }
 
-    /// The text that says why the founders cannot begin a cluster although they are there: no version
-    /// of the state machine is known to all of their programs.
+    /// Explains why the bootstrap is stuck, if the initial members are connected but have no state machine
+    /// version in common.
     pub(crate) fn founders_without_version(&self) -> Option<String> {
         let unfounded = !self.initial.is_empty() && self.cluster.incarnation.is_empty();
         let heard = || self.founders_heard().map(|(id, _)| id);
@@ -301,15 +301,15 @@ impl Core {
         ))
     }
 
-    /// Notes whether the state machine has gone over to the version that the log has set.
+    /// Records whether the state machine rejected the version that the log activated.
     pub(crate) fn machine_heard_version(&mut self, refused: bool) {
         self.program.machine_refused = refused;
     }
 
-    // ---- the change
+    // ---- changing the version
 
-    /// Returns the version with this number if every member is there and knows it. The error names
-    /// those that are not, or do not.
+    /// Returns the version with this number if every member is available and supports it. Otherwise the error
+    /// lists the members that block the change.
     fn check_change(&self, number: u32) -> Result<MachineVersion> {
         let present = self.cluster.machine_version();
         let next = present.number.saturating_add(1);
@@ -367,15 +367,15 @@ impl Core {
         })
     }
 
-    /// Appends the entry that brings a version into force. The version in force may be set again: a
-    /// state machine that could not go over to it tries once more then.
+    /// Appends the entry that activates a version. The active version may be set again, so that a state
+    /// machine that failed to switch to it can retry.
     pub(crate) fn propose_version(&mut self, number: u32, node: NodeId, start: u64, sequence: u64) -> Result<Proposed> {
         if self.raw.raft.has_pending_conf()
             || self.cluster.is_joint()
             || !self.raw.raft.commit_to_current_term()
             || self.cluster.incarnation.is_empty()
         {
-            // A member that is about to be added has told nothing yet.
+            // A member that is about to be added has not announced its versions yet.
             return Ok(Proposed::Later);
         }
         let is_in_force = number == self.cluster.machine_version().number;
@@ -397,9 +397,8 @@ impl Core {
         }
     }
 
-    /// Brings the entry's version into force. An entry that no longer fits, because another one came
-    /// first, changes nothing on any node. Whoever asked for the change is answered when the state
-    /// machine has gone over to the version.
+    /// Activates the entry's version. If another change came first and made the entry obsolete, it has no
+    /// effect on any node. The caller gets its reply once the state machine has switched to the version.
     pub(crate) fn apply_version(&mut self, entry: &Entry, request: Option<u64>) {
         let Ok(version) = MachineVersion::decode(entry.data.as_ref()) else { return };
         let present = self.cluster.machine_version().number;
@@ -418,8 +417,7 @@ impl Core {
         }
     }
 
-    /// Ends a request for a version that is in force already, once the state machine of this node has
-    /// come to this index.
+    /// Completes a request for an already active version once this node's state machine reaches this index.
     pub(crate) fn await_machine(&mut self, request: u64, index: u64) {
         if let Some(pending) = self.requests.pending.get_mut(request) {
             pending.state = RequestState::AwaitingEffect;
@@ -428,10 +426,10 @@ impl Core {
         }
     }
 
-    // ---- the leader's own part
+    // ---- the leader's periodic work
 
-    /// Hands over the leadership while this node cannot serve, and sets the next version where the
-    /// program wants that. Called with each tick.
+    /// Transfers leadership if this node is held back, and otherwise activates the next version if configured
+    /// to. Called on every tick.
     pub(crate) fn tick_versions(&mut self) {
         if !self.is_leader() {
             return;
@@ -442,7 +440,7 @@ impl Core {
         let (term, next) = (self.raw.raft.term, self.cluster.machine_version().number.saturating_add(1));
         let wants = self.config.activate_versions && self.config.versions.iter().any(|version| version.number == next);
         if wants && self.program.proposed != (term, next) && self.takes_proposals() {
-            // A refusal needs no report: the status says who lacks the version.
+            // No need to report a rejection: the status shows which members lack the version.
             if let Ok(Proposed::At(..)) = self.propose_version(next, self.id, self.start, u64::MAX) {
                 self.program.proposed = (term, next);
             }
@@ -457,16 +455,16 @@ impl Core {
         let serves = |id: &NodeId| self.peers.info(*id).is_some_and(|info| knows(&info.versions, &in_force));
         let others: Vec<NodeId> = self.cluster.voters.iter().copied().filter(|id| !serves(id)).collect();
         if let Ok(successor) = self.successor(&others) {
-            // This fails only for a node that is no voter.
+            // This fails only if the target is not a voter.
             let _ = self.transfer_leadership(successor);
         }
-        // Raft gives a transfer up after one election timeout, and takes no proposals until then.
+        // Raft aborts a transfer after one election timeout, and accepts no proposals until then.
         self.program.hands_over_at = self.now.saturating_add(self.grace());
     }
 
     // ---- the status
 
-    /// The versions as this node knows them. `None` where nobody uses versions.
+    /// This node's view of the versions. `None` if no node uses versions.
     pub(crate) fn version_status(&self) -> Option<VersionStatus> {
         let told = self.told_versions();
         let plain = |known: &[MachineVersion]| known.iter().map(|version| version.number).collect::<Vec<_>>();
@@ -483,7 +481,7 @@ impl Core {
     }
 }
 
-/// The part of a peer's versions that this node keeps. It is no longer than what our own nodes send.
+/// The peer's versions that this node stores, truncated to the most that a correct node sends.
 pub(crate) fn kept(hello: &Hello) -> Vec<MachineVersion> {
     hello.versions.iter().take(MAX_KNOWN).copied().collect()
 }

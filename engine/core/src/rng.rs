@@ -1,7 +1,7 @@
-//! A small random generator for draws that need not be secret. Everything that the core draws comes
-//! from one seed, which is an input.
+//! A small, non-cryptographic random number generator. All randomness in the core derives from one seed,
+//! which is an input.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): every seed is good, and the state is one number.
+/// SplitMix64 (Steele, Lea, Flood 2014): any seed works, and the state is a single integer.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
@@ -10,7 +10,7 @@ impl Rng {
         Rng(seed)
     }
 
-    // This is no `Iterator::next`: the numbers never end.
+    // Not `Iterator::next`, because the sequence is infinite.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);

@@ -1,4 +1,4 @@
-//! The start of a node: what its log has to say for that, and what raft is told.
+//! Node startup: validates the stored log and configures raft.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -42,8 +42,8 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::log_state::{ClusterRecord, LogState, SnapshotMeta};
 use crate::types::status::Role;
 
-/// Returns what the log of a new directory says. An initial member gets the founding snapshot; a
-/// node that waits to be joined gets an empty log.
+/// Returns the initial log state for a new directory. An initial member gets the bootstrap snapshot; a node
+/// that will join later gets an empty log.
 pub fn new_log(founding: &ClusterState) -> (HardState, ClusterRecord, Option<SnapshotMeta>) {
     if founding.members().is_empty() {
         return (HardState::default(), ClusterRecord { index: 0, cluster: ClusterState::default() }, None);
@@ -63,32 +63,32 @@ pub struct CoreOptions {
     pub addr: String,
     /// The initial members; empty for a node that waits to be joined.
     pub initial: BTreeMap<NodeId, String>,
-    /// The `peers` of this start, whatever the directory says.
+    /// The `peers` passed to this start, regardless of what the directory has stored.
     pub given: BTreeMap<NodeId, String>,
-    /// The start number, drawn anew at each start. It keeps the proposals and reads of different
-    /// starts apart.
+    /// The start number, chosen randomly at each start. It distinguishes the proposals and reads of different
+    /// runs.
     pub start: u64,
     /// The seed of the core's own randomness: election timeouts, incarnation.
     pub seed: u64,
     pub log: LogState,
     /// The log's entries above `log.cluster.index`.
     pub entries: Vec<Entry>,
-    /// The table of client sessions, with which the file of `log.snapshot` ends.
+    /// The client session table, from the end of the file of `log.snapshot`.
     pub sessions: Vec<u8>,
-    /// Notes on the sessions' entries up to `machine_applied`, if the log has made any. Without them
-    /// these entries are read again.
+    /// Notes on the session entries up to `machine_applied`, if the log kept any. Without them, these entries
+    /// are read again.
     pub session_notes: Option<SessionNotes>,
-    /// The index up to which a durable state machine has applied and has its state on its disk.
-    /// `None` if the state machine starts empty (S7, commit at start).
+    /// The index up to which a durable state machine has applied and persisted its state. `None` if the state
+    /// machine starts empty (S7, commit at start).
     pub machine_applied: Option<u64>,
-    /// The index of the command at which this node diverged in its last run (S17, divergence).
-    /// Before this core is polled, the disk has it as `suspect`.
+    /// The index of the command at which this node diverged in its last run (S17, divergence). It is stored
+    /// on disk as `suspect` before this core is first polled.
     pub diverged_at: Option<u64>,
-    /// The index of the command at which this node diverged before an earlier start. The node may
-    /// have ended before the command's new outcome was compared.
+    /// The index of the command at which this node diverged before an earlier start. The node may have
+    /// stopped before the command's new outcome was compared.
     pub suspect: Option<u64>,
-    /// The newest notes about outcomes, or nothing. Before this core is polled, the notes that it
-    /// begins with replace them on the disk, synced.
+    /// The latest result digest notes, or empty. Before this core is first polled, its initial notes replace
+    /// them on disk and are synced.
     pub digest_notes: Vec<u8>,
     pub now: Micros,
 }
@@ -97,11 +97,11 @@ fn corrupt(what: String) -> Error {
     Error::not_done(ErrorCode::CorruptData, what)
 }
 
-/// Returns the hard state of the log at start, with its commit index raised to all that is known to
-/// be committed. Fails if entries are missing from the log.
+/// Returns the stored hard state, with the commit index raised to cover everything known to be committed.
+/// Fails if entries are missing from the log.
 fn committed(log: &LogState, entries: &[Entry], machine_applied: Option<u64>) -> Result<HardState> {
     let mut hard_state = log.hard_state.clone();
-    // S7, commit at start: what the snapshot or the stored configuration names was committed.
+    // S7, commit at start: the indexes of the snapshot and of the stored configuration are committed.
     let snapshot_index = log.snapshot.as_ref().map_or(0, |s| s.index);
     hard_state.commit = hard_state.commit.max(snapshot_index).max(log.cluster.index);
     if hard_state.commit > log.last_index {
@@ -154,11 +154,12 @@ fn raft_config(node_id: NodeId, config: &Config, applied: u64) -> raft::Config {
         pre_vote: config.pre_vote,
         min_election_tick: low as usize,
         max_election_tick: high as usize,
-        // Raft's merging has a fault: it puts entries into an earlier append without entries, wherever
-        // that append stands in the log.
+        // Raft's batching has a bug: it merges entries into an earlier empty append, regardless of that
+        // append's position in the log.
         batch_append: known_bugs::on(Bug::MergesAppendsBlindly),
         priority: config.priority,
-        // The core bounds proposals before raft sees them: raft would drop the whole batch.
+        // The core enforces this limit before raft sees the proposals, because raft would drop the whole
+        // batch.
         max_uncommitted_size: raft::NO_LIMIT,
         max_committed_size_per_ready: config.max_committed_size_per_ready,
         ..raft::Config::default()
@@ -166,8 +167,7 @@ fn raft_config(node_id: NodeId, config: &Config, applied: u64) -> raft::Config {
 }
 
 impl Core {
-    /// Builds the core from what the log says. The first [`Core::poll`] may already ask for a
-    /// restore.
+    /// Builds the core from the stored log. The first [`Core::poll`] may already request a restore.
     pub fn new(options: CoreOptions) -> Result<Self> {
         let CoreOptions {
             config,
@@ -207,7 +207,7 @@ impl Core {
         let older_copies = OlderCopies::new(config.accept_older_copy, now);
         let mut log_cache = LogCache::new(&log, hard_state.clone(), cluster.conf_state(), entries);
         log_cache.quota_mut().set_limit(config.max_size_per_msg);
-        // Raft's own log lines are dropped: what matters in them is reported as events.
+        // Discard raft's own logging: everything important is reported as an event.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config(node_id, &config, log.cluster.index), log_cache, &logger)
             .map_err(|e| Error::not_done(ErrorCode::InvalidConfig, format!("raft refuses this configuration: {e}")))?;
@@ -223,9 +223,9 @@ impl Core {
             restart::may_restart(index, (pipeline.applied(), pipeline.is_durable()), snapshot_index)
         })?;
         let outcomes_window = config.outcomes_window.max(1);
-        // A state machine that stands where the snapshot ends has the sum of its outcomes from the
-        // snapshot. One that kept its state has it from the notes. If neither knows the sum,
-        // outcomes are compared from the next window on (S17, divergence).
+        // A state machine at the snapshot's index takes its result digest from the snapshot. One that kept
+        // its state takes it from the notes. If neither has the digest, comparison starts with the next
+        // window (S17, divergence).
         let sum = match &log.snapshot {
             Some(snapshot) if snapshot.index == pipeline.applied() => snapshot.result_digest,
             Some(_) => None,
@@ -235,8 +235,8 @@ impl Core {
         let resumed =
             pipeline.goes_on().then(|| ResultDigest::resumed(outcomes_window, pipeline.applied(), &notes)).flatten();
         let result_digest = resumed.unwrap_or_else(|| ResultDigest::new(outcomes_window, pipeline.applied(), sum));
-        // A snapshot that contains the suspected command was taken only after the command had the
-        // same outcome as elsewhere, or came from others.
+        // A snapshot that covers the suspect command clears the suspicion: it was either taken after the
+        // outcome matched the other nodes', or received from another node.
         let comparable = result_digest.sum_at(result_digest.applied()).is_some();
         let suspect = diverged_at.or(suspect).filter(|index| snapshot_index < *index && comparable);
         let replayed =
@@ -307,8 +307,8 @@ mod tests {
     use super::super::test_cores::{command, founders, log, options, snapshot};
     use super::*;
 
-    /// What the snapshot and the stored members name was committed, even if the hard state did not
-    /// know so yet (S7, commit at start).
+    /// The indexes of the snapshot and the stored membership are committed, even if the hard state lags
+    /// behind (S7, commit at start).
     #[test]
     fn s7_a_start_believes_what_the_log_names_and_refuses_one_with_a_gap() {
         // Columns: commit index; snapshot; index of the stored members; first and last index;

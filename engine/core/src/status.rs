@@ -9,9 +9,9 @@ use crate::types::cluster::NodeId;
 use crate::types::status::{PeerStatus, Role, Status};
 
 /// The indexes that the node has reached. `snapshot <= core_applied` and
-/// `applied <= core_applied <= commit <= last`, except while a received snapshot is being
-/// installed. `applied` is below `snapshot` only while a durable state machine is given the entries
-/// that it had not kept (S7, commit at start).
+/// `applied <= core_applied <= commit <= last`, except while a received snapshot is being installed.
+/// `applied` is below `snapshot` only while a durable state machine replays entries that it had not persisted
+/// (S7, commit at start).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Positions {
     pub term: u64,

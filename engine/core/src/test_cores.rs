@@ -1,5 +1,5 @@
-//! Cores for unit tests: the state of a log, the options, and whole cores in usual situations.
-//! Everything that most tests do not care about is filled in.
+//! Fixtures for unit tests: log states, options and complete cores in common situations, with defaults for
+//! everything that most tests do not care about.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,9 +37,8 @@ pub fn snapshot(index: u64, term: u64, cluster: &ClusterState) -> SnapshotMeta {
     }
 }
 
-/// Returns the log of node 1 in term 2. All its entries are of term 2 and go from behind `snapshot`
-/// to `last_index`. The members are stored as of index `cluster.0`, and the log is known to be
-/// committed up to there.
+/// Returns the log of node 1 in term 2. Its entries are all from term 2, and run from just after `snapshot`
+/// to `last_index`. The members are stored as of index `cluster.0`, which is also known to be committed.
 pub fn log(snapshot: Option<SnapshotMeta>, cluster: (u64, ClusterState), last_index: u64) -> LogState {
     let first_index = snapshot.as_ref().map_or(0, |s| s.index) + 1;
     let (index, cluster) = cluster;
@@ -63,7 +62,7 @@ pub fn log(snapshot: Option<SnapshotMeta>, cluster: (u64, ClusterState), last_in
     }
 }
 
-/// Returns the options of the node that owns this log, one of three founders.
+/// Returns the options for the node that owns this log, one of three initial members.
 pub fn options(log: LogState) -> CoreOptions {
     let node_id = log.identity.node_id;
     CoreOptions {
@@ -91,14 +90,14 @@ pub fn message(kind: MessageType, from: NodeId, term: u64) -> Message {
     Message { msg_type: kind as i32, from, to: 1, term, ..Message::default() }
 }
 
-/// Returns node 1 of three founders that all know each other, about to lead term 3 because node 2
-/// has handed over to it. Its log up to index 9 is only on the disk. Its request for votes leaves
-/// once its write is durable.
+/// Returns node 1 of three connected initial members, campaigning for term 3 after node 2 transferred
+/// leadership to it. Its log up to index 9 is only on disk. Its vote request is sent once its write is
+/// durable.
 pub fn chosen() -> Core {
     chosen_of(3)
 }
 
-/// Returns the same as [`chosen`] with this number of founders.
+/// Like [`chosen`], but with this number of initial members.
 pub fn chosen_of(members: NodeId) -> Core {
     chosen_with(members, None)
 }
@@ -117,8 +116,8 @@ fn chosen_with(members: NodeId, machine_applied: Option<u64>) -> Core {
     core
 }
 
-/// Returns raft's messages that are sent, except appends, each with its receiver. Every write is
-/// synced at once.
+/// Returns the outgoing raft messages other than appends, with their recipients. Writes are synced
+/// immediately.
 pub fn sent(core: &mut Core) -> Vec<(NodeId, Message)> {
     let mut sent = Vec::new();
     loop {
@@ -202,7 +201,7 @@ pub fn pending(core: &Core) -> (usize, usize) {
     (core.requests.pending.len(), core.requests.forwards.len())
 }
 
-/// Whether raft sends this peer one append after the other without waiting for answers.
+/// Whether raft pipelines appends to this peer without waiting for responses.
 pub fn streams_to(core: &Core, peer: NodeId) -> bool {
     core.raw.raft.prs().get(peer).is_some_and(|progress| progress.state == raft::ProgressState::Replicate)
 }
@@ -217,7 +216,7 @@ pub fn next_for(core: &Core, peer: NodeId) -> u64 {
     core.raw.raft.prs().get(peer).unwrap().next_idx
 }
 
-/// Returns node 1 in its start number 7. It began in term 2 and follows node 2 in term 3.
+/// Returns node 1 with start number 7. It started in term 2 and follows node 2 in term 3.
 pub fn follower() -> Core {
     let mut core = Core::new(options(log(None, (9, ClusterState::founding(&founders())), 9))).unwrap();
     follow(&mut core, 9);

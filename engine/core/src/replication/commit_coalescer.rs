@@ -1,10 +1,10 @@
-//! Messages that carry nothing but a commit index: appends without entries, which raft sends to
-//! every peer whenever something is committed.
+//! Coalesces commit notifications: the empty appends that raft sends to every peer whenever the commit index
+//! advances.
 //!
-//! The next entries carry the commit index as well, and under load they follow at once. So such a
-//! message waits a moment for them, which saves a message, an answer and two wake-ups for each peer
-//! and round. It does not wait if somebody at the peer waits for the commit. The network may drop
-//! or delay such a message anyway, so safety does not depend on it.
+//! The next append carries the commit index too, and under load it follows immediately. Briefly delaying the
+//! notification therefore saves a message, a response and two wake-ups per peer and round. It is not delayed
+//! if a caller on that peer is waiting for the commit. Safety is unaffected, since the network may drop or
+//! delay the message anyway.
 //!
 //! ```text
 //!  append without entries ──► told at once   the peer proposed what is committed, or the members change
@@ -23,20 +23,20 @@ use crate::clock::Micros;
 use crate::types::cluster::NodeId;
 use crate::Core;
 
-/// How long a commit index waits, in microseconds. This is longer than a client takes from an
-/// answer to its next proposal, and shorter than anybody notices.
+/// How long a commit notification is delayed, in microseconds. This is longer than a client needs between a
+/// reply and its next proposal, but too short to notice.
 const PATIENCE: Micros = 2000;
 
 #[derive(Default)]
 pub(crate) struct CommitCoalescer {
-    /// The term that all of this belongs to. Another term begins anew.
+    /// The term that this state belongs to. It is reset in each new term.
     term: u64,
     waiting: BTreeMap<NodeId, (Micros, Message)>,
     /// The newest commit index that each peer was sent.
     told: BTreeMap<NodeId, u64>,
     /// The newest entry that each peer proposed.
     proposed: BTreeMap<NodeId, u64>,
-    /// The newest entry that concerns everybody.
+    /// The newest entry that concerns every peer.
     for_all: u64,
 }
 
@@ -45,7 +45,7 @@ impl CommitCoalescer {
         self.waiting.values().map(|(due, _)| *due).min()
     }
 
-    /// Whether somebody waits for this peer to hear of a commit.
+    /// Whether this peer must be notified of a commit without delay.
     fn is_urgent(&self, peer: NodeId) -> bool {
         let told = self.told.get(&peer).copied().unwrap_or(0);
         self.for_all > told || self.proposed.get(&peer).is_some_and(|index| *index > told)
@@ -74,24 +74,23 @@ impl Core {
         self.coalescer_of_this_term().proposed.insert(peer, index);
     }
 
-    /// Notes that the entry at `index` concerns every peer: it changes the members, or what they
-    /// know of each other.
+    /// Records that the entry at `index` concerns every peer: it changes the membership or the members'
+    /// metadata.
     pub(crate) fn note_entry_for_all(&mut self, index: u64) {
         self.coalescer_of_this_term().for_all = index;
     }
 
-    /// Sends a message that raft, as the leader, has for a peer, unless it is a commit index that
-    /// can wait.
+    /// Sends a leader's message to a peer, unless it is a commit notification that can be delayed.
     pub(crate) fn send_as_leader(&mut self, message: Message) {
         let to = message.to;
         let append = message.msg_type == MessageType::MsgAppend as i32;
-        // In the other states, raft waits for the answer to an append before it goes on.
+        // In the other states, raft waits for the response to an append before it continues.
         let streams = self.raw.raft.prs().get(to).is_some_and(|progress| progress.state == ProgressState::Replicate);
         let due = self.now.saturating_add(PATIENCE);
         let coalescer = self.coalescer_of_this_term();
         let earlier = coalescer.waiting.remove(&to);
         if append && message.entries.is_empty() && streams && !coalescer.is_urgent(to) {
-            // A commit index that waits already is not put off again.
+            // A notification that is already delayed keeps its deadline.
             let due = earlier.map_or(due, |(due, _)| due);
             coalescer.waiting.insert(to, (due, message));
             return;
@@ -112,7 +111,7 @@ impl Core {
         self.send_now(message);
     }
 
-    /// Sends the commit indexes that have waited long enough. A deposed leader has nothing to tell.
+    /// Sends the commit notifications that are due. A deposed leader discards them.
     pub(crate) fn send_due_commits(&mut self) {
         if self.commit_coalescer.waiting.is_empty() {
             return;

@@ -1,12 +1,11 @@
-//! Fetches: entries for followers that lag, read from the disk for raft (S14, two applied cursors).
+//! Fetches: disk reads of entries that raft needs for lagging followers (S14, two applied cursors).
 //!
-//! Raft asks for entries with every answer and every heartbeat response of a peer, and again when
-//! it was given some. Entries that are already being read are not read a second time, whoever asks.
-//! Every peer that asked goes on once they are there.
+//! Raft requests entries on every append or heartbeat response from a peer, and again after it receives some.
+//! Requests for entries that are already being read share that read, and all waiting peers resume when it
+//! completes.
 //!
-//! Raft also asks for everything that a peer may have in flight, all at once. What exceeds the
-//! quota of a turn ([`SendQuota`](crate::log_cache::send_quota::SendQuota)) is given in the turns
-//! that follow.
+//! Raft also requests a peer's entire in-flight window in one go. Anything over the per-turn quota
+//! ([`SendQuota`](crate::log_cache::send_quota::SendQuota)) is deferred to later turns.
 
 use raft::GetEntriesContext;
 
@@ -15,17 +14,17 @@ use crate::log_cache::WantedEntries;
 use crate::types::entry::Entry;
 use crate::Core;
 
-/// The number of reads that may be under way at the same time.
+/// The maximum number of concurrent reads.
 const MOST: usize = 64;
-/// The number of requests that go on after one read. Raft asks for the others again with their
-/// peers' next answers.
+/// The maximum number of requests resumed after one read. Raft repeats the others when their peers next
+/// respond.
 const WAITING: usize = 8;
 
 struct PendingFetch {
     id: u64,
     low: u64,
-    /// The requests that wait for this read. Only raft can tell which peer each is for, and the
-    /// same one may be there more than once.
+    /// The requests waiting for this read. Only raft knows which peer each is for, so there may be
+    /// duplicates.
     waiting: Vec<GetEntriesContext>,
 }
 
@@ -44,7 +43,7 @@ impl Core {
                 continue;
             }
             if self.fetches.under_way.len() >= MOST {
-                // Raft asks again with the peer's next answer.
+                // Raft asks again on the peer's next response.
                 continue;
             }
             let id = self.pipeline.next_fetch();
@@ -53,13 +52,13 @@ impl Core {
         }
     }
 
-    /// Whether peers wait for entries that exceeded the quota of the last turn. What that turn gave
-    /// them should leave first.
+    /// Whether peers are waiting for entries that exceeded the last turn's quota. The messages from that turn
+    /// should be sent first.
     pub fn owes_entries(&self) -> bool {
         self.failed.is_none() && self.raw.store().quota().has_waiting()
     }
 
-    /// Begins a new turn for the requests that were put off, the longest waiting first.
+    /// Starts a new turn and resumes deferred requests, oldest first.
     pub(crate) fn resume_sending(&mut self) {
         let (now, committed) = (self.now, self.raw.raft.raft_log.committed);
         self.raw.mut_store().begin_turn(now, committed);
@@ -71,7 +70,7 @@ impl Core {
         }
     }
 
-    /// Takes entries that were read from the disk. There are none if the log no longer holds them.
+    /// Handles entries read from disk. The list is empty if the log no longer holds them.
     pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
         if self.failed.is_some() {
             return;
@@ -178,7 +177,7 @@ mod tests {
         assert_eq!(settle(&mut core).1, [(3, 4, 5)]);
     }
 
-    /// Runs turns until nothing is owed. Returns the appends of each, as `settle` does.
+    /// Runs turns until no sends are deferred. Returns the appends of each turn, like `settle`.
     fn turns(core: &mut Core) -> Vec<Vec<(NodeId, u64, usize)>> {
         let mut turns = Vec::new();
         while turns.is_empty() || core.owes_entries() {
@@ -197,7 +196,7 @@ mod tests {
             lags(&mut core, peer, 9);
         }
         settle(&mut core);
-        // Each command has 100 KiB: a turn gives two of them and puts off the rest.
+        // Each command is 100 KiB, so a turn sends two and defers the rest.
         let proposals = (1..=8).map(|token| (token, vec![0; 100 << 10].into())).collect();
         core.propose(proposals, None);
         let _lost = settle(&mut core);
@@ -209,7 +208,7 @@ mod tests {
         let sent = |peer| turns.iter().flatten().filter(move |(to, ..)| *to == peer);
         for peer in [2, 3] {
             assert_eq!(sent(peer).map(|(_, _, entries)| entries).sum::<usize>(), 8, "{turns:?}");
-            // Each append goes on where the one before it ended.
+            // Each append continues where the previous one ended.
             let mut next = 10;
             for (_, from, entries) in sent(peer) {
                 assert_eq!(*from, next, "{turns:?}");
@@ -245,8 +244,8 @@ mod tests {
         (core, sent)
     }
 
-    /// Runs turns that all begin at this moment until nothing is owed. Returns the number of
-    /// entries that peer 3 was sent.
+    /// Runs turns without advancing the clock until no sends are deferred. Returns the number of entries sent
+    /// to peer 3.
     fn turns_until_quiet(core: &mut Core, now: u64) -> usize {
         let mut sent = 0;
         for _ in 0..100 {
@@ -263,7 +262,7 @@ mod tests {
     fn one_far_behind_is_given_a_measure_and_a_rest_as_long_as_others_get_on() {
         let (mut core, first) = leads_while_one_is_far_behind();
         assert!((1..=2).contains(&first), "{first}");
-        // Peer 3 gets nothing more at this moment, and it is not forgotten that it waits.
+        // Peer 3 gets nothing more for now, but stays queued.
         assert_eq!(turns_until_quiet(&mut core, 2001), 0);
         core.send_due_commits();
         turns_until_quiet(&mut core, 5999);

@@ -1,5 +1,5 @@
-//! Replication: the messages that go to peers, the writes that go to the disk, and what comes back
-//! from both. Raft's Ready is carried out here, and raft is fed its messages here.
+//! Replication: outgoing messages, disk writes, and the responses to both. This module processes raft's Ready
+//! and feeds incoming messages to raft.
 
 pub(super) mod commit_coalescer;
 #[cfg(test)]

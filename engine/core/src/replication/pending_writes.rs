@@ -1,5 +1,5 @@
-//! The writes that are on their way to the disk, and the messages and steps that wait for each of
-//! them (S1–S4: from persist-before-send to the hung disk).
+//! Disk writes in flight, and the messages and follow-up work that wait for each of them (S1–S4, from persist
+//! before send to hung disk).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ struct InFlight {
     after_write: Vec<Outbound>,
     issued: Micros,
     term: u64,
-    /// The received snapshot that this write puts in place of log and state.
+    /// The received snapshot with which this write replaces the log and the state.
     installed: Option<Arc<SnapshotMeta>>,
-    /// The snapshot of our own that the log names from this write on, and the index up to which the
-    /// log is compacted.
+    /// The local snapshot that the log references after this write, and the index up to which it is
+    /// compacted.
     named: Option<(Arc<SnapshotMeta>, u64)>,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct PendingWrites {
     next: u64,
     in_flight: VecDeque<InFlight>,
     durable_term: u64,
-    /// The hard state that the disk has once everything is written.
+    /// The hard state on disk once all writes have completed.
     saved: HardState,
     saved_cluster_index: u64,
     /// Bytes of the entries that the core has applied since the configuration was last stored.
@@ -46,8 +46,8 @@ pub(crate) struct PendingWrites {
     newest_index: u64,
 }
 
-/// The number of entries by which the stored configuration may lag behind the core. A start reads
-/// these entries into memory.
+/// The number of entries by which the stored configuration may lag behind the core. These entries are read
+/// into memory at startup.
 const CLUSTER_INDEX_LAG: u64 = 1024;
 /// The same limit in bytes of entries. A single entry may be larger.
 const CLUSTER_INDEX_BYTES: u64 = 64 << 20;
@@ -96,8 +96,8 @@ impl PendingWrites {
         self.hung
     }
 
-    /// Puts a Ready without a write behind the newest write. Returns the messages if nothing is
-    /// being written.
+    /// Attaches a Ready that needs no write to the newest write in flight. If there is none, returns the
+    /// messages.
     pub fn send_after_last_write(&mut self, ready: u64, after_write: Vec<Outbound>) -> Option<Vec<Outbound>> {
         match self.in_flight.back_mut() {
             Some(last) => {
@@ -109,7 +109,7 @@ impl PendingWrites {
         }
     }
 
-    /// Returns the additions to the next write, which will not be long in coming.
+    /// Returns the additions to the next write, and ensures that the write is issued soon.
     pub fn extra(&mut self) -> &mut LogWrite {
         self.extra.get_or_insert_with(LogWrite::default)
     }
@@ -135,8 +135,7 @@ impl Core {
         let mut write = self.writes.extra.take().unwrap_or_default();
         write.entries = entries;
         if let Some(meta) = &installed {
-            // The received snapshot replaces the log, so additions about the old log no longer
-            // count.
+            // The received snapshot replaces the log, so additions that concern the old log are obsolete.
             write.snapshot = Some(Arc::clone(meta));
             write.compact_to = None;
             write.reset = !known_bugs::on(Bug::InstallKeepsTheLog) || meta.index >= self.writes.newest_index;
@@ -174,8 +173,8 @@ impl Core {
             };
             cluster.time_us = self.time_us;
             write.cluster = Some(Arc::new(ClusterRecord { index, cluster }));
-            // S13, members at their index: the same write has the configuration and a commit index
-            // at or above the configuration's own.
+            // S13, members at their index: write the configuration together with a commit index at or above
+            // its index.
             write.hard_state = (!known_bugs::on(Bug::StoresMembersAboveCommit)).then(|| hard_state.clone());
             self.writes.saved_cluster_index = index;
             self.writes.applied_bytes = 0;
@@ -200,8 +199,8 @@ impl Core {
         self.out.writes.push(write);
     }
 
-    /// Takes note that everything up to write `number` is durable. The messages that promise it
-    /// leave now, in order (S3, wait for the write in flight).
+    /// Records that all writes up to `number` are durable, and sends the messages that waited for them, in
+    /// order (S3, wait for the write in flight).
     pub fn written(&mut self, number: u64) {
         while self.writes.in_flight.front().is_some_and(|w| w.number <= number) {
             let Some(done) = self.writes.in_flight.pop_front() else { return };
@@ -223,8 +222,8 @@ impl Core {
         }
     }
 
-    /// Watches for a hung disk. A leader whose disk has hung gives up leadership, and does not
-    /// campaign until a write has finished (S4, hung disk).
+    /// Detects a hung disk. A leader with a hung disk steps down, and does not campaign until a write
+    /// completes (S4, hung disk).
     pub(crate) fn watch_disk(&mut self) {
         let limit = u64::try_from(self.config.hung_write_after().as_micros()).unwrap_or(u64::MAX);
         let Some(oldest) = self.writes.in_flight.front() else { return };
@@ -238,10 +237,10 @@ impl Core {
         }
     }
 
-    /// Whether a hung disk costs this node its leadership: the disks of other nodes may answer (S4,
-    /// hung disk). The only voter has nobody to make way for. It goes on leading, and its requests
-    /// wait instead of ending as unknown. It does step down if the write that hangs is that of its
-    /// election: nobody knows of its term yet, and its messages would wait with it.
+    /// Whether a hung disk forces this node to step down in favour of a node whose disk may work (S4, hung
+    /// disk). A sole voter has no successor, so it remains the leader and its requests wait instead of
+    /// failing with an unknown outcome. It does step down if the hung write is that of its own election: no
+    /// other node knows its term yet, and its messages would be blocked behind the write.
     pub(crate) fn must_step_down_for_disk(&self) -> bool {
         let alone = self.raw.raft.prs().is_singleton() && self.writes.durable_term == self.raw.raft.term;
         self.writes.hung && !alone && !known_bugs::on(Bug::LeadsWithHungDisk)
@@ -252,8 +251,8 @@ impl Core {
 mod tests {
     use crate::test_cores::lone_leader;
 
-    /// Returns how far the stored configuration was behind what the core had applied, at most,
-    /// while this many commands of this many bytes came.
+    /// Applies this many commands of this size, and returns the maximum lag of the stored configuration
+    /// behind the core.
     fn furthest(commands: u64, bytes: usize) -> u64 {
         let mut core = lone_leader();
         let (mut stored, mut furthest) = (core.positions().core_applied, 0);

@@ -1,9 +1,8 @@
-//! Raft's Ready: which of its messages leave at once, what is written, and which messages leave
-//! only after that write. `pending_writes` has what happens when a write is done.
+//! Processes raft's Ready: which messages are sent immediately, what is written, and which messages wait for
+//! that write. See `pending_writes` for what happens when a write completes.
 //!
 //! Invariants:
-//! - On a node that does not lead, a message waits for the write that it promises (S1, persist
-//!   before send).
+//! - On a non-leader, a message waits for the write that it acknowledges (S1, persist before send).
 //! - Heartbeat responses, pre-vote responses and ReadIndex requests of a durable term do not wait
 //!   (S2, answers that promise nothing).
 //! - A Ready without a write waits for the write in flight, and the log cache is filled before raft
@@ -58,8 +57,8 @@ impl Core {
         self.note_told_transfers(ready.messages().iter().chain(ready.persisted_messages()));
         let mut after_write = Vec::new();
         for message in ready.take_messages() {
-            // S1, persist before send: a leader's messages leave at once, but not before its term
-            // and vote are durable. A single voter wins inside `campaign()`, before either is.
+            // S1, persist before send: a leader's messages are sent immediately, provided that its term and
+            // vote are durable. A single voter wins inside `campaign()`, before either is.
             if (new_vote || !term_is_durable) && !known_bugs::on(Bug::SendsBeforeItsTermIsDurable) {
                 self.queue_message(&mut after_write, message);
             } else if leads {
@@ -69,9 +68,9 @@ impl Core {
             }
         }
         for message in ready.take_persisted_messages() {
-            // S2, answers that promise nothing: they leave at once, so that the slow disks of
-            // followers do not topple a leader. A ReadIndex request promises nothing either, so a
-            // read waits for no write.
+            // S2, answers that promise nothing: these are sent immediately, so that slow follower disks do
+            // not depose the leader. A ReadIndex request promises nothing either, so reads never wait for a
+            // write.
             let passes = matches!(
                 MessageType::from_i32(message.msg_type),
                 Some(
@@ -118,8 +117,7 @@ impl Core {
         self.out.messages.append(&mut now);
     }
 
-    /// Turns raft's message into the form in which it is sent, and queues it. A snapshot is sent in
-    /// its own way.
+    /// Converts a raft message to its outgoing form and queues it. Snapshots are sent separately.
     fn queue_message(&mut self, after_write: &mut Vec<Outbound>, message: Message) {
         let to = message.to;
         if message.msg_type == MessageType::MsgSnapshot as i32 {
@@ -131,7 +129,7 @@ impl Core {
         }
     }
 
-    /// Queues an append. Raft names the entries, and the log cache has their payloads.
+    /// Queues an append. Raft supplies the entry headers, and the log cache supplies the payloads.
     fn queue_append(&mut self, after_write: &mut Vec<Outbound>, mut head: Message) {
         let headers = std::mem::take(&mut head.entries);
         let to = head.to;
@@ -141,14 +139,14 @@ impl Core {
                 after_write
                     .extend(appends.into_iter().map(|append| Outbound { to, body: PeerMessage::Append(append) }));
             }
-            // The entries were overwritten or compacted since raft decided to send them. Raft is
-            // told, and checks again how far the peer is.
+            // The entries were overwritten or compacted after raft decided to send them. Tell raft, so that
+            // it probes the peer again.
             None => self.unsent.push((to, MessageType::MsgAppend)),
         }
     }
 
-    /// Tells raft which of its messages could not be sent. Most of these are found while a Ready is
-    /// carried out, and until its end raft must not be called.
+    /// Reports unsent messages to raft. This is deferred because most are found while processing a Ready,
+    /// when raft must not be called.
     pub(crate) fn report_unsent(&mut self) {
         for (to, kind) in std::mem::take(&mut self.unsent) {
             if kind == MessageType::MsgSnapshot {
@@ -159,8 +157,8 @@ impl Core {
         }
     }
 
-    /// Takes note of entries that raft has just put into the log. What they say about time and
-    /// founding counts from now on.
+    /// Processes entries that raft has just appended. Their timestamps and bootstrap data take effect
+    /// immediately.
     fn note_appended(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
             self.peers.overwritten_from(first.index);
@@ -200,7 +198,7 @@ mod tests {
     use crate::test_cores::{follower, leader, message};
     use crate::types::status::{Event, Role};
 
-    /// Returns the kinds of the messages that leave now, and the number of the newest write.
+    /// Returns the kinds of the messages that are sent now, and the number of the newest write.
     fn polled(core: &mut Core) -> (Vec<MessageType>, Option<u64>) {
         let actions = core.poll();
         let kind = |message: &Outbound| match &message.body {
@@ -243,7 +241,7 @@ mod tests {
         assert_eq!([state(&core, 2), state(&core, 3)], [ProgressState::Probe, ProgressState::Probe]);
     }
 
-    /// A single voter wins at once, and would lead over entries that a crash could take.
+    /// A single voter wins immediately, and would otherwise lead with entries that a crash could lose.
     #[test]
     fn s4_nobody_campaigns_before_its_log_is_on_the_disk_or_while_that_hangs() {
         use MessageType::{MsgAppend, MsgHeartbeat};

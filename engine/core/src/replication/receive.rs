@@ -1,5 +1,4 @@
-//! Received raft messages: how a peer's message gets to raft, with the entries of an append beside
-//! it.
+//! Passes incoming messages to raft. The payloads of appended entries are kept outside raft.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -10,8 +9,8 @@ use crate::types::incoming_message::IncomingMessage;
 use crate::Core;
 
 impl Core {
-    /// Takes a message from a peer's stream. A message that no correct node sends is dropped and
-    /// reported (S16, checked messages).
+    /// Handles a message from a peer's stream. Invalid messages are dropped and reported (S16, checked
+    /// messages).
     pub fn receive(&mut self, from: NodeId, received: impl Into<IncomingMessage>) {
         self.note_heard_from(from);
         if self.failed.is_some() {
@@ -25,8 +24,8 @@ impl Core {
         let log = &self.raw.raft.raft_log;
         let persisted = log.last_index() == log.persisted;
         if kind == MessageType::MsgReadIndex as i32 && (!self.is_leader() || self.writes.hung()) {
-            // Raft would pass the ReadIndex request on in the asker's name. The asker soon asks the
-            // right node, or asks again (S16, reads).
+            // Raft would forward the ReadIndex request on the sender's behalf. Drop it instead: the sender
+            // will soon retry, with the right node if the leader has changed (S16, reads).
             return;
         }
         if kind == MessageType::MsgTimeoutNow as i32 && (!persisted || self.writes.hung()) {
@@ -48,8 +47,8 @@ impl Core {
                 ));
                 return;
             }
-            // This node's directory was wiped, which its greetings will tell (S11, who founds). The
-            // message was on its way since before (seed 228012079).
+            // This node's directory was wiped, which its handshakes will reveal (S11, who founds). The
+            // message was already in flight before that (seed 228012079).
             return self
                 .refuse_peer(from, format!("a message of kind {kind} was dropped: its commit lies beyond our log"));
         }
@@ -71,9 +70,9 @@ impl Core {
         }
         let mut message = Message::from(received);
         if message.log_term > self.raw.raft.raft_log.last_term() || message.context == raft::CAMPAIGN_TRANSFER {
-            // Raft lets the priority decide even if the candidate's log is newer, or if this node
-            // has handed over leadership to it. That could leave the cluster without a leader, so
-            // here such a candidate gets the highest priority.
+            // Raft applies priorities even if the candidate's log is newer, or if this node has transferred
+            // leadership to it. That could leave the cluster without a leader, so give such a candidate the
+            // highest priority.
             message.priority = i64::MAX;
         }
         if kind == MessageType::MsgRequestVote as i32 && message.term < self.raw.raft.term {
@@ -82,7 +81,7 @@ impl Core {
         if kind == MessageType::MsgReadIndex as i32 && self.answer_read_index(&message) {
             return;
         }
-        // The only possible error is an answer from an unknown sender, which is of no use.
+        // The only possible error is a response from an unknown sender, which can be ignored.
         let _ = self.raw.step(message);
     }
 
@@ -100,8 +99,8 @@ impl Core {
         })
     }
 
-    /// Gives raft an append with header-only entries, from which it decides on their places in the
-    /// log. Their payloads wait beside raft if it takes the entries.
+    /// Passes an append to raft with entry headers only, which is enough for it to place them in the log. If
+    /// it accepts the entries, their payloads are stored separately.
     fn step_append(&mut self, IncomingMessage { head, mut entries }: IncomingMessage) {
         entries.truncate(self.admit(&entries));
         if entries.is_empty() {
@@ -114,9 +113,9 @@ impl Core {
         }
     }
 
-    /// Refuses a candidate of an earlier term and tells it the present term (Raft paper, figure 2;
-    /// raft itself says nothing). Otherwise two nodes that need each other's vote and do not
-    /// campaign in step could go on for long, each a term behind the other (found by seed 330254).
+    /// Rejects a candidate from an earlier term and tells it the current term (Raft paper, figure 2; raft-rs
+    /// itself does not respond). Otherwise two nodes that need each other's vote and campaign out of step
+    /// could keep failing for a long time, each in turn a term behind the other (found by seed 330254).
     fn refuse_old_candidate(&mut self, candidate: NodeId) {
         let term = self.raw.raft.term;
         // S1, persist before send: a message that carries a term waits until the term is durable.

@@ -1,5 +1,5 @@
-//! The checks of messages before raft sees them, because raft panics on impossible messages (S16,
-//! checked messages; P7, a node survives its input).
+//! Validates messages before raft sees them, because raft panics on impossible ones (S16, checked messages;
+//! P7, a node survives its input).
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use crate::log_cache::LogCache;
 use crate::types::cluster::NodeId;
 use crate::types::incoming_message::IncomingMessage;
 
-/// An index that no log reaches. Additions to an index up to here cannot overflow.
+/// An index that no real log reaches. It leaves enough headroom that index arithmetic cannot overflow.
 const LAST_INDEX: u64 = u64::MAX - (1 << 32);
 
-/// The reason against a leader that was elected without entries that this node knows to be
-/// committed: history was lost (S21, older copies).
+/// The reason for rejecting a leader that lacks entries which this node knows to be committed. It means that
+/// history was lost (S21, older copies).
 pub const CONTRADICTS: &str = "it contradicts a committed entry";
 
 /// The present position of this node's raft.
@@ -25,7 +25,7 @@ pub struct RaftPosition<'a> {
     pub last_index: u64,
     pub leads: bool,
     pub log: &'a LogCache,
-    /// The term at an index, also of entries that raft has not handed to the log cache yet.
+    /// The term at an index, including entries that raft has not passed to the log cache yet.
     pub term_at: &'a dyn Fn(u64) -> Option<u64>,
 }
 
@@ -56,7 +56,7 @@ pub fn check(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) ->
             [entry] if entry.data.len() == 24 => Ok(()),
             _ => Err("its read context is malformed"),
         },
-        // A snapshot comes by its own stream, and its message is passed on once its file is whole.
+        // A snapshot arrives on its own stream, and its message is passed on once the file is complete.
         MessageType::MsgSnapshot
         | MessageType::MsgHup
         | MessageType::MsgBeat
@@ -68,16 +68,15 @@ pub fn check(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) ->
     }
 }
 
-/// Returns the index up to which this node has acknowledged its log, if the log now ends before it.
-/// A leader's heartbeat names no index as committed that its receiver has not acknowledged, and
-/// committed entries are never replaced. So the log has lost entries, and raft would panic on the
-/// message. The message must have passed [`check`].
+/// Returns the index that this node once acknowledged, if its log now ends before it. A heartbeat's commit
+/// index never exceeds what its recipient has acknowledged, and committed entries are never replaced. So the
+/// log has lost entries, and raft would panic on the message. The message must have passed [`check`].
 pub fn acknowledged_and_lost(message: &Message, at: &RaftPosition<'_>) -> Option<u64> {
     let of_a_leader = message.msg_type == MessageType::MsgHeartbeat as i32 && message.term >= at.term;
     (of_a_leader && message.commit > at.last_index).then_some(message.commit)
 }
 
-/// Does what [`check`] does, for the message that comes with a snapshot's stream.
+/// Like [`check`], but for the message that accompanies a snapshot stream.
 pub fn check_snapshot(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) -> Result<(), &'static str> {
     let message = &received.head;
     if check_any(received, from, at)? != MessageType::MsgSnapshot {
@@ -104,9 +103,8 @@ pub fn check_snapshot(received: &IncomingMessage, from: NodeId, at: &RaftPositio
     Ok(())
 }
 
-/// Whether raft, when it restores this configuration, gets exactly the same one. Raft panics on any
-/// other. The checks follow its `confchange::restore`, which is not public, and the comparison
-/// after it.
+/// Whether raft can restore this configuration exactly; it panics otherwise. The checks mirror its private
+/// `confchange::restore` and the comparison that follows it.
 fn restorable(conf: &ConfState) -> bool {
     let lists = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
     let sets = lists.map(|ids| ids.iter().copied().collect::<BTreeSet<NodeId>>());
@@ -121,7 +119,7 @@ fn restorable(conf: &ConfState) -> bool {
         && !(conf.auto_leave && outgoing.is_empty())
 }
 
-/// Checks what holds for messages of every kind, and returns the kind.
+/// Runs the checks common to all message kinds, and returns the kind.
 fn check_any(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) -> Result<MessageType, &'static str> {
     let message = &received.head;
     if message.from != from {
@@ -130,7 +128,7 @@ fn check_any(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) ->
     if message.to != at.id {
         return Err("it is for another node");
     }
-    // Only a forwarded read names no term.
+    // Only a forwarded read has no term.
     if (message.term == 0) != (message.msg_type == MessageType::MsgReadIndex as i32) || message.term == u64::MAX {
         return Err("its term is impossible");
     }
@@ -159,8 +157,8 @@ fn check_append(received: &IncomingMessage, at: &RaftPosition<'_>) -> Result<(),
         return Err("two leaders in one term");
     }
     if message.term < at.term {
-        // The append is of a deposed leader. Raft takes nothing from it, and it may well contradict
-        // entries that are committed by now.
+        // The append is from a deposed leader. Raft ignores its entries, which may legitimately conflict with
+        // entries committed since.
         return Ok(());
     }
     if message.log_term == 0 && message.index != 0 {

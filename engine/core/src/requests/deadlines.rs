@@ -1,5 +1,5 @@
-//! The deadlines of pending requests, in the order in which `Core::expire` ends them. Most requests
-//! share one of a few timeouts, so each timeout has a queue, which is in order by itself.
+//! The deadlines of pending requests, in the order in which `Core::expire` handles them. Most requests use
+//! one of a few timeouts, so each timeout gets a FIFO queue, which is naturally sorted.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -30,8 +30,8 @@ impl Deadlines {
         self.rest.insert((at, request));
     }
 
-    /// Drops the oldest requests of each queue that are no longer pending, so that memory follows
-    /// what is in flight.
+    /// Drops finished requests from the front of each queue, so that memory use is proportional to what is in
+    /// flight.
     pub fn forget(&mut self, pending: impl Fn(u64) -> bool) {
         for (_, queue) in &mut self.queues {
             while queue.front().is_some_and(|(_, request)| !pending(*request)) {
@@ -44,7 +44,7 @@ impl Deadlines {
         self.queues.retain(|(_, queue)| !queue.is_empty());
     }
 
-    /// Removes and returns a request whose deadline has come, if there is one.
+    /// Removes and returns an expired request, if there is one.
     pub fn pop_expired(&mut self, now: Micros) -> Option<u64> {
         for (_, queue) in &mut self.queues {
             if queue.front().is_some_and(|(at, _)| *at <= now) {

@@ -1,5 +1,5 @@
-//! Forwards: proposals sent to the leader when another node leads. Each request in a forward ends
-//! in exactly one way (S15, three outcomes).
+//! Forwards: proposals that a non-leader sends to the leader. Each request in a forward has exactly one
+//! outcome (S15, three outcomes).
 //!
 //! ```text
 //!                        ┌─ never left this process ──────────────► Unsent again, with the next tick
@@ -10,10 +10,10 @@
 //!                        └─ the leader lost meanwhile ────────────► outcome unknown, after a grace (`Core::tick_requests`)
 //! ```
 //!
-//! A forward carries its number, the term of the leader that is meant, and the start number of the
-//! one process of that leader to which our stream leads. Only that process answers, and once for
-//! each number. A forward that comes a second time, or comes to another process, gets no answer: an
-//! earlier process may have taken it, so nobody else can say that it was not taken.
+//! A forward carries its number, the intended leader's term, and the start number of the leader process that
+//! our stream is connected to. Only that process responds, and only once per number. A duplicate, or a
+//! forward that reaches another process, gets no response: an earlier process may have accepted it, so no
+//! other can report it as rejected.
 
 use prost::Message as _;
 
@@ -33,18 +33,18 @@ use crate::types::request::InSession;
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedPlace, ForwardedProposal};
 use crate::{Core, Outbound, PeerMessage};
 
-/// The size in bytes at which a forward is cut, so that one message stays small.
+/// The size in bytes at which a forward is split, to keep messages small.
 const FORWARD_BYTES: u64 = 4 << 20;
-/// The microseconds that a byte of a forward may take to the leader, and there to its disk: a busy
-/// machine does 250 kB a second.
+/// The time allowed per byte for a forward to reach the leader and its disk, in microseconds. This assumes
+/// 250 kB/s on a busy machine.
 const PATIENCE_PER_BYTE: Micros = 4;
-/// The number of starts of one other node whose forward numbers are remembered.
+/// How many starts of each other node we remember forward numbers for.
 const STARTS_KEPT: usize = 8;
 
-/// A forward that has no answer yet.
+/// A forward that is awaiting its response.
 #[derive(Default)]
 pub(crate) struct SentForward {
-    /// When it was sent, or became the oldest one without an answer.
+    /// When it was sent, or when it became the oldest unanswered forward.
     at: Micros,
     /// The bytes of its commands.
     bytes: u64,
@@ -109,8 +109,7 @@ impl Core {
         }
     }
 
-    /// Takes back a forward that certainly never left this process, as the transport says. Its
-    /// requests are tried again.
+    /// Retries the requests of a forward that, according to the transport, never left this process.
     pub fn forward_not_sent(&mut self, number: u64) {
         let SentForward { term, requests, .. } = self.requests.forwards.remove(&number).unwrap_or_default();
         for request in requests {
@@ -118,9 +117,9 @@ impl Core {
         }
     }
 
-    /// Gives up forwards whose answer has not come although the leader stayed. The forward or its
-    /// answer was lost with its stream, and nobody will say any more which it was (S15, three
-    /// outcomes). A large one gets the time that it needs on its way.
+    /// Times out forwards that got no response although the leader did not change. Either the forward or its
+    /// response was lost with the stream, and there is no way to tell which (S15, three outcomes). Large
+    /// forwards get extra time.
     pub(crate) fn give_up_forwards(&mut self) {
         let patience = u64::try_from(self.config.election_timeout().as_micros()).unwrap_or(u64::MAX).saturating_mul(5);
         while let Some(oldest) = self.requests.forwards.first_entry() {
@@ -157,23 +156,22 @@ impl Core {
         }
     }
 
-    /// Takes proposals from another node, which believes that this node is the leader.
+    /// Handles proposals from a node that considers this node the leader.
     pub fn receive_forward(&mut self, from: NodeId, forward: Forward) {
         self.note_heard_from(from);
         if !self.listens_to(from) {
             return;
         }
         if forward.to_start != self.start {
-            // The forward was meant for an earlier process of this node, which may have taken it.
-            // Only that process could say that it has not (S15, three outcomes; seed 700489).
+            // The forward was meant for an earlier process of this node, which may have accepted it. Only
+            // that process could report otherwise (S15, three outcomes; seed 700489).
             return;
         }
         let (start, number) = (forward.start, forward.number);
         let at = self.requests.accepted_forwards.iter().position(|(node, s, _)| *node == from && *s == start);
         let newest = at.and_then(|i| self.requests.accepted_forwards.get(i)).map_or(0, |(_, _, n)| *n);
         if number <= newest && !known_bugs::on(Bug::TakesForwardsTwice) {
-            // This is a duplicate. It was answered before, and must not be taken twice (S15, three
-            // outcomes).
+            // A duplicate. It was already answered, and must not be appended twice (S15, three outcomes).
             return;
         }
         match at.and_then(|i| self.requests.accepted_forwards.get_mut(i)) {
@@ -215,8 +213,8 @@ impl Core {
     }
 
     fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {
-        // The entries get memory of their own. The buffer in which the forward came may be much
-        // larger, and the log keeps its entries for long.
+        // Copy the entries into their own allocation. The receive buffer may be much larger, and log entries
+        // are long-lived.
         let data_len = forward.proposals.iter().map(|proposal| proposal.data.len()).fold(0usize, usize::saturating_add);
         let mut entries = Entries::with_capacity(forward.proposals.len(), data_len);
         let mut bytes = self.requests.uncommitted_bytes;
@@ -259,8 +257,8 @@ impl Core {
                     })?;
                     return Ok(match self.propose_change(&change, from, forward.start, proposal.sequence)? {
                         Proposed::At(index, term) => Some((index, term)),
-                        // Index 0 says that there was nothing to append: the cluster already is as
-                        // asked.
+                        // Index 0 means that there was nothing to append: the cluster is already in the
+                        // requested state.
                         Proposed::Already => Some((0, self.raw.raft.term)),
                         Proposed::Later => None,
                     });
@@ -295,7 +293,7 @@ impl Core {
         Ok(at)
     }
 
-    /// Takes the leader's answer to one of our forwards.
+    /// Handles the leader's response to one of our forwards.
     pub fn receive_forward_answer(&mut self, from: NodeId, answer: ForwardAnswer) {
         self.note_heard_from(from);
         if answer.start != self.start {
@@ -304,16 +302,15 @@ impl Core {
         let was_oldest = self.requests.forwards.keys().next() == Some(&answer.number);
         let SentForward { term, requests, .. } = self.requests.forwards.remove(&answer.number).unwrap_or_default();
         if let Some(mut next) = self.requests.forwards.first_entry().filter(|_| was_oldest) {
-            // It was behind the answered one on their way.
+            // It was queued behind the forward that was just answered, so restart its timeout.
             next.get_mut().at = self.now;
         }
         if !answer.taken {
-            // A leader of a newer version may refuse for a reason that this version has no name
-            // for.
+            // A leader on a newer release may send an error code that this release does not know.
             let code = ErrorCode::from_i32(answer.code).or((answer.code != 0).then_some(ErrorCode::Internal));
             for request in requests {
                 match code {
-                    // The request was handed to a later leader since.
+                    // The request has since been sent to a later leader.
                     Some(_) if !self.requests.is_forwarded(request, term) => {}
                     Some(code) => {
                         let error = Error::not_done(code, answer.message.clone()).with_leader(self.leader_hint());
@@ -328,8 +325,8 @@ impl Core {
         }
         for (offset, request) in (0u64..).zip(requests) {
             if !self.requests.is_forwarded(request, term) {
-                // The request's entry came before the answer, or the request was handed to a later
-                // leader since.
+                // The request's entry arrived before this response, or the request has since been sent to a
+                // later leader.
                 continue;
             }
             let index = if answer.first_index == 0 { 0 } else { answer.first_index.saturating_add(offset) };
@@ -359,7 +356,8 @@ impl Core {
             self.mark_appended(request, index, term);
             return;
         }
-        // The core has applied this index before the answer came, so the entry there decides.
+        // The core applied this index before the response arrived, so the entry at that index decides the
+        // outcome.
         let here = self.raw.raft.raft_log.term(index).ok().filter(|t| *t != 0);
         match here {
             Some(here) if here != term => {
@@ -372,8 +370,8 @@ impl Core {
                     let committed = !pending.operation.is_in_session();
                     pending.state = RequestState::Appended { index, term, committed };
                 }
-                // The request's result comes only with a batch that is still to be made. The
-                // batches made so far did not know that this node waits for it.
+                // Only a future batch can deliver the result. Earlier batches were built without knowing that
+                // this node is waiting for it.
                 if index <= self.pipeline.queued() {
                     self.result_lost(request, index);
                 }
@@ -382,8 +380,8 @@ impl Core {
         }
     }
 
-    /// Ends a request whose result is lost. Either a snapshot overtook its entry, or the result
-    /// came before anybody here knew for whom it was.
+    /// Fails a request whose result is lost. Either a snapshot overtook its entry, or the result was produced
+    /// before this node could match it to the request.
     pub(crate) fn result_lost(&mut self, request: u64, index: u64) {
         let committed = match self.requests.pending.get(request).map(|p| p.state) {
             Some(RequestState::Appended { committed: true, .. }) => true,

@@ -1,8 +1,8 @@
-//! Leader transfers: what has to happen for one, and when waiting for it ends. Every call ends
-//! (S15, three outcomes).
+//! Leadership transfers: how they start and when the wait for one ends. Every call completes (S15, three
+//! outcomes).
 //!
-//! A node that was told to take over may do so at any later time. So a transfer is reported as not
-//! done only if nobody can have been told.
+//! A node that was told to take over may do so at any later time. A transfer is therefore reported as
+//! definitely failed only if no node can have been told.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -22,7 +22,7 @@ pub(crate) struct Transfer {
     until: Micros,
     /// Whether the target may have been told to take over.
     told: bool,
-    /// The number of this transfer among those that raft has begun here.
+    /// This transfer's sequence number among those that raft has started on this node.
     number: u64,
 }
 
@@ -40,7 +40,7 @@ impl Core {
             return refuse(format!("node {target} is no voter; leadership can only go to a voter"));
         }
         if target != self.id {
-            // If a transfer to the same node is under way, raft goes on with it.
+            // If a transfer to the same node is in progress, raft continues it.
             let under_way = self.raw.raft.lead_transferee == Some(target);
             self.raw.transfer_leader(target);
             if !under_way {
@@ -50,8 +50,7 @@ impl Core {
         Ok(target)
     }
 
-    /// Returns the other voter that is most up to date, leaving out those that are about to stop
-    /// voting as well.
+    /// Returns the most up-to-date other voter, excluding voters that are also about to lose their vote.
     pub(crate) fn successor(&self, leaving: &[NodeId]) -> Result<NodeId> {
         let refuse = |message: &str| Error::not_done(ErrorCode::Membership, message);
         let stays = |id: &&NodeId| **id != self.id && !leaving.contains(id);
@@ -63,15 +62,15 @@ impl Core {
         }
     }
 
-    /// Hands over leadership before this node closes, or because its program hangs, so that the
-    /// others need not wait for an election. Returns false if there is nobody to take over.
+    /// Transfers leadership before this node closes, or because its application is hung, so that the others
+    /// need not wait for an election timeout. Returns false if there is no successor.
     pub fn transfer_before_close(&mut self) -> bool {
         self.is_leader() && self.transfer_leadership(0).is_ok()
     }
 
-    /// Lets a request wait for a transfer that the leader has begun. The request ends with the next
-    /// leader, or when the old one has given up waiting. `elsewhere` says that the leader is
-    /// another node. This node then does not know when the target is told.
+    /// Makes a request wait for a transfer that the leader has started. It completes when a new leader is
+    /// known or the old one gives up. `elsewhere` means that another node is the leader, so this node cannot
+    /// see when the target is told to take over.
     pub(crate) fn await_transfer(&mut self, request: u64, target: NodeId, elsewhere: bool) {
         let from = self.leader_id();
         if target != 0 && from == target {
@@ -96,7 +95,7 @@ impl Core {
         }
     }
 
-    /// Ends the transfers that are decided: there is a new leader, or there will be none.
+    /// Completes the transfers whose outcome is decided, by a new leader or by a timeout.
     pub(crate) fn settle_transfers(&mut self) {
         let (leader, now) = (self.leader_id(), self.now);
         let decided = |t: &Transfer| (leader != 0 && (leader == t.target || leader != t.from)) || t.until <= now;
@@ -107,10 +106,11 @@ impl Core {
             // The message that tells the target may still be waiting for the next Ready.
             let told = transfer.told || self.raw.raft.msgs.iter().any(|message| tells(message, transfer.target));
             let under_way = self.raw.raft.lead_transferee == Some(transfer.target);
-            // A later transfer to the same target may still tell it, and is not ours to end.
+            // A later transfer to the same target may still tell it to take over, and we must not abort that
+            // one.
             let told = told || (under_way && transfer.number != self.requests.transfers_begun);
             if !told && under_way {
-                // The target must not be told from now on either.
+                // Make sure that the target is not told later either.
                 self.raw.raft.abort_leader_transfer();
             }
             let refuse = |message: String| {
@@ -203,7 +203,7 @@ mod tests {
                 "{error}"
             );
             assert!(error.message.contains(why), "{error}");
-            // A transfer that was reported as not done is not done later either.
+            // A transfer that was reported as failed does not happen later.
             acknowledge(&mut core, 3, 11);
             assert!(!is_told(&mut core));
         }
@@ -212,8 +212,8 @@ mod tests {
     #[test]
     fn a_transfer_that_is_asked_for_again_is_not_ended_by_the_one_before() {
         let mut core = handing_over();
-        // Raft gives up the first transfer after an election timeout. The caller asks again, and
-        // then the patience of the first request ends.
+        // Raft aborts the first transfer after an election timeout. The caller retries, and then the first
+        // request times out.
         let timeout = u64::try_from(core.config.election_timeout().as_micros()).unwrap();
         for _ in 0..core.config.election_tick {
             core.tick();

@@ -1,6 +1,5 @@
-//! Pending requests. Each accepted request completes exactly once, by its deadline at the latest,
-//! and a failed one says what is known of its fate: done, not done, or unknown (S15, three
-//! outcomes).
+//! Pending requests. Each accepted request completes exactly once, no later than its deadline. A failed
+//! request reports its outcome as committed, not committed, or unknown (S15, three outcomes).
 //!
 //! ```text
 //!             leader here            committed            machine answers
@@ -11,8 +10,8 @@
 //!       elsewhere       └─ leader lost, grace over ► unknown
 //! ```
 //!
-//! The timeout of a request runs from `Core::accept` on, and `Core::expire` ends the request when
-//! it is over. Reads do not go into the log (`read_index`), nor do queries (`queries`, `watches`).
+//! A request's timeout starts in `Core::accept` and is enforced by `Core::expire`. Reads (`read_index`) and
+//! queries (`queries`, `watches`) are not written to the log.
 
 mod deadlines;
 #[cfg(test)]
@@ -53,10 +52,11 @@ use operation::Operation;
 use own_session::{OnceCommand, OwnSession};
 use pending::{Pending, PendingRequests, RequestState};
 
-/// The token of requests that this node makes by itself: nobody hears how they end.
+/// The token for this node's internal requests, whose completions are discarded.
 pub(crate) const NOBODY: Token = Token::MAX;
 
-/// How long a leader may serve this node before a join without a deadline of its own ends. A snapshot has as long.
+/// The maximum duration of a join with the default deadline, while a leader keeps serving this node. A
+/// snapshot gets the same time.
 const SERVED: Duration = Duration::from_secs(600);
 
 fn micros(span: Duration) -> Micros {
@@ -68,9 +68,9 @@ pub(crate) struct Requests {
     pub pending: PendingRequests,
     pub deadlines: Deadlines,
     pub unsent: VecDeque<u64>,
-    /// The session of this node's own program.
+    /// The session of this node's own application.
     pub own: OwnSession,
-    /// Requests that were refused for now. They are tried again with the next tick.
+    /// Requests that were temporarily rejected. They are retried on the next tick.
     pub later: Vec<u64>,
     /// Own requests whose entries are in the log: index → request.
     pub appended: BTreeMap<u64, u64>,
@@ -86,14 +86,14 @@ pub(crate) struct Requests {
     pub uncommitted_bytes: u64,
     /// When this node last knew a leader.
     pub led_at: Micros,
-    /// The grace of lost leaders: (when it ends, term). Requests that were handed to a leader of
-    /// that term or an earlier one are then given up.
+    /// Grace periods after leader changes, as (end time, term). When one ends, requests that were sent to a
+    /// leader of that term or an earlier one fail.
     pub graces: VecDeque<(Micros, u64)>,
-    /// Membership changes that wait until the cluster looks as they asked.
+    /// Membership changes waiting for the cluster to reach the requested state.
     pub goals: BTreeMap<u64, AwaitedGoals>,
     /// Requests that wait until this node is a member.
     pub joining: Vec<u64>,
-    /// Whether this node was told to leave since the newest of `joining` came.
+    /// Whether this node was asked to leave after the newest request in `joining`.
     pub leaving: bool,
     pub transfers: Vec<Transfer>,
     /// The number of leader transfers that raft has begun here.
@@ -111,15 +111,15 @@ impl Requests {
         of.map(|(request, _)| request).collect()
     }
 
-    /// Returns the length from which on most requests in a queue have ended.
+    /// Returns the queue length above which most of a queue's requests must have finished.
     fn mostly_ended(&self) -> usize {
         self.pending.len().saturating_mul(2).saturating_add(64)
     }
 }
 
 impl Core {
-    /// Takes a request. Its completion comes with a later [`Core::poll`]. `timeout` is in
-    /// microseconds; `None` means no deadline.
+    /// Submits a request. A later [`Core::poll`] returns its completion. `timeout` is in microseconds; `None`
+    /// means no deadline.
     pub fn submit(&mut self, token: Token, request: Request, timeout: Option<Micros>) {
         if let Some(error) = self.not_serving() {
             self.out.completions.push(Completion { token, result: Err(error) });
@@ -166,8 +166,7 @@ impl Core {
             Request::SetVersion(number) => self.accept(token, Operation::SetVersion(number), timeout),
             Request::ChangeMembers(changes) => self.accept(token, Operation::Change(Change::of(&changes)), timeout),
             Request::Leave => {
-                // A join under way goes on until this node is a member, because only then can the
-                // node leave.
+                // A join in progress continues until this node is a member, because only a member can leave.
                 self.requests.leaving = true;
                 let change = Change::of(&[crate::types::request::MemberChange::Remove { id: self.id }]);
                 self.accept(token, Operation::Change(change), timeout);
@@ -184,8 +183,7 @@ impl Core {
             }
             Request::Snapshot => self.accept(token, Operation::Snapshot, timeout),
             Request::Message(bytes) => {
-                // The message may come from anybody, so its size is bounded by what it takes when
-                // decoded.
+                // The message is untrusted, so bound its decoded size.
                 let len = bytes.len();
                 let result = match decode_message(&bytes.into(), len) {
                     Ok(received) => {
@@ -207,9 +205,9 @@ impl Core {
         }
     }
 
-    /// Reserves an id for a node at `addr`. If a member has this address, the answer is that
-    /// member's id, and no new id is spent. Only an up-to-date leader answers so by itself: a
-    /// follower may lag behind the entry that has removed the member, and asks the log.
+    /// Reserves an id for a node at `addr`. If a member already has this address, returns that member's id
+    /// instead of allocating one. Only an up-to-date leader answers from local state. A follower may not have
+    /// seen the member's removal yet, so it goes through the log.
     fn reserve_id(&mut self, token: Token, addr: String, timeout: Option<Micros>) {
         match self.ticket_of_member(&addr).filter(|_| self.may_append_own_entry()) {
             Some(ticket) => self.answer(token, Ok(Reply::Ticket(ticket))),
@@ -221,9 +219,9 @@ impl Core {
         self.cluster.member_at(addr).map(|member| self.ticket(member.id, addr.to_owned()))
     }
 
-    /// Answers requests for the id of a known member from what this node knows, if there is no
-    /// leader. Without a leader there is no log to ask, and the vote that is missing may be that of
-    /// the very member that wants its ticket before it starts again.
+    /// While there is no leader, answers id requests for known members from local state. The log is
+    /// unavailable without a leader, and the missing vote may belong to the very member that needs its ticket
+    /// in order to restart.
     fn tell_members_their_ids(&mut self) {
         if self.leader_id() != 0 {
             return;
@@ -239,8 +237,8 @@ impl Core {
         }
     }
 
-    /// Waits until this node is a voter, or a learner. Meanwhile the driver asks the cluster to add
-    /// it. The default deadline is how long a leader is waited for: a large state takes longer.
+    /// Waits until this node is a voter or a learner, while the driver asks the cluster to add it. The
+    /// default deadline only limits the wait for a leader, since transferring a large state can take longer.
     pub fn become_member(&mut self, token: Token, ticket: &Ticket, timeout: Timeout) {
         if let Err(error) = self.not_serving().map_or(Ok(()), Err).and_then(|()| self.use_ticket(ticket)) {
             self.answer(token, Err(error));
@@ -258,7 +256,7 @@ impl Core {
         micros(self.config.conf_change_request_timeout)
     }
 
-    /// Returns how much longer a join without a deadline of its own goes on, if a leader serves this node.
+    /// Returns how far to extend a join with the default deadline, if a leader is serving this node.
     fn still_served(&self, pending: &Pending) -> Option<Micros> {
         let Operation::BecomeMember { served_until } = pending.operation else { return None };
         let leader = self.peers.info(self.leader_id())?;
@@ -280,17 +278,17 @@ impl Core {
         }
     }
 
-    /// Forgets requests whose callers have gone. A request that has reached a leader takes its
-    /// course; one that has not is never sent.
+    /// Drops requests whose callers are gone. A request that has reached a leader proceeds; any other is
+    /// never sent.
     pub fn forget_calls(&mut self, gone: &HashSet<Token>) {
         for request in self.requests.of(gone) {
             self.forget(request);
         }
     }
 
-    /// Ends requests that their callers have given up. A request that has reached a leader takes
-    /// its course, and one that has not is never sent. A command of this node's session is not sent
-    /// again, and is not applied any more once a later one has been.
+    /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;
+    /// any other is never sent. A command in this node's session is not retried, and is never applied after a
+    /// later one.
     pub fn withdraw(&mut self, gone: &HashSet<Token>) {
         for request in self.requests.of(gone) {
             let committed = self.requests.pending.get(request).map_or(Committed::No, fate);
@@ -298,9 +296,8 @@ impl Core {
         }
     }
 
-    /// Refuses clients' calls that have waited here for a leader for two election timeouts: other
-    /// nodes may know one. A caller within this program has only this node, and waits until its
-    /// deadline.
+    /// Rejects client calls that have waited two election timeouts for a leader, since another node may know
+    /// one. Local callers have no other node to try, so they wait until their deadline.
     pub fn refuse_calls_without_leader(&mut self, is_call: impl Fn(Token) -> bool) {
         self.refuse_watches(&is_call);
         if self.requests.led_at.saturating_add(self.grace()) > self.now {
@@ -347,7 +344,7 @@ impl Core {
         )
     }
 
-    /// Returns why this node takes no requests, or `None` if it does.
+    /// Returns why this node rejects requests, or `None` if it accepts them.
     pub(crate) fn not_serving(&self) -> Option<Error> {
         if let Some(error) = &self.failed {
             return Some(Error { committed: Committed::No, ..error.clone() });
@@ -381,7 +378,7 @@ impl Core {
         }
         match &operation {
             Operation::Read | Operation::Query(_) => self.reads.add(request),
-            // `Core::query` has told `watches`.
+            // `Core::query` has already registered it with `watches`.
             Operation::Watch(_) => {}
             Operation::Snapshot => self.snapshots.ask(request),
             Operation::BecomeMember { .. } => {
@@ -401,8 +398,8 @@ impl Core {
         }
     }
 
-    /// Takes the result of a pending request. It ends the request, unless this is a command that
-    /// counts once and has to be sent again.
+    /// Completes a pending request with this result, unless it is an at-most-once command that should be
+    /// retried.
     pub(crate) fn complete(&mut self, request: u64, result: Result<Reply>) {
         let result = match result {
             Err(error) => match self.after_all_sendings(request, error) {
@@ -422,7 +419,7 @@ impl Core {
         }
     }
 
-    /// Ends a request without a completion, because its caller has been answered or has gone.
+    /// Removes a request without a completion, because its caller already has a reply or is gone.
     pub(crate) fn forget(&mut self, request: u64) -> Option<Token> {
         let pending = self.requests.pending.remove(request)?;
         self.requests.bytes = self.requests.bytes.saturating_sub(pending.bytes);
@@ -439,10 +436,9 @@ impl Core {
         Some(pending.token)
     }
 
-    /// Drops ended requests from the queues, so that memory follows what is pending. Requests in a
-    /// queue may wait long for a leader or the state machine, and end at their deadlines before
-    /// that. A queue is searched only when at least half of it has ended, so that this costs little
-    /// for each request.
+    /// Drops finished requests from the queues, so that memory use is proportional to what is pending. Queued
+    /// requests can expire while they wait for a leader or the state machine. To amortize the cost, a queue
+    /// is scanned only when at least half of its requests have finished.
     pub(crate) fn forget_ended(&mut self) {
         let limit = self.requests.mostly_ended();
         let Requests { pending, deadlines, unsent, joining, own, .. } = &mut self.requests;
@@ -459,7 +455,7 @@ impl Core {
         self.snapshots.forget(limit, |request| pending.contains(*request));
     }
 
-    /// Returns the requests that ask for nothing but the removal of this node.
+    /// Returns the requests that only ask to remove this node.
     pub(crate) fn requests_to_leave(&self) -> Vec<u64> {
         let leave = Change::of(&[crate::types::request::MemberChange::Remove { id: self.id }]);
         let pending = self.requests.pending.iter();
@@ -479,7 +475,7 @@ impl Core {
         self.requests = Requests { pending, next_forward: self.requests.next_forward, ..Default::default() };
     }
 
-    /// Ends the requests whose deadline has come.
+    /// Completes the requests whose deadline has passed.
     pub fn expire(&mut self) {
         while let Some(request) = self.requests.deadlines.pop_expired(self.now) {
             let Some(pending) = self.requests.pending.get(request) else { continue };
@@ -517,10 +513,9 @@ impl Core {
         }
     }
 
-    /// Starts the grace of requests that were handed to a lost leader: in that time they may still
-    /// turn up in the log (S15, three outcomes). A leader that is heard again in its own term was
-    /// not lost. Its grace is cancelled, because the requests that it has taken since must not end
-    /// with the earlier ones.
+    /// Starts a grace period for requests sent to a lost leader, during which they may still appear in the
+    /// log (S15, three outcomes). If the leader reappears in the same term, its grace period is cancelled, so
+    /// that the requests it has accepted since do not fail along with the earlier ones.
     pub(crate) fn leader_changed(&mut self, lost: (u64, NodeId)) {
         let (term, leader) = self.last_leader;
         if leader != 0 {
@@ -543,8 +538,8 @@ impl Core {
         self.requests.own.resume();
         while self.requests.graces.front().is_some_and(|(at, _)| *at <= self.now) {
             let Some((_, term)) = self.requests.graces.pop_front() else { break };
-            // A membership change whose entry is applied is not given up: it still waits for its
-            // effect. Nor is a command that counts once: it is sent to the next leader.
+            // An applied membership change does not fail here: it is still waiting to take effect. Nor does
+            // an at-most-once command, which is retried with the next leader.
             let given_up: Vec<u64> = self
                 .requests
                 .pending
@@ -571,8 +566,8 @@ impl Core {
         self.check_goals();
     }
 
-    /// Completes the membership changes whose goals the cluster has reached, and ends those that
-    /// another change has overtaken.
+    /// Completes the membership changes whose goals are reached, and fails those superseded by another
+    /// change.
     pub(crate) fn check_goals(&mut self) {
         if self.requests.goals.is_empty() && self.requests.joining.is_empty() {
             return;
@@ -625,7 +620,7 @@ impl Core {
     }
 }
 
-/// Returns what is known of a pending request's fate if it ended now.
+/// Returns the outcome to report if this pending request ended now.
 pub(super) fn fate(pending: &Pending) -> Committed {
     let last = match (&pending.operation, pending.state) {
         (
@@ -647,7 +642,7 @@ pub(super) fn fate(pending: &Pending) -> Committed {
     }
 }
 
-/// Returns, for the caller, why a request was not done by its deadline.
+/// Explains to the caller why a request missed its deadline.
 fn why_late(pending: &Pending, committed: Committed) -> &'static str {
     match (&pending.operation, committed) {
         (Operation::Query(_), _) if pending.state == RequestState::AwaitingEffect => {

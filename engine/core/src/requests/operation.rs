@@ -11,7 +11,7 @@ use crate::types::error::Committed;
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::InSession;
 
-/// The operation of a request. Its payload is kept until it has been handed to a leader for good.
+/// The operation of a request. Its payload is kept until it can no longer need to be resent.
 #[derive(Debug)]
 pub(crate) enum Operation {
     Command(Bytes),
@@ -28,18 +28,18 @@ pub(crate) enum Operation {
     Read,
     /// A linearizable query.
     Query(Bytes),
-    /// A wait until the answer to this query is another one.
+    /// Waits until the result of this query changes.
     Watch(Bytes),
-    /// A wait until this node is a voter, or a learner if it asked for that. While a leader serves this node, it
-    /// goes on past its deadline, up to the time `served_until`: 0 if the caller has named the deadline.
+    /// Waits until this node is a voter, or a learner if it asked to be one. While a leader is serving this
+    /// node, the deadline is extended up to `served_until`, which is 0 if the caller set an explicit
+    /// deadline.
     BecomeMember {
         served_until: Micros,
     },
     Snapshot,
 }
 
-/// A request in the form in which a leader gets it: from this node for its own log, or in a
-/// forward.
+/// A request in the form that a leader receives, either locally or in a forward.
 pub(crate) struct ProposalPayload {
     pub kind: EntryKind,
     pub data: Bytes,
@@ -47,27 +47,27 @@ pub(crate) struct ProposalPayload {
 }
 
 impl ProposalPayload {
-    /// Whether the proposal shares neither a batch nor a message with others, because the leader
-    /// has to decide first what to make of it.
+    /// Whether the proposal needs its own batch and message, because the leader must first decide how to
+    /// handle it.
     pub fn goes_alone(&self) -> bool {
         matches!(self.kind, EntryKind::ChangeMembers | EntryKind::TransferLeader | EntryKind::SetVersion)
     }
 }
 
 impl Operation {
-    /// Returns a command that is applied once, however often it has to be sent.
+    /// Returns a command that is applied at most once, however often it is retried.
     pub fn once(data: Bytes) -> Self {
         Operation::Once(OnceCommand { data, name: None, earlier: Committed::No })
     }
 
-    /// Whether the table of sessions decides if the command is applied. Its entry may be committed
-    /// and still not be applied.
+    /// Whether the session table decides if the command is applied. If so, its entry can be committed without
+    /// being applied.
     pub fn is_in_session(&self) -> bool {
         matches!(self, Operation::InSession(..) | Operation::Once(_))
     }
 
-    /// Returns the number of bytes of the user's command or query in this operation. Those who watch a
-    /// query are counted by [`Watches`](super::watches::Watches).
+    /// Returns the size in bytes of the user's command or query. Watches are accounted for separately, by
+    /// [`Watches`](super::watches::Watches).
     pub fn command_len(&self) -> u64 {
         match self {
             Operation::Query(data)

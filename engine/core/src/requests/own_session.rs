@@ -1,5 +1,5 @@
-//! This node's own session, in which each command of its program is applied once, however often it
-//! has to be sent (Raft thesis §6.3). Clients have their sessions in `engine/src/client/`.
+//! This node's own session, which applies each of the application's commands at most once, however often it
+//! is retried (Raft thesis §6.3). For client sessions, see `engine/src/client/`.
 //!
 //! ```text
 //!                   has a number       leader known
@@ -10,15 +10,15 @@
 //!
 //! Invariants:
 //!
-//! - A number belongs to one command only, and stays the same each time that command is sent.
-//! - The lowest open number never passes one whose command is still waited for. No number is given
-//!   out that lies [`SESSION_WINDOW`] or more above it.
-//! - Commands are first handed to a leader in the order in which they came. After a change of leader,
-//!   later ones wait until it is known which of the earlier ones the log has.
+//! - A sequence number belongs to exactly one command, and stays the same across retries.
+//! - The lowest open number never advances past a command that is still awaited. No number is assigned that
+//!   is [`SESSION_WINDOW`] or more above it.
+//! - Commands are first sent to a leader in submission order. After a leader change, later commands wait
+//!   until it is known which of the earlier ones are in the log.
 //! - An abandoned command is never applied after one that was issued later. Unlike a client, a member
 //!   need not hold commands back for this: it does not send the command again, and a leader takes a
 //!   forward only in the term it was sent for, and never after a later forward.
-//! - A command that may have been applied never ends as certainly not done (S15, three outcomes).
+//! - A command that may have been applied is never reported as not committed (S15, three outcomes).
 
 use std::collections::VecDeque;
 
@@ -32,36 +32,36 @@ use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::request::{InSession, SESSION_WINDOW};
 use crate::Core;
 
-/// A command of this node's program that counts once.
+/// An at-most-once command from this node's application.
 #[derive(Debug)]
 pub(crate) struct OnceCommand {
     pub data: Bytes,
     /// The session and the number of the command, once it has them.
     pub name: Option<CommandName>,
-    /// Whether the earlier sendings carried the command out.
+    /// Whether an earlier attempt committed the command.
     pub earlier: Committed,
 }
 
-/// The session that the commands of this node's program go through. It ends with the process. If
-/// the cluster has forgotten it, the next command opens another.
+/// The session for the commands of this node's application. It ends with the process. If the cluster has
+/// expired it, the next command opens a new one.
 #[derive(Default)]
 pub(crate) struct OwnSession {
     /// The number of the session, once it is open.
     pub session: Option<u64>,
     /// The request that opens the session.
     opening: Option<u64>,
-    /// The lowest number whose command is waited for.
+    /// The lowest sequence number that is still awaited.
     first_open: u64,
-    /// Whether the command of each number from `first_open` on is waited for.
+    /// For each sequence number from `first_open` on, whether its command is still awaited.
     open: VecDeque<bool>,
     /// The requests to hand to a leader, oldest first.
     waiting: VecDeque<u64>,
-    /// Requests that were sent in vain. They go back to their places in `waiting`.
+    /// Requests to retry. They return to their original positions in `waiting`.
     again: Vec<u64>,
-    /// Whether the next sending waits for a tick, because the last one was refused.
+    /// Whether sending is paused until the next tick, because the last attempt was rejected.
     paused: bool,
-    /// The present leader's term, as long as it is not known which of the commands that an earlier
-    /// leader got are in the log.
+    /// The current leader's term, while it is unknown which commands sent to an earlier leader are in the
+    /// log.
     unsettled: Option<u64>,
 }
 
@@ -77,7 +77,7 @@ impl OwnSession {
         Some((session, self.first_open.saturating_add(above)))
     }
 
-    /// Notes that nobody waits for this command any more.
+    /// Records that this command is no longer awaited.
     pub fn end(&mut self, (session, number): CommandName) {
         if self.session != Some(session) {
             return;
@@ -92,28 +92,28 @@ impl OwnSession {
         }
     }
 
-    /// Returns the session's data as they are sent with this command now.
+    /// Returns the session fields to send with this command now.
     pub fn place(&self, (session, sequence): CommandName) -> InSession {
         let first_open = if self.session == Some(session) { self.first_open } else { 0 };
         InSession { session, sequence, first_open }
     }
 
-    /// Takes a new command.
+    /// Queues a new command.
     pub fn wait(&mut self, request: u64) {
         self.waiting.push_back(request);
     }
 
-    /// Takes a command that has to be sent again.
+    /// Queues a command for a retry.
     fn wait_again(&mut self, request: u64) {
         self.again.push(request);
     }
 
-    /// Whether there is nothing to send and nothing to find out.
+    /// Whether there is nothing to send and no outcome to resolve.
     fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.again.is_empty() && self.unsettled.is_none()
     }
 
-    /// Lets commands that were refused be sent again. Called with each tick.
+    /// Allows rejected commands to be retried. Called on every tick.
     pub fn resume(&mut self) {
         self.paused = false;
     }
@@ -126,8 +126,7 @@ impl OwnSession {
     }
 }
 
-/// Whether the request was handed to a leader of an earlier term than this, and the log has not
-/// brought it yet.
+/// Whether the request was sent to a leader before this term and has not appeared in the log yet.
 fn is_unsettled(pending: &Pending, term: u64) -> bool {
     match pending.state {
         RequestState::Forwarded { term: sent } => sent < term,
@@ -149,8 +148,8 @@ impl Requests {
 }
 
 impl Core {
-    /// Gives the waiting commands their numbers and hands them on to be sent, oldest first. The
-    /// first command opens the session. Returns whether there is something to send.
+    /// Assigns sequence numbers to waiting commands and queues them for sending, oldest first. The first
+    /// command opens the session. Returns whether there is anything to send.
     pub(crate) fn send_own_commands(&mut self) -> bool {
         if self.requests.own.is_idle() || !self.reaches_leader() {
             return false;
@@ -166,7 +165,7 @@ impl Core {
         }
         let before = unsent.len();
         while let Some(request) = own.waiting.front().copied() {
-            // A request may have ended meanwhile, or the log may have brought it after all.
+            // The request may have finished in the meantime, or appeared in the log after all.
             if let Some(Pending { operation: Operation::Once(command), state: RequestState::Unsent, .. }) =
                 pending.get_mut(request)
             {
@@ -185,9 +184,9 @@ impl Core {
         self.requests.unsent.len() > before
     }
 
-    /// Finds out which of the commands that were handed to an earlier leader the log does not have.
-    /// Once an entry of the present leader's term has come to the state machine's queue, no entry of
-    /// an earlier term can follow. So what has not turned up by then never will, and is sent again.
+    /// Retries the commands that were sent to an earlier leader but never reached the log. Once an entry from
+    /// the current term is queued for the state machine, no entry from an earlier term can follow. A command
+    /// that has not appeared by then never will.
     fn settle_own_commands(&mut self) {
         let Some(term) = self.requests.own.unsettled else { return };
         if self.raw.store().known_term(self.pipeline.queued()).is_none_or(|reached| reached < term) {
@@ -221,8 +220,8 @@ impl Core {
         }
     }
 
-    /// Notes that a snapshot has taken the place of entries that this node has not seen. They may
-    /// have held any command that is under way.
+    /// Records that a snapshot replaced entries that this node never saw. They may have included any command
+    /// in flight.
     pub(crate) fn own_session_overtaken(&mut self) {
         for pending in self.requests.pending.values_mut() {
             if let Operation::Once(command) = &mut pending.operation {
@@ -233,7 +232,8 @@ impl Core {
         }
     }
 
-    /// Notes that the session is open. Returns false if the request belongs to somebody else.
+    /// Records that the session is open. Returns false if the request is not the one that opens this node's
+    /// session.
     pub(crate) fn own_session_opened(&mut self, request: u64, session: u64) -> bool {
         let own = &mut self.requests.own;
         if own.opening != Some(request) {
@@ -245,8 +245,8 @@ impl Core {
         true
     }
 
-    /// Takes back a command that its leader has certainly not taken. Returns false if the request
-    /// is none of this node's session.
+    /// Requeues a command that the leader definitely rejected. Returns false if the request is not part of
+    /// this node's session.
     pub(crate) fn own_command_refused(&mut self, request: u64) -> bool {
         let ours = self.requests.pending.get(request).is_some_and(|p| matches!(p.operation, Operation::Once(_)));
         if ours {
@@ -256,12 +256,12 @@ impl Core {
         ours
     }
 
-    /// Decides what the failure of one sending means. Returns `None` if the command is sent again,
-    /// and otherwise the error for the caller, which speaks of all sendings.
+    /// Handles one failed attempt. Returns `None` if the command will be retried. Otherwise returns the error
+    /// for the caller, whose outcome accounts for all attempts.
     pub(crate) fn after_all_sendings(&mut self, request: u64, mut error: Error) -> Option<Error> {
         let Requests { own, pending, .. } = &mut self.requests;
         if own.opening == Some(request) {
-            // The next command that waits asks for another session, after a pause.
+            // The next waiting command opens another session, after a pause.
             (own.opening, own.paused) = (None, true);
             return Some(error);
         }
@@ -272,8 +272,7 @@ impl Core {
         let again = match error.code {
             ErrorCode::LeadershipLost | ErrorCode::ConnectionFailed => true,
             ErrorCode::ResultLost => !error.lasting,
-            // A caller whose command was certainly not done hears of it at once, as for every other
-            // proposal.
+            // If the command was definitely not committed, fail immediately, as for any other proposal.
             ErrorCode::Overloaded => command.earlier != Committed::No,
             ErrorCode::SessionExpired => {
                 let name = command.name.take_if(|_| all == Committed::No);

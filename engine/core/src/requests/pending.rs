@@ -1,4 +1,4 @@
-//! The pending requests: for each the operation that it asks for, and how far it has got.
+//! The table of pending requests, with the operation and progress of each.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,21 +25,21 @@ pub(crate) struct Pending {
     pub bytes: u64,
 }
 
-/// The places that the row of [`PendingRequests`] may have beside twice its pending requests.
+/// How many slots the row of [`PendingRequests`] may have beyond twice the number of its pending requests.
 const SPARE: usize = 64;
-/// The most places for which an empty row keeps memory.
+/// The maximum capacity that an empty row retains.
 const KEPT: usize = 4096;
 
-/// The requests that have not ended, by number, oldest first.
+/// Unfinished requests by number, oldest first.
 ///
-/// Numbers are given one after the other, and most requests end in about that order. So the newest
-/// ones stand in a row, in which a request is found by its number alone. One that outlasts most of
-/// those behind it is moved out, so that memory follows what is pending.
+/// Numbers are sequential, and most requests finish in roughly that order. Recent requests are therefore kept
+/// in a ring buffer (the row), indexed by number. A request that outlives most later ones is moved to a map,
+/// so that memory use is proportional to what is pending.
 #[derive(Default)]
 pub(crate) struct PendingRequests {
     /// The requests that were moved out of the row. All of them are older than the row.
     old: BTreeMap<u64, Pending>,
-    /// The request with the number `next - 1` is the last one. `None` is one that has ended.
+    /// The last slot holds request `next - 1`. Finished requests are `None`.
     row: VecDeque<Option<Pending>>,
     /// The number of requests in the row that have not ended.
     in_row: usize,
@@ -62,7 +62,7 @@ impl PendingRequests {
         self.next.saturating_sub(self.row.len() as u64)
     }
 
-    /// Returns the place in the row that belongs to this number, or `None` if it is older.
+    /// Returns the slot for this request number, or `None` if it is older than the row.
     fn place(&self, request: u64) -> Option<usize> {
         request.checked_sub(self.first_in_row()).map(|at| usize::try_from(at).unwrap_or(usize::MAX))
     }
@@ -93,8 +93,8 @@ impl PendingRequests {
         Some(ended)
     }
 
-    /// Takes ended requests from the front of the row. While most of the row has ended, it takes
-    /// pending ones, too, and keeps them apart.
+    /// Pops finished requests from the front of the row. While the row is mostly empty, also moves pending
+    /// requests to the map.
     fn shorten(&mut self) {
         let is_sparse = |row: &VecDeque<_>, pending: usize| row.len() > pending.saturating_mul(2).saturating_add(SPARE);
         while matches!(self.row.front(), Some(None)) || is_sparse(&self.row, self.in_row) {

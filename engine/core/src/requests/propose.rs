@@ -1,8 +1,8 @@
-//! Proposals: how a request becomes an entry of the log when this node leads. When another node
-//! leads, the request goes there as a forward (`forward`).
+//! Proposals: how a request becomes a log entry on the leader. Other nodes forward their requests to the
+//! leader (`forward`).
 //!
-//! Membership changes are proposed here too. The leader refuses a change that would leave no
-//! majority, and postpones the promotion of a learner that has not caught up.
+//! Membership changes are proposed here too. The leader rejects a change that would lose the majority, and
+//! postpones the promotion of a learner that has not caught up.
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, EntryType, Message, MessageType};
@@ -24,7 +24,7 @@ use crate::Core;
 /// The leader's decision on a membership change that it was asked for.
 pub(crate) enum Proposed {
     At(u64, u64),
-    /// The cluster already is as the change asks.
+    /// The cluster is already in the requested state.
     Already,
     /// The change has to wait, for example because another one is in progress.
     Later,
@@ -35,14 +35,13 @@ pub(super) fn overloaded(what: String) -> Result<()> {
 }
 
 impl Core {
-    /// Takes commands. Each of them gets its own completion, later.
+    /// Submits commands. Each gets its own completion later.
     pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
         self.take_commands(proposals, timeout, Operation::Command);
     }
 
-    /// Takes commands as [`Core::propose`] does, and sends each of them again, until its deadline,
-    /// as long as its outcome can still be found out. It is applied once all the same
-    /// (`own_session`).
+    /// Like [`Core::propose`], but retries each command until its deadline, as long as its outcome can still
+    /// be determined. Each is still applied at most once (`own_session`).
     pub fn propose_once(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
         self.take_commands(proposals, timeout, Operation::once);
     }
@@ -94,15 +93,15 @@ impl Core {
         Ok(())
     }
 
-    /// Whether this node is a leader that takes proposals now. The cluster must have begun: its
-    /// founding entry says in which version commands are applied (S22, versions).
+    /// Whether this node is a leader that currently accepts proposals. The bootstrap entry must exist,
+    /// because it determines the version in which commands are applied (S22, versions).
     pub(crate) fn takes_proposals(&self) -> bool {
         let has_begun = !self.cluster.incarnation.is_empty() || self.peers.founding_directories.is_some();
         has_begun && self.can_append()
     }
 
-    /// Whether this node is a leader that can append entries now. Its disk must answer (S4, hung
-    /// disk), its log must have room, and it must not be handing over leadership.
+    /// Whether this node is a leader that can append entries now. Its disk must not be hung (S4, hung disk),
+    /// its log must have room, and no leadership transfer may be in progress.
     fn can_append(&self) -> bool {
         self.is_leader()
             && self.raw.raft.lead_transferee.is_none()
@@ -118,8 +117,8 @@ impl Core {
         self.takes_proposals() || (!self.is_leader() && leader != 0 && self.listens_to(leader) && listens())
     }
 
-    /// Hands everything that waits to the leader: as one MsgPropose into our own log, or as
-    /// messages to the leader's node.
+    /// Passes all waiting proposals to the leader: as one MsgPropose if this node leads, and otherwise as
+    /// forwards.
     pub(crate) fn flush_proposals(&mut self) {
         if self.requests.unsent.is_empty() {
             return;
@@ -132,8 +131,7 @@ impl Core {
     }
 
     pub(crate) fn context(&mut self, kind: EntryKind, node: NodeId, start: u64, sequence: u64) -> EntryContext {
-        // The new time counts at once: the next entry may be made before raft has put this one into
-        // the log.
+        // Log time advances immediately, because the next entry may be created before raft appends this one.
         let newest = self.log_time.next(self.wall_us, self.now);
         let time_us = if known_bugs::on(Bug::ClockGoesBack) { self.wall_us } else { newest };
         Context { kind, time_us, origin: Origin { node, start, sequence } }.encode()
@@ -182,8 +180,8 @@ impl Core {
                     }
                 }
                 None => {
-                    // This cannot happen: a leader that takes proposals takes these. If it does,
-                    // they were certainly not appended, and their bytes are gone.
+                    // Unreachable: a leader that accepts proposals accepts these. If it does happen, they
+                    // were definitely not appended, and their payloads are gone.
                     for request in requests {
                         let error =
                             Error::not_done(ErrorCode::LeadershipLost, "raft refused the proposal; send it again");
@@ -286,8 +284,8 @@ impl Core {
         if self.raw.raft.has_pending_conf() || self.cluster.is_joint() || !self.raw.raft.commit_to_current_term() {
             return Ok(Proposed::Later);
         }
-        // S11, who founds: it is known who has joined once the founding entry is applied. Before
-        // that, a plan could leave the vote to members that are absent.
+        // S11, who founds: which members have joined is known only once the bootstrap entry is applied. An
+        // earlier change could leave the quorum to absent members.
         if self.cluster.incarnation.is_empty() {
             return Ok(Proposed::Later);
         }
@@ -303,10 +301,10 @@ impl Core {
         let change = &self.postponed(change);
         let Some(planned) = plan(change, &self.cluster)? else { return Ok(Proposed::Already) };
         if leaving.contains(&self.id) {
-            // The successor must not be leaving too: the two would pass leadership on for ever
-            // (found by seed 616821). Nor may it become a voter only by this change. If the only
-            // voter were removed in the same step, it would stop before the others know that they
-            // may elect without it.
+            // The successor must not be leaving too, or the two would pass leadership back and forth forever
+            // (found by seed 616821). It must also be a voter before this change: if the only voter were
+            // removed in the same step, it would stop before the others learn that they can hold an election
+            // without it.
             self.transfer_leadership(self.successor(&leaving)?)?;
             return Ok(Proposed::Later);
         }
@@ -325,11 +323,11 @@ impl Core {
         }
     }
 
-    /// Refuses to take away a voter if the voters that can be reached would then be no majority. It
-    /// would be the last change of this cluster, because nobody could undo it.
+    /// Rejects the removal of a voter if the reachable voters would no longer form a majority. Such a change
+    /// could never be undone, because the cluster could not commit anything after it.
     ///
-    /// Returns false if that is not known yet: a voter may just be connecting if it spoke to this
-    /// node within the last election timeout, or if this node was started within it.
+    /// Returns false if it is too early to tell: a voter may still be connecting if this node heard from it,
+    /// or started, within the last election timeout.
     fn leaves_a_majority(&self, planned: &ConfChangeV2) -> Result<bool> {
         let (mut voters, mut fewer) = (self.cluster.voters.clone(), false);
         for single in &planned.changes {
@@ -361,9 +359,9 @@ impl Core {
         ))
     }
 
-    /// Returns the change with each promotion of a learner that has not caught up turned into a
-    /// mark: the learner is promoted later. A learner without the log votes for nobody (S11, who
-    /// founds), so as a voter it could keep the cluster from electing a leader.
+    /// Returns the change with promotions of lagging learners deferred: they are marked, and promoted once
+    /// they catch up. A learner without the log does not vote (S11, who founds), so as a voter it could block
+    /// elections.
     fn postponed(&self, change: &Change) -> Change {
         let mut change = change.clone();
         for step in change.steps.iter_mut().filter(|s| s.kind() == StepKind::Promote) {
@@ -389,13 +387,12 @@ impl Core {
         let waiting = |m: &&Member| m.promote && self.cluster.is_learner(m.id) && self.has_caught_up(m.id);
         let ready = self.cluster.members().iter().find(waiting);
         if let Some(id) = ready.map(|m| m.id) {
-            // This is refused only if the promotion has just become pointless. The next tick looks
-            // again.
+            // This fails only if the promotion has just become unnecessary. The next tick checks again.
             let _ = self.propose_change(&Change::of(&[MemberChange::Promote { id }]), self.id, self.start, u64::MAX);
         }
     }
 
-    /// Appends an entry of the library's own. Returns false if this node cannot append any now.
+    /// Appends an internal entry. Returns false if this node cannot append right now.
     pub(crate) fn append_own_entry(&mut self, kind: EntryKind, data: Vec<u8>) -> bool {
         if !self.can_append() {
             return false;
@@ -495,9 +492,9 @@ mod tests {
         }
     }
 
-    /// If the only voter were removed together with the other's promotion, it would stop before the
-    /// other knows that it may elect by itself. If one request did it in two steps, nobody could
-    /// say what came of the request.
+    /// If the only voter were removed together with the other node's promotion, it would stop before that
+    /// node learns that it can elect itself. If one request did it in two steps, its outcome could not be
+    /// reported.
     #[test]
     fn the_only_voter_is_not_removed_before_another_one_can_take_over() {
         let mut core = lone_leader();
@@ -604,8 +601,8 @@ mod tests {
         assert_eq!(core.positions().commit, 10 + 20);
     }
 
-    /// The old entries may have been overwritten, and then nothing says later that they need no
-    /// room any more.
+    /// The old entries may have been overwritten, in which case nothing would ever release their share of the
+    /// limit.
     #[test]
     fn what_a_leader_had_under_way_takes_no_room_when_it_leads_again() {
         let mut core = leader(3, true);

@@ -1,4 +1,4 @@
-//! Queries: questions to the program's state machine that change nothing.
+//! Queries: read-only requests to the application's state machine.
 //!
 //! ```text
 //!                 confirmed, applied          room            answer
@@ -6,15 +6,15 @@
 //!  watched, and something applied (`watches`) ─► ready
 //! ```
 //!
-//! A query waits like a read until this node has applied everything that was acknowledged before it
-//! (S16, reads). Then the program is asked, beside the queue of commands: the library does not wait
-//! for the answer, and applies go on.
+//! Like a read, a query waits until this node has applied everything that was acknowledged before it (S16,
+//! reads). It is then passed to the application outside the command queue: the library keeps applying
+//! commands without waiting for the result.
 //!
-//! The deadline of a query is that of its request (`Core::expire`), whatever the program does. A
-//! query that has failed was certainly not done.
+//! A query ends at its request's deadline (`Core::expire`), whatever the application does. A failed query is
+//! always reported as not committed.
 //!
-//! Invariant: the program has a bounded number of queries, and of their bytes, at a time. An answer
-//! for which nobody waits any more only makes room.
+//! Invariant: the number and total size of the queries outstanding in the application are bounded. A result
+//! with no waiting caller only frees capacity.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,30 +30,28 @@ use crate::types::machine::{MachineQuery, Outcome};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
 use crate::Core;
 
-/// The most queries that the program has at a time, and the most bytes of them. A single query may
-/// be larger.
+/// The limits on the number and total size of outstanding queries. A single query may be larger.
 const ASKED: usize = 1024;
 const ASKED_BYTES: u64 = 64 << 20;
-/// After this time the answer to a watched query is no longer expected, if the program has taken the
-/// query.
+/// How long to wait for the result of a watched query that the application has accepted, before treating it
+/// as lost.
 const LOST: Micros = 30_000_000;
 
 /// The callers that wait for the answer to a query.
 pub(super) enum Asker {
     /// The request of one caller.
     Request(u64),
-    /// All who watch this query.
+    /// All watchers of this query.
     Watchers(Bytes),
 }
 
-/// A query that the program has.
+/// A query that is outstanding in the application.
 pub(super) struct Asked {
     asker: Asker,
     bytes: u64,
-    /// When the program was asked.
+    /// When the query was passed to the application.
     pub at: Micros,
-    /// The index that the state machine had applied then, and the number of times that every answer may have
-    /// changed.
+    /// The applied index and the global change count at that time.
     pub applied: u64,
     pub changes: u64,
 }
@@ -61,13 +59,13 @@ pub(super) struct Asked {
 #[derive(Default)]
 pub(crate) struct Queries {
     next_id: u64,
-    /// The number of requests that are queries and have not ended. While there are none, reads need not
-    /// be told from them.
+    /// The number of unfinished query requests. While it is zero, reads need not be distinguished from
+    /// queries.
     pub(super) pending: usize,
-    /// Queries for which the program can be asked, oldest first.
+    /// Queries that are ready for the application, oldest first.
     ready: VecDeque<Asker>,
-    /// The queries that the program has, by their number. Those whose callers have gone are among
-    /// them, because they take up its memory.
+    /// Outstanding queries by number. This includes those whose callers are gone, because they still use the
+    /// application's memory.
     asked: BTreeMap<u64, Asked>,
     /// The bytes of the queries in `asked`.
     bytes: u64,
@@ -98,7 +96,7 @@ impl Queries {
         }
     }
 
-    /// Returns the number of queries that the program has.
+    /// Returns the number of outstanding queries.
     #[cfg(test)]
     pub fn asked(&self) -> usize {
         self.asked.len()
@@ -141,8 +139,8 @@ impl Core {
         Ok(())
     }
 
-    /// Lets the program be asked for this request, whose read is complete. Returns false if the
-    /// request is no query.
+    /// Queues a query for the application once its read has completed. Returns false if the request is not a
+    /// query.
     pub(super) fn queue_query(&mut self, request: u64) -> bool {
         if self.queries.pending == 0 {
             return false;
@@ -155,7 +153,7 @@ impl Core {
         is_query
     }
 
-    /// Hands the queries that are ready to the program, as far as there is room.
+    /// Passes ready queries to the application, up to the limits.
     pub(crate) fn ask_machine(&mut self) {
         self.look_at_watched();
         while self.queries.has_room() {
@@ -189,8 +187,7 @@ impl Core {
         }
     }
 
-    /// Takes the program's answer to the query with this number. An answer for which nobody waits
-    /// (any more) is dropped.
+    /// Handles the application's result for this query. The result is dropped if no caller is waiting for it.
     pub fn query_answered(&mut self, id: u64, outcome: Outcome) {
         let Some(asked) = self.queries.remove(id) else { return };
         let answer = self.answer_to_query(outcome);
@@ -211,7 +208,7 @@ impl Core {
             )
             .lasting()),
             Ok(data) => {
-                // The answer may be of any state up to the newest one that the program was given.
+                // The result may reflect any state up to the last entry passed to the application.
                 let index = self.pipeline.next_to_apply().saturating_sub(1);
                 Ok(Reply::Answered { digest: crc64(&data), data: data.into(), index })
             }
@@ -219,9 +216,8 @@ impl Core {
         }
     }
 
-    /// Notes that the program has taken everything that it was sent. Queries whose callers have gone
-    /// take up no memory on the way to it any more, and a watched query that it has had for long has
-    /// no answer coming.
+    /// Records that the application has received everything sent to it. Abandoned queries no longer use
+    /// memory in transit, and watched queries that have been outstanding for too long are treated as lost.
     pub fn queries_taken(&mut self) {
         let (pending, now) = (&self.requests.pending, self.now);
         let over = |asked: &Asked| match &asked.asker {

@@ -1,20 +1,18 @@
-//! Linearizable reads by ReadIndex (S16, reads). Many reads share one round, and the context of a
-//! round is used once and never again (etcd-io/etcd#20418).
+//! Linearizable reads using ReadIndex (S16, reads). Many reads share one round, and a round's context is
+//! never reused (etcd-io/etcd#20418).
 //!
-//! A leader confirms a round by hearing from a majority, after the reads were asked, that they have
-//! voted for nobody in a later term (Raft thesis §6.4). A follower's ReadIndex request is itself
-//! such a confirmation, as of the moment at which the follower sent it. If that follower and the
-//! leader are a majority, the leader answers at once, after one round trip and without the others.
-//! Such a request confirms only the reads that it brings: reads that were asked elsewhere meanwhile
-//! may be younger than it.
+//! To confirm a round, the leader must hear from a majority, after the reads were submitted, that they have
+//! not voted in a later term (Raft thesis §6.4). A follower's ReadIndex request is itself such a
+//! confirmation, as of the time it was sent. If that follower and the leader form a majority, the leader
+//! responds immediately, so the read takes one round trip and involves no other node. The request confirms
+//! only its own reads, because reads submitted elsewhere may be newer.
 //!
-//! A read without an answer waits for one of these:
-//! - a leader that this node knows, or the end of an earlier round (`Core::begin_read_round`);
-//! - the leader's answer. There is none as long as the leader cannot reach a majority, has
-//!   committed nothing in its term, or has a disk that hangs. The node asks again
-//!   (`Core::tick_reads`);
-//! - this node's state machine. It has to reach the confirmed index, and its state must not be one
-//!   that has diverged (`Core::complete_applied_reads`).
+//! A pending read is waiting for one of the following:
+//! - a known leader, or the end of an earlier round (`Core::begin_read_round`);
+//! - the leader's response. The leader does not respond while it cannot reach a majority, has committed
+//!   nothing in its term, or has a hung disk. The node retries (`Core::tick_reads`);
+//! - this node's state machine, which must reach the confirmed index and must not be suspected of divergence
+//!   (`Core::complete_applied_reads`).
 
 use std::collections::BTreeMap;
 
@@ -41,13 +39,11 @@ pub(crate) struct PendingReads {
     confirmed: BTreeMap<u64, Vec<u64>>,
     /// The number of requests in `confirmed`.
     unapplied: usize,
-    /// How long to wait for a round's answer: twice the time that the last answer took. While none
-    /// comes, it doubles with each wait.
+    /// The timeout of a round: twice the duration of the last successful one. It doubles after each timeout.
     patience: Micros,
 }
 
-/// The number of rounds that may be under way at the same time. Reads that come meanwhile share the
-/// next one.
+/// The maximum number of concurrent rounds. Further reads share the next round.
 const ROUNDS: usize = 4;
 
 impl PendingReads {
@@ -107,10 +103,9 @@ impl Core {
         if self.reads.waiting.is_empty() || self.reads.rounds.len() >= ROUNDS || self.leader_id() == 0 {
             return;
         }
-        // A leader drops ReadIndex requests until it has committed an entry in its term. With a
-        // hung disk, reads wait like everything else, because raft keeps a record of each until
-        // something is written. Only a leader without other voters goes on leading with a hung
-        // disk.
+        // A leader drops ReadIndex requests until it has committed an entry in its term. With a hung disk,
+        // reads wait like everything else, because raft keeps a record of each until something is written.
+        // Only a sole voter remains the leader with a hung disk.
         if self.is_leader() && (self.writes.hung() || !self.raw.raft.commit_to_current_term()) {
             return;
         }
@@ -130,15 +125,15 @@ impl Core {
         self.raw.read_index(context);
     }
 
-    /// Answers a follower's ReadIndex request if the follower and this leader are a majority.
-    /// Returns false if raft must ask the others.
+    /// Answers a follower's ReadIndex request if the follower and this leader form a majority. Returns false
+    /// if raft must ask the others.
     ///
-    /// This is safe because no other leader can have been elected in a later term before the
-    /// follower asked. The follower named this node as its leader. So it followed this node in one
-    /// of its terms, up to the present one (durable before anybody heard of it), and had voted in
-    /// no later term when it asked. This node has voted in no later term until now. Another leader
-    /// would have needed a majority, and each majority contains one of the two, even if its members
-    /// and ours are one change apart. So nothing was committed elsewhere.
+    /// This is safe because no leader of a later term can have been elected before the follower sent the
+    /// request. The follower addressed this node as its leader, so it was following this node in the current
+    /// term or an earlier one (each durable before it was announced), and had not voted in a later term. Nor
+    /// has this node voted in a later term. Another leader would have needed a majority, and every majority
+    /// includes one of the two, even if its membership differs from ours by one change. So nothing was
+    /// committed elsewhere.
     pub(crate) fn answer_read_index(&mut self, question: &Message) -> bool {
         let asker = question.from;
         let raft = &mut self.raw.raft;
@@ -159,7 +154,7 @@ impl Core {
         true
     }
 
-    /// Asks again for rounds that got no answer, with a new context (S16, reads).
+    /// Retries rounds that timed out, with a new context (S16, reads).
     pub(crate) fn tick_reads(&mut self) {
         let least = u64::try_from(self.config.tick_interval.as_micros()).unwrap_or(u64::MAX).saturating_mul(2);
         let patience = self.reads.patience.clamp(least, self.grace().max(least));
@@ -169,16 +164,16 @@ impl Core {
             .partition(|r: &Round| now.saturating_sub(r.started) >= patience);
         self.reads.rounds = young;
         if !old.is_empty() {
-            // On a slow connection the answer may still be on its way, and would find that its
-            // round has been replaced. So the next round gets more time.
+            // On a slow connection, the response may still be in flight and arrive after its round was
+            // replaced. Give the next round more time.
             self.reads.patience = patience.saturating_mul(2);
         }
         self.retry_rounds(old);
     }
 
     pub(crate) fn restart_reads(&mut self) {
-        // How long the last leader was silent says nothing about this one. This one may drop the
-        // first request, because it has committed nothing yet.
+        // Reset the backoff, which says nothing about the new leader. That leader may drop the first request,
+        // because it has not committed anything yet.
         self.reads.patience = 0;
         let rounds = std::mem::take(&mut self.reads.rounds);
         self.retry_rounds(rounds);
@@ -211,8 +206,8 @@ impl Core {
         if self.divergence.suspect.is_some() {
             return;
         }
-        // No read completes before the snapshot at start is restored, whatever its index (found by
-        // seed 230232).
+        // No read completes until the startup snapshot is restored, whatever its index (found by seed
+        // 230232).
         let applied = self.pipeline.stands_at();
         let limit = if known_bugs::on(Bug::ReadsBeforeApplied) { u64::MAX } else { applied };
         while self.reads.confirmed.first_key_value().is_some_and(|(index, _)| *index <= limit) {

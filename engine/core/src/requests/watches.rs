@@ -1,26 +1,25 @@
-//! Watched queries. A caller who watches has an answer, and waits for another one: its request names
-//! the digest of the answer that it has seen.
+//! Watched queries. A watcher already has a result and waits for a different one. Its request carries the
+//! digest of the result that it has seen.
 //!
-//! After something was applied, the program is asked once for each distinct query, for all who watch
-//! it. If the program has named the answers that may be others now, only these are asked for
-//! ([`MachineAnswer::Applied`](crate::types::machine::MachineAnswer)). So a thousand callers who watch a
-//! thousand things cost one query a change.
+//! After entries are applied, each distinct query is run once on behalf of all its watchers. If the
+//! application reports which results may have changed, only those queries are rerun
+//! ([`MachineAnswer::Applied`](crate::types::machine::MachineAnswer)). A thousand callers watching a thousand
+//! different things then cost one query per change.
 //!
-//! The first news after a pause goes out at once: somebody may wait for a lock. What bounds a busy
-//! cluster:
+//! The first change after an idle period is delivered immediately, because a caller may be waiting for a
+//! lock. Two rate limits bound the load on a busy cluster:
 //!
-//! - Those who watch a query get at most one answer in 50 ms. Who is slow to ask again skips answers
-//!   instead of piling them up.
-//! - The program rests from watched queries for four times as long as it took to answer them, but no
-//!   longer than 50 ms. So one query costs little whenever it is asked, and a thousand are asked
-//!   together.
+//! - The watchers of a query get at most one result every 50 ms. A slow watcher skips results instead of
+//!   building a backlog.
+//! - After running watched queries, the application gets a pause four times as long as they took, up to 50
+//!   ms. A single query is therefore cheap whenever it runs, and a thousand are batched.
 //!
 //! Invariants:
-//! - A caller gets no answer of a state before its `not_before`.
-//! - A node that does not follow the log answers no watches, because its state may stand still. Its
-//!   clients are sent to another node; a caller in this program waits.
-//! - A query that nobody watches any more is forgotten.
-//! - The next look passes every query of which a caller may get another answer than it has.
+//! - A caller never gets a result from a state older than its `not_before`.
+//! - A node that is not following the log answers no watches, because its state may be stale. Its clients are
+//!   redirected to another node; local callers wait.
+//! - A query without watchers is eventually dropped.
+//! - The next scan visits every query whose result may differ from what one of its watchers has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -35,34 +34,33 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::{Reply, Token};
 use crate::Core;
 
-/// The least time between two answers to those who watch a query, and the longest time from a look at
-/// the watched queries to the next one.
+/// The minimum interval between two results for a query's watchers, and the maximum pause between two scans.
 const PACE: Micros = 50_000;
-/// The least time between two looks, and how much longer it is for each query that a look passes.
+/// The minimum interval between two scans, and the extra time per query that a scan visits.
 const LEAST: Micros = 1000;
 const LEAST_EACH: Micros = 1;
-/// The part of the time in which the program may be at work for watched queries is one in so many.
+/// The application spends at most one part in this many of its time on watched queries.
 const SHARE: u64 = 5;
-/// The most callers who may watch, and the most bytes of their queries. They wait for long, and must
-/// not keep other requests out.
+/// The limits on the number of watchers and the total size of their queries. Watches are long-lived, and must
+/// not crowd out other requests.
 const MAX_WATCHERS: usize = 16_384;
 const MAX_WATCHED_BYTES: u64 = 64 << 20;
-/// Up to so many queries, each of so many bytes, are kept for a while although nobody watches them: a
-/// caller who was just told of a change comes back, and has the answer then.
+/// The limits on the number and individual size of queries that are briefly kept without watchers. A caller
+/// that was just notified usually comes back, already holding the current result.
 const KEPT: usize = 4096;
 const KEPT_BYTES: usize = 4096;
-/// The number of queries without a caller above which a look forgets them.
+/// The number of unwatched queries above which a scan drops them.
 const FORGOTTEN: usize = 64;
-/// How long the program may take for an answer without being suspected of never giving one.
+/// How long the application may take over a query before it is suspected of not responding.
 const PROMPT: Micros = 2_000_000;
-/// Stands for the number of changes of an answer that the program has named as old.
+/// The change count that marks a result which the application has invalidated.
 const OLD: u64 = u64::MAX;
 
-/// The answers that may be others after a batch.
+/// The query results that a batch may have changed.
 #[derive(Clone, Copy)]
 pub(crate) enum Changed<'a> {
     All,
-    /// Those that the program has given, or owes, to the queries with these numbers.
+    /// The delivered or outstanding results of the queries with these numbers.
     Answers(&'a [u64]),
 }
 
@@ -73,19 +71,19 @@ struct Watcher {
     not_before: u64,
 }
 
-/// A query that somebody watches.
+/// A watched query.
 #[derive(Default)]
 struct Watched {
     /// The callers, by their requests.
     watchers: BTreeMap<u64, Watcher>,
-    /// The number under which the program was last asked, and when, while it has not answered.
+    /// The number of the query's latest run, and its start time while the result is outstanding.
     id: u64,
     asked: Option<Micros>,
-    /// Whether the program has named the answer as old before it has given it.
+    /// Whether the application invalidated the result before delivering it.
     overtaken: bool,
-    /// The last answer's digest, and the number of changes that its state had.
+    /// The digest of the last result, and the change count of the state that it came from.
     known: Option<(u64, u64)>,
-    /// When somebody was last told of another answer.
+    /// When a watcher was last notified of a new result.
     told: Option<Micros>,
 }
 
@@ -100,18 +98,18 @@ impl Watched {
         !self.watchers.is_empty() || self.asked.is_some() || self.paused_until(now).is_some()
     }
 
-    /// Whether the program has to be asked, because a caller may get another answer than it has.
+    /// Whether the query must be rerun, because a watcher's result may be out of date.
     fn is_due(&self, applied: u64, changes: u64) -> bool {
         let has = |watcher: &Watcher| self.known == Some((watcher.seen, changes));
         self.asked.is_none() && self.watchers.values().any(|watcher| watcher.not_before <= applied && !has(watcher))
     }
 
-    /// Whether a caller waits for a state that is still to come.
+    /// Whether a watcher is waiting for an index that has not been applied yet.
     fn is_early(&self, applied: u64) -> bool {
         self.watchers.values().any(|watcher| watcher.not_before > applied)
     }
 
-    /// Notes that the last answer, and one that is still to come, may be old.
+    /// Invalidates the last result, and any outstanding one.
     fn is_old(&mut self) {
         self.overtaken = self.asked.is_some();
         self.known = self.known.map(|(digest, _)| (digest, OLD));
@@ -121,22 +119,22 @@ impl Watched {
 #[derive(Default)]
 pub(crate) struct Watches {
     queries: BTreeMap<Bytes, Watched>,
-    /// The queries by the numbers under which the program was last asked for them.
+    /// The queries, by the number of their latest run.
     by_id: BTreeMap<u64, Bytes>,
-    /// The queries that the next look passes, and whether it passes all.
+    /// The queries that the next scan visits, and whether it visits all of them.
     suspects: BTreeSet<Bytes>,
     all: bool,
     /// The number of callers, and of the bytes of their queries.
     watchers: usize,
     bytes: u64,
-    /// The number of times that every answer may have changed.
+    /// The global change count: how many times all results were invalidated.
     pub changes: u64,
-    /// The time of the last look at the queries.
+    /// The time of the last scan.
     looked_at: Option<Micros>,
-    /// The number of watched queries that the program has, and when it last answered one.
+    /// The number of outstanding watched queries, and when the application last answered one.
     asked: usize,
     answered_at: Micros,
-    /// When there is a reason to look at the queries. The look may have to wait (`rests_until`).
+    /// When the next scan is due. It may be delayed further (`rests_until`).
     due: Option<Micros>,
     /// When this node last followed the log.
     current_at: Micros,
@@ -157,13 +155,13 @@ impl Watches {
         Ok(())
     }
 
-    /// Whether a query is kept when nobody watches it.
+    /// Whether a query is kept after its last watcher leaves.
     fn keeps(&self, query: &Bytes) -> bool {
         query.len() <= KEPT_BYTES && self.queries.len() <= KEPT
     }
 
     pub fn add(&mut self, query: &Bytes, request: u64, seen: u64, not_before: u64, now: Micros) {
-        // If it was not kept, somebody may have been told just now.
+        // If the query was not kept, a watcher may have been notified just now.
         let told = (!self.keeps(query)).then_some(now);
         self.watchers = self.watchers.saturating_add(1);
         self.bytes = self.bytes.saturating_add(query.len() as u64);
@@ -190,20 +188,20 @@ impl Watches {
         self.queries.get(query).is_some_and(|watched| !watched.watchers.is_empty())
     }
 
-    /// Notes that the program owes no answer to this query any more.
+    /// Records that this query is no longer outstanding.
     fn answer_came(&mut self, query: &Bytes) {
         if self.queries.get_mut(query).is_some_and(|watched| watched.asked.take().is_some()) {
             self.asked = self.asked.saturating_sub(1);
         }
     }
 
-    /// Gives up the answer that the program owes, and lets it be asked again.
+    /// Abandons the outstanding result, and schedules the query to run again.
     pub fn ask_again(&mut self, query: &Bytes) {
         self.answer_came(query);
         self.look_soon_at(query);
     }
 
-    /// Notes the number under which the program is asked for a query now.
+    /// Records the number of the query's new run.
     pub fn asks(&mut self, query: &Bytes, id: u64) {
         let Some(watched) = self.queries.get_mut(query) else { return };
         self.by_id.remove(&watched.id);
@@ -216,7 +214,7 @@ impl Watches {
         self.due = Some(0);
     }
 
-    /// Returns the time before which the program is not asked again.
+    /// Returns the earliest time for the next scan.
     fn rests_until(&self) -> Micros {
         let Some(looked_at) = self.looked_at else { return 0 };
         let took = match self.asked {
@@ -249,8 +247,7 @@ impl Watches {
         }
     }
 
-    /// Looks at a query. Returns whether the program has to be asked for it now, and otherwise notes whether the
-    /// next look has to pass it.
+    /// Returns whether a query must be run now. If not, records whether the next scan must visit it.
     fn look_at(&mut self, query: &Bytes, watched: &mut Watched, applied: u64, now: Micros) -> bool {
         if !watched.is_due(applied, self.changes) {
             if watched.is_early(applied) {
@@ -268,7 +265,7 @@ impl Watches {
         false
     }
 
-    /// Looks at the queries that may have another answer, and returns those for which the program has to be asked.
+    /// Scans the queries whose results may have changed, and returns those that must be run.
     fn look(&mut self, applied: u64, now: Micros) -> Vec<Bytes> {
         (self.due, self.looked_at) = (None, Some(now));
         let (all, suspects, mut queries) = (take(&mut self.all), take(&mut self.suspects), take(&mut self.queries));
@@ -301,8 +298,9 @@ impl Watches {
 }
 
 impl Core {
-    /// Whether this node hears its leader and takes part in what that commits. A follower that is cut
-    /// off believes in its leader up to its next campaign, and a learner for ever.
+    /// Whether this node is in contact with its leader and applying what it commits. A known leader is not
+    /// enough: a partitioned follower keeps its leader until its next campaign, and a learner keeps it
+    /// forever.
     fn follows_log(&self) -> bool {
         let silent = self.raw.raft.election_elapsed as u64;
         let heard = silent <= self.config.election_tick.saturating_mul(2);
@@ -318,7 +316,7 @@ impl Core {
         Some(due.max(self.watches.rests_until()))
     }
 
-    /// Lets the program be asked for the watched queries that may have another answer.
+    /// Queues the watched queries whose results may have changed.
     pub(super) fn look_at_watched(&mut self) {
         if self.next_look_at_watched().is_none_or(|due| due > self.now) {
             return;
@@ -328,7 +326,7 @@ impl Core {
         }
     }
 
-    /// Gives the program's answer to those who watch the query and have another one.
+    /// Delivers a query result to the watchers that have a different one.
     pub(super) fn tell_watchers(&mut self, query: &Bytes, id: u64, asked: &Asked, answer: Result<Reply>) {
         if self.watches.queries.get(query).is_none_or(|watched| watched.id != id) {
             return; // the query was forgotten meanwhile, and changes of this answer with it
@@ -351,15 +349,15 @@ impl Core {
         for request in told {
             self.complete(request, answer.clone());
         }
-        // The state may have changed since the program was asked.
+        // The state may have changed since the query started.
         let is_suspect = |watched: &Watched| watched.is_due(applied, changes) || watched.is_early(applied);
         if self.watches.queries.get(query).is_some_and(is_suspect) {
             self.watches.look_soon_at(query);
         }
     }
 
-    /// Returns the reply for a caller who watches, and whose deadline has come without another answer.
-    /// `None` if that is not known, or if the request is no watch.
+    /// Returns the reply for a watch that reached its deadline with an unchanged result. Returns `None` if
+    /// the result is not known to be unchanged, or if the request is not a watch.
     pub(super) fn unchanged(&self, request: u64) -> Option<Reply> {
         let Operation::Watch(query) = &self.requests.pending.get(request)?.operation else { return None };
         let watched = self.watches.queries.get(query)?;
@@ -373,8 +371,8 @@ impl Core {
         })
     }
 
-    /// Refuses clients' watches if this node has not followed the log for two election timeouts: other
-    /// nodes may.
+    /// Rejects clients' watches if this node has not followed the log for two election timeouts, so that they
+    /// try another node.
     pub(super) fn refuse_watches(&mut self, is_call: impl Fn(Token) -> bool) {
         if self.watches.len() == 0 || self.follows_log() {
             self.watches.current_at = self.now;
