@@ -194,7 +194,7 @@ class QueryThreads:
         self._unread: asyncio.Future[None] | None = None
         self._stopped = False
 
-    # ---- queries ---------------------------------------------------------------------------------------------------------------------
+    # ---- queries -----------------------------------------------------------------------------------------------------
 
     def run(self, work: Work, name: Callable[[], str], key: Key) -> Any:
         """Returns the result of `work`, or a future for it. Queries with the same `key` are equivalent.
@@ -360,7 +360,7 @@ class QueryThreads:
         if seconds >= _SLOW:
             self._warn("node %d: the query %s has taken %.1f s; " + ADVICE, name(), seconds)
 
-    # ---- commands ----------------------------------------------------------------------------------------------------------------------
+    # ---- commands ----------------------------------------------------------------------------------------------------
 
     async def ended(self) -> None:
         """Waits until no thread is reading the store, abandoning queries that take too long."""

@@ -156,7 +156,7 @@ class Waiters:
             del self._firsts[at]
         return True
 
-    # ---- outcomes, on the home loop --------------------------------------------------------------------------------------------------
+    # ---- outcomes, on the home loop ----------------------------------------------------------------------------------
 
     def batch_of(self, token: int) -> Batch | None:
         """Returns the pending batch that contains this token, or None."""

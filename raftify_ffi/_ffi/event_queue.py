@@ -1,12 +1,10 @@
-"""The queue of one event loop, through which everything arrives that the library sends to it:
-completions, events, and requests to the stores.
+"""The per-loop queue through which the library delivers completions, events and store requests.
 
 Invariants:
-- The event loop is woken once for a batch, never once for each record.
-- The payloads are copied when records are taken, because the library reuses its memory at the next
-  drain.
-- The file descriptor is removed from the event loop, on the loop's own thread, before the queue is
-  freed.
+
+- The event loop is woken once per batch, not once per record.
+- Payloads are copied when records are taken, because the library reuses their memory on the next drain.
+- The file descriptor is removed from the event loop, on the loop's own thread, before the queue is freed.
 """
 
 from __future__ import annotations
@@ -29,14 +27,13 @@ class Answer(NamedTuple):
     """The answer to a query."""
 
     data: bytes
-    #: No state that has applied the log up to this index is older than the one that answered.
+    #: Any state that has applied the log up to this index is at least as new as the one that answered.
     index: int  # type: ignore[assignment]  # tuple.index is not needed here
     digest: int
 
 
 def query_arguments(query: bytes, known: Answer | None) -> tuple[Any, ...]:
-    """Returns the arguments of `raftify_query` and `raftify_client_query` for a query, and the answer to
-    it that is known already."""
+    """Returns the arguments of `raftify_query` and `raftify_client_query` for a query and its last known answer."""
     if known is None:
         return query, len(query), 0, ffi.NULL
     return query, len(query), known.index, ffi.new("uint64_t *", known.digest)
@@ -44,8 +41,8 @@ def query_arguments(query: bytes, known: Answer | None) -> tuple[Any, ...]:
 
 _BATCH: Final = 512
 _COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
-#: The layout of a `raftify_event`, which `_library` has checked: token, index, term, data, len,
-#: source, kind, status, count, and the number that `raftify_event_version` returns.
+#: The layout of `raftify_event`, as checked by `library.py`: token, index, term, data, len, source, kind, status,
+#: count, and the value of `raftify_event_version`.
 _EVENT: Final = struct.Struct("=QQQQQQiiII")
 assert _EVENT.size == ffi.sizeof("raftify_event")
 
@@ -53,21 +50,20 @@ _BYTES: Final = ffi.typeof("char *")
 
 
 class Queue:
-    """A queue of the library, and what wakes the event loop when there are records in it."""
+    """Wraps a library queue, and wakes the event loop when it has records."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_readable: Callable[[], None]) -> None:
         self._loop = loop
-        #: Called on the event loop when there are records. It has to take them.
+        #: Called on the event loop when records are available. It must call `take`.
         self._on_readable = on_readable
         self._events = ffi.new("raftify_event[]", _BATCH)
         self._view = ffi.buffer(self._events)
         self._stopped = False
-        #: The thread that waits for records where the event loop cannot watch a file descriptor (the
-        #: proactor loop of Windows). It looks again only after a `take`, so there is one wake-up for
-        #: each batch there, too.
+        #: A thread that waits for records if the event loop cannot watch a file descriptor (the Windows proactor loop).
+        #: It polls again only after a `take`, so there is still one wake-up per batch.
         self._thread: threading.Thread | None = None
         self._taken = threading.Event()
-        #: The pointer to the queue, for functions of the library that send something to it.
+        #: The raw queue pointer, for library functions that post to the queue.
         self.raw = _new_queue(lib.RAFTIFY_WAKE_FD)
         self._descriptor: int | None = lib.raftify_queue_fd(self.raw)
         try:
@@ -80,8 +76,10 @@ class Queue:
             self._thread = start_daemon(self._wait_for_records, "raftify-queue")
 
     def take(self, records: deque[Record], pending: dict[int, Any]) -> None:
-        """Moves a batch of records from the queue to the end of `records`. The results before the first other
-        record go to their futures in `pending` at once, which is less work for each."""
+        """Drains one batch of records from the queue and appends it to `records`.
+
+        As a fast path, results that precede all other records resolve their futures in `pending` directly.
+        """
         unpack, cast, append, proposer = ffi.unpack, ffi.cast, records.append, pending.pop
         count = lib.raftify_queue_drain(self.raw, self._events, _BATCH)
         for token, index, term, data, size, source, kind, status, number, version in _EVENT.iter_unpack(
@@ -93,7 +91,7 @@ class Queue:
                     proposer(token).set_result(payload)
                     continue
                 except KeyError:
-                    pass  # it is for another event loop, or for one who has proposed many
+                    pass  # it belongs to another event loop, or to a `propose_many`
                 except asyncio.InvalidStateError:
                     continue  # the caller was cancelled
             append((token, index, term, payload, source, kind, status, number, version))
@@ -101,7 +99,7 @@ class Queue:
             self._taken.set()
 
     def _wait_for_records(self) -> None:
-        # Both waits are short, so that the thread notices when it has to end.
+        # Both waits are short, so that the thread notices `stop` promptly.
         while not self._stopped:
             if not self._taken.wait(0.2) or lib.raftify_queue_wait(self.raw, 200) != 0:
                 continue
@@ -115,12 +113,14 @@ class Queue:
             self._loop.remove_reader(self._descriptor)
 
     def stop(self) -> None:
-        """Lets the thread that waits for records end. May be called from any thread."""
+        """Tells the waiting thread to exit. Thread-safe."""
         self._stopped = True
 
     def end_thread(self) -> bool:
-        """Waits after `stop` until that thread has ended. Returns False if it is still inside the
-        library; the queue must not be freed then."""
+        """Joins the waiting thread after `stop`.
+
+        Returns False if it is still inside the library, in which case the queue must not be freed.
+        """
         if self._thread is None:
             return True
         self._thread.join(EXIT_TIMEOUT)

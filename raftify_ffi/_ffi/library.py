@@ -1,9 +1,8 @@
-"""Loading of the shared library, and the check that it fits the declarations with which this
-package was built.
+"""Loads the shared library, and checks that it matches the declarations this package was built with.
 
-cffi's ABI mode checks nothing by itself. So the import compares the ABI number and the layout of
-every struct with what the library says, and looks up every symbol. Nothing else in the package
-loads the library. Failures that the library reports become exceptions here (`call`).
+cffi's ABI mode does no checking. Importing this module therefore compares the ABI version and every struct layout with
+what the library reports, and resolves every symbol. No other module loads the library. `call` converts the library's
+errors to exceptions.
 """
 
 from __future__ import annotations
@@ -18,8 +17,7 @@ from typing import Any, Final
 from .._errors import RaftError, error_from_json
 
 ABI_VERSION: Final = 1
-#: The structs that are passed between Python and the library, in the order of their numbers in
-#: `raftify_struct_layout`.
+#: The structs passed between Python and the library, ordered by their number in `raftify_struct_layout`.
 STRUCTS: Final = (
     "raftify_event",
     "raftify_entry",
@@ -29,14 +27,12 @@ STRUCTS: Final = (
     "raftify_machine",
     "raftify_outcome",
 )
-#: The environment variable that names another library to load in place of the bundled one. It is
-#: for development.
+#: For development: the environment variable that names a library to load instead of the bundled one.
 PATH_VARIABLE: Final = "RAFTIFY_FFI_LIBRARY"
 
 
 def library_path() -> Path:
-    """Returns the path of the library that belongs to this package, or of the one that the
-    environment names."""
+    """Returns the path of the bundled library, unless the environment overrides it."""
     named = os.environ.get(PATH_VARIABLE)
     if named:
         return Path(named)
@@ -66,7 +62,7 @@ def _load() -> tuple[Any, Any]:
 
 
 def check_library(ffi: Any, library: Any, path: Path) -> None:
-    """Raises `ImportError` if the library is not the one for which these declarations were made."""
+    """Raises `ImportError` if the library does not match these declarations."""
     try:
         version = library.raftify_abi_version()
         for name in dir(library):
@@ -106,8 +102,7 @@ def take_error(status: int, slot: Any) -> RaftError:
 
 
 def call(function: Any, *arguments: Any) -> None:
-    """Calls a function of the library whose last parameter is the error slot. Raises the error that
-    it reports."""
+    """Calls a library function whose last parameter is the error slot, and raises any error it reports."""
     slot = ffi.new("raftify_error **")
     status = function(*arguments, slot)
     if status != 0:
@@ -115,8 +110,7 @@ def call(function: Any, *arguments: Any) -> None:
 
 
 def taken_json(out: Any, size: Any) -> dict[str, Any]:
-    """Returns what stands in a text that the library has made, given the slots of its address and its
-    length, and frees the text."""
+    """Parses and frees a JSON string from the library, given the out-parameters for its address and length."""
     try:
         found: dict[str, Any] = json.loads(bytes(ffi.buffer(out[0], size[0])))
     finally:

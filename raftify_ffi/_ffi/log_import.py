@@ -1,5 +1,4 @@
-"""Conversion of a data directory of the crate raftify 0.1.x into one of this library: the Python
-side of `raftify_import`. The function blocks."""
+"""Imports a data directory written by the raftify 0.1.x crate. A blocking wrapper for `raftify_import`."""
 
 from __future__ import annotations
 
@@ -19,14 +18,13 @@ def import_directory(
     peers: Mapping[int, str] | None = None,
     cluster_id: str = "",
 ) -> dict[str, Any]:
-    """Makes the directory `<log_dir>/node-<node_id>` from the directory `old`.
+    """Creates `<log_dir>/node-<node_id>` from the directory `old`.
 
-    `old` is only read, and must not be in use. Its snapshot and all its entries are taken over and
-    count as committed. The other `peers` join with empty directories after this node has been
-    started.
+    `old` is not modified, and must not be in use. Its snapshot and all its entries are imported and treated as
+    committed. The other `peers` join with empty directories once this node has started.
 
-    Returns what was imported: `directory`, `snapshot`, `first_index`, `last_index`, `commands`,
-    `newly_committed`, … Raises a `StorageError` or `InvalidConfig`; nothing is left behind then.
+    Returns a report: `directory`, `snapshot`, `first_index`, `last_index`, `commands`, `newly_committed`, … On failure,
+    raises a `StorageError` or `InvalidConfig` and leaves nothing behind.
     """
     texts = [os.fsencode(old), os.fsencode(log_dir), raft_addr.encode(), cluster_id.encode()]
     members = dict(peers or {})

@@ -1,5 +1,8 @@
-"""A read-only look into a node's directory: the Python side of `raftify_inspect`. No node is started and nothing is
-written, so it may be used beside the running node. Blocking: call it from a thread if a loop must go on meanwhile."""
+"""Read-only inspection of a node's data directory. Wraps `raftify_inspect`.
+
+It starts no node and writes nothing, so it is safe to use while the node is running. It blocks, so call it from a
+thread if an event loop must stay responsive.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +13,17 @@ from .library import call, ffi, lib, taken_json
 
 
 def inspect(directory: str | os.PathLike[str], start: int = 0, limit: int = 1000) -> dict[str, Any]:
-    """Returns what the directory holds, with up to `limit` entries from index `start` on. With
-    `start` 0 they begin with the first entry that there is. `directory` is that of a node, or a
-    `log_dir` that holds exactly one.
+    """Returns the contents of a data directory, with up to `limit` entries from index `start`.
 
-    The keys are `identity`, `hard_state {term, vote, commit}`, `snapshot` (None if there is none),
-    `membership`, `first_index`, `last_index`, `entries` (payloads in hex) and `next_index` (the
-    index to go on with, or None at the end).
+    A `start` of 0 means the first available entry. `directory` is a node's data directory, or a `log_dir` that contains
+    exactly one.
 
-    Raises a `StorageError`: `WrongDirectory` if the directory is not that of a node, `CorruptData`
-    if it is damaged, `FormatTooNew` if a newer version wrote it.
+    The keys are `identity`, `hard_state {term, vote, commit}`, `snapshot` (None if there is none), `membership`,
+    `first_index`, `last_index`, `entries` (payloads in hex) and `next_index` (the `start` of the next page, or None at
+    the end).
+
+    Raises a `StorageError`: `WrongDirectory` if it is not a node's directory, `CorruptData` if it is damaged, or
+    `FormatTooNew` if a newer version wrote it.
     """
     path = os.fsencode(directory)
     out = ffi.new("char **")

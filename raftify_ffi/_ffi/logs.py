@@ -1,5 +1,8 @@
-"""The log records of a node. They go to `logging` under `raftify.raft`, `raftify.storage` and
-`raftify.transport`, or to a logger that the program has given. Control characters in them are escaped."""
+"""Forwards a node's log records to Python, with control characters escaped.
+
+They go to the `raftify.raft`, `raftify.storage` and `raftify.transport` loggers, or to a logger supplied by the
+application.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,10 @@ from .._legacy.loggers import Slogger
 from .._util.escape import escape, escape_traceback
 
 TRACE: Final = 5
-#: The seconds after which a node follows a changed level of its loggers.
+#: How often a node checks its loggers for a changed level, in seconds.
 LEVEL_LOOK: Final = 1.0
 
-#: Loggers, by the part of the node from which a record comes.
+#: Loggers, keyed by the component that a record comes from.
 Loggers = Mapping[str, logging.Logger]
 
 _LEVELS: Final = {
@@ -59,8 +62,7 @@ _TARGETS: Final[Loggers] = {
 }
 raft_log: Final = _TARGETS["raft"]
 
-#: The methods of a program's logger: the level from which on each is called, and the methods to try
-#: in turn if one is missing.
+#: Maps levels to the methods of an application's logger: the minimum level, and the method names to try in order.
 _METHODS: Final = (
     (logging.CRITICAL, ("fatal", "critical")),
     (logging.ERROR, ("error",)),
@@ -72,8 +74,10 @@ _METHODS: Final = (
 
 
 class _ToProgram(logging.Handler):
-    """Gives records to an object with the methods of `AbstractLogger`. If one of the methods
-    raises, its record is lost, as with any handler."""
+    """Forwards records to an object with the methods of `AbstractLogger`.
+
+    As with any handler, a record is lost if the method raises.
+    """
 
     def __init__(self, logger: object) -> None:
         super().__init__()
@@ -88,8 +92,7 @@ class _ToProgram(logging.Handler):
 
 
 def loggers_of(given: Any) -> Loggers:
-    """Returns the loggers for a node that was given this logger: an `AbstractLogger` or an object
-    with its methods, a `logging.Logger`, or None."""
+    """Returns a node's loggers. `given` is an `AbstractLogger` or compatible object, a `logging.Logger`, or None."""
     if isinstance(given, Slogger):
         given = given.logger
     if isinstance(given, logging.Logger):
@@ -98,8 +101,8 @@ def loggers_of(given: Any) -> Loggers:
         if given is not None:
             raft_log.warning("%r has no method info(): it is no logger, and the log goes to `logging`", given)
         return _TARGETS
-    # This logger is outside the hierarchy of `logging`. Otherwise lines that the program writes
-    # with its own logger would appear twice.
+    # Keep this logger outside the `logging` hierarchy. Otherwise lines that the application writes through its own
+    # logger would appear twice.
     own = logging.Logger("raftify", min(logging.INFO, _lowest(_TARGETS)))
     own.addHandler(_ToProgram(given))
     return dict.fromkeys(_TARGETS, _escaping(own))
@@ -110,8 +113,10 @@ def _lowest(loggers: Loggers) -> int:
 
 
 def level_name(loggers: Loggers = _TARGETS) -> str:
-    """Returns the lowest level that any of the loggers takes, under the name that the library has
-    for it. Records below that level are never passed to Python."""
+    """Returns the library's name for the lowest level enabled on any of the loggers.
+
+    Records below that level are never passed to Python.
+    """
     level = _lowest(loggers)
     for name in ("trace", "debug", "info", "warning", "error", "critical"):
         if level <= _LEVELS[name]:
@@ -120,7 +125,7 @@ def level_name(loggers: Loggers = _TARGETS) -> str:
 
 
 def hand_over(record: bytes, loggers: Loggers = _TARGETS) -> None:
-    """Gives one record of the queue (JSON) to its logger, with `node_id` and `term` in `extra`."""
+    """Passes one JSON record from the queue to its logger, with `node_id` and `term` in `extra`."""
     facts = json.loads(record)
     logger = loggers.get(str(facts.get("target")), loggers["raft"])
     level = _LEVELS.get(str(facts.get("level")).lower(), logging.INFO)
@@ -132,8 +137,7 @@ def hand_over(record: bytes, loggers: Loggers = _TARGETS) -> None:
 
 @contextmanager
 def shown_on_stderr() -> Iterator[None]:
-    """Shows the records of nodes on stderr, from INFO on, if the program has set up no logging. One
-    that has sees them as it has said."""
+    """Prints node logs at INFO and above to stderr, unless the application has configured logging itself."""
     logger = logging.getLogger("raftify")
     if any(target.hasHandlers() for target in _TARGETS.values()):
         yield
@@ -142,7 +146,7 @@ def shown_on_stderr() -> Iterator[None]:
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%Y-%m-%d %H:%M:%S"))
     level, propagate = logger.level, logger.propagate
     logger.addHandler(handler)
-    # Otherwise each record would come twice once the program has set up logging after all.
+    # Otherwise each record would appear twice if the application configures logging later.
     logger.propagate = False
     if level == logging.NOTSET:
         logger.setLevel(logging.INFO)

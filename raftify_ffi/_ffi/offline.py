@@ -1,5 +1,4 @@
-"""Work on directories and backups without a node: the Python side of `raftify_check` and
-`raftify_rebuild`. The functions block."""
+"""Offline operations on data directories and backups. Blocking wrappers for `raftify_check` and `raftify_rebuild`."""
 
 from __future__ import annotations
 
@@ -11,11 +10,12 @@ from .library import call, ffi, lib, taken_json
 
 
 def check(path: str | os.PathLike[str]) -> dict[str, Any]:
-    """Reads all of a node's directory, or of a backup, and returns what it is: `kind` ("directory" or
-    "backup"), `whole`, `problems`, and the facts that the header lists.
+    """Verifies a node's entire data directory, or a backup, and returns a report.
 
-    Only reads, also while the node runs. Raises a `StorageError`: `WrongDirectory` if it is something
-    else, `FormatTooNew` if a newer version wrote it.
+    The report has `kind` ("directory" or "backup"), `whole`, `problems`, and the fields listed in the C header.
+
+    The check is read-only, and works while the node is running. Raises a `StorageError`: `WrongDirectory` if the path
+    is neither, or `FormatTooNew` if a newer version wrote it.
     """
     text = os.fsencode(path)
     out = ffi.new("char **")
@@ -33,12 +33,13 @@ def rebuild(
     token: str = "",
     skip: int = 0,
 ) -> dict[str, Any]:
-    """Makes the directories `<into>/node-<id>` of a new cluster with these `peers`, from a backup or from
-    the directory of a stopped node. With a `node_id` only that one is made. The `token` of an earlier
-    report makes another directory of the same cluster. The command at the index `skip` is left out.
+    """Creates the directories `<into>/node-<id>` of a new cluster of `peers`, from a backup or a stopped node.
 
-    Returns a report: `directories`, `token`, `last_index`, … Raises a `StorageError` or `InvalidConfig`;
-    nothing is left behind then.
+    If `node_id` is given, only that node's directory is created. Pass the `token` from an earlier report to create
+    another directory for the same cluster. The command at index `skip` is omitted.
+
+    Returns a report: `directories`, `token`, `last_index`, … On failure, raises a `StorageError` or `InvalidConfig` and
+    leaves nothing behind.
     """
     texts = [os.fsencode(source), os.fsencode(into), token.encode()]
     addrs = [ffi.from_buffer("char[]", addr.encode()) for addr in peers.values()]

@@ -1,5 +1,4 @@
-"""A pointer into the library. Several threads may use it, and it is freed once, when no thread is
-inside a call with it."""
+"""A thread-safe wrapper for a native pointer. It is freed exactly once, when no call is using it."""
 
 from __future__ import annotations
 
@@ -14,14 +13,13 @@ _ERROR_SLOT: Final = ffi.typeof("raftify_error **")
 
 
 class Pointer:
-    """A pointer into the library, with three ways to use it.
+    """A pointer to a library object. There are three ways to use it:
 
-    - `call` is for functions that return at once.
-    - `with pointer as raw:` is for functions that may take some time, or have no error slot.
-    - `retire(free)` waits for those that are inside such a block, and then frees the pointer.
+    - `call` is for functions that return immediately.
+    - `with pointer as raw:` is for functions that may block, or that have no error slot.
+    - `retire(free)` waits for all such `with` blocks to exit, then frees the pointer.
 
-    The thread that holds the lock may take it again, because the handler of a signal may ask for a
-    status in the middle of a call.
+    The lock is reentrant, because a signal handler may request the status in the middle of a call.
     """
 
     __slots__ = ("_free_error", "_inside", "_lock", "_raw", "_state", "number")
@@ -29,19 +27,21 @@ class Pointer:
     def __init__(self, raw: Any, number: int, name: str) -> None:
         self._raw = raw
         self._inside = 0
-        #: The lock of the condition `_state`. It is taken directly where every call passes.
+        #: The lock underlying `_state`. Hot paths acquire it directly.
         self._lock = threading.RLock()
         self._state = threading.Condition(self._lock)
         self._free_error: RaftError = Closed(f"{name} is closed")
-        #: The number that the records of the queue have for this object.
+        #: The source number that identifies this object in queue records.
         self.number = number
 
     def _gone(self) -> RaftError:
         return type(self._free_error)(self._free_error.message, committed=False)
 
     def call(self, function: Any, *arguments: Any) -> None:
-        """Calls `function(raw, *arguments, error)` and raises the error that it reports. The
-        function must not block, because no other thread can use the pointer meanwhile."""
+        """Calls `function(raw, *arguments, error)` and raises any error it reports.
+
+        The function must not block, because other threads cannot use the pointer until it returns.
+        """
         slot = ffi.new(_ERROR_SLOT)
         with self._lock:
             raw = self._raw
@@ -65,11 +65,10 @@ class Pointer:
                 self._state.notify_all()
 
     def retire(self, free: Callable[[Any], None], timeout: float | None = None) -> bool:
-        """Frees the pointer once no thread is inside a call with it. Later calls raise `Closed`. A
-        second `retire` does nothing.
+        """Frees the pointer once no call is using it. Later calls raise `Closed`. Idempotent.
 
-        Returns False if a thread was still inside at the end of the timeout. The object is leaked
-        then, because it must not be freed under that thread.
+        Returns False if a call is still in progress after the timeout. The object is then leaked, because freeing it
+        while in use is unsafe.
         """
         with self._state:
             raw, self._raw = self._raw, None
@@ -81,8 +80,10 @@ class Pointer:
         return True
 
     def abandon_in_child(self) -> None:
-        """Gives up the pointer in a forked child. Locks may be held by threads that do not exist
-        there, so none is taken and nothing is freed."""
+        """Discards the pointer in a forked child.
+
+        Acquires no lock and frees nothing, because locks may be held by threads that do not exist in the child.
+        """
         self._lock = threading.RLock()
         self._state = threading.Condition(self._lock)
         self._raw = None

@@ -1,5 +1,7 @@
-"""The `timeout=` of every call: a number of seconds, None for no limit, or nothing for the default
-of that kind of call. The library keeps the deadlines."""
+"""Converts the `timeout=` argument that every call accepts. The library enforces the deadlines.
+
+A timeout is a number of seconds, or None for no limit. If omitted, the default for that kind of call applies.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ class Default(enum.Enum):
         return "DEFAULT"
 
 
-#: Stands for the deadline that the configuration has for this kind of call.
+#: Selects the configured timeout for this kind of call.
 DEFAULT: Final = Default.DEFAULT
 
 Timeout = float | None | Default
@@ -30,8 +32,10 @@ DEFAULT_MS: Final = -2
 
 
 def milliseconds(timeout: Timeout) -> int:
-    """Returns the timeout in milliseconds, as the C ABI takes it. It is rounded up, so a deadline
-    is never earlier than asked for. Raises `InvalidArgument` if it is no timeout."""
+    """Converts a timeout to milliseconds for the C ABI. Raises `InvalidArgument` if it is invalid.
+
+    Rounds up, so that a deadline is never earlier than requested.
+    """
     if timeout is DEFAULT:
         return DEFAULT_MS
     if timeout is None:
@@ -42,8 +46,7 @@ def milliseconds(timeout: Timeout) -> int:
 
 
 def seconds(timeout: Timeout, default: float | None) -> float | None:
-    """Returns the timeout in seconds, or None for no limit. It is for the few deadlines that Python
-    keeps by itself."""
+    """Converts a timeout to seconds, or None for no limit. Used for the few deadlines that Python enforces."""
     if timeout is DEFAULT:
         return default
     ms = milliseconds(timeout)
@@ -51,7 +54,7 @@ def seconds(timeout: Timeout, default: float | None) -> float | None:
 
 
 def span(ms: int, default: float) -> float | None:
-    """Returns the seconds for a timeout of the C ABI, given the default for that kind of call."""
+    """Converts a C ABI timeout to seconds, given the default for that kind of call."""
     if ms == DEFAULT_MS:
         return default
     return None if ms == _NONE_MS else ms / 1000

@@ -1,5 +1,4 @@
-"""A decorator that accepts arguments also under the names that the compiled modules of raftify-py
-had for them."""
+"""A decorator that accepts the argument names of raftify-py's compiled modules as aliases."""
 
 from __future__ import annotations
 
@@ -10,19 +9,17 @@ from typing import Any, Final, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-#: The attribute in which a function keeps its other names, for code that compares signatures.
+#: The attribute that stores a function's argument aliases, for code that compares signatures.
 OTHER_NAMES: Final = "_other_names"
 
 
 def also(**names: str) -> Callable[[F], F]:
-    """Returns a decorator for a function with other names for its arguments. With
-    `@also(fsm="store")` the argument `store` may be given as `fsm`, too."""
+    """Returns a decorator that adds keyword aliases. With `@also(fsm="store")`, `store` can also be passed as `fsm`."""
 
     def renamed(given: dict[str, Any]) -> dict[str, Any]:
         if names.keys().isdisjoint(given):
             return given
-        # If an argument is given under both names, one of them stays as it is, and Python refuses
-        # the call.
+        # If an argument is passed under both names, leave the alias unchanged, so that Python rejects the call.
         return {name if (name := names.get(key, key)) not in given else key: value for key, value in given.items()}
 
     def decorate(function: F) -> F:

@@ -1,10 +1,8 @@
-"""Functions that turn commands, contexts and snapshots into readable text. There are eight kinds,
-kept for the whole process.
+"""A process-wide registry of functions that format commands, contexts and snapshots as text. There are eight kinds.
 
-The functions only format. Commands stay opaque bytes to the library, and if a function raises, only
-its text is missing. `cli_main` uses the function for `log_entry`, or else the one for `entry_data`,
-where no `--decode` is given. Contexts and snapshots are not shown anywhere, so the functions of the
-other kinds are kept and never called.
+The functions are for display only. The library still treats commands as opaque bytes, and if a function raises, only
+its output is missing. Without `--decode`, `cli_main` uses the `log_entry` function, falling back to `entry_data`.
+Contexts and snapshots are never displayed, so the other kinds are stored but never called.
 """
 
 from __future__ import annotations
@@ -40,13 +38,12 @@ def set_deserializer(kind: str, function: Deserializer | None) -> None:
 
 
 def get_deserializer(*kinds: str) -> Deserializer | None:
-    """Returns the first function that is set, in the order of the given kinds, or None."""
+    """Returns the function for the first of `kinds` that has one, or None."""
     return next((_functions[kind] for kind in kinds if kind in _functions), None)
 
 
 def describe(data: bytes, *kinds: str) -> str:
-    """Returns readable text for the bytes: what the function makes of them, or the bytes
-    themselves."""
+    """Formats the bytes with the registered function, falling back to their `repr`."""
     function = get_deserializer(*kinds)
     if function is None:
         return repr(data)
@@ -58,55 +55,71 @@ def describe(data: bytes, *kinds: str) -> str:
 
 @also(cb="function")
 def set_entry_data_deserializer(function: Deserializer | None) -> None:
-    """Sets the function with which `cli_main` shows commands if neither `--decode` nor
-    `set_log_entry_deserializer` names one. None removes it."""
+    """Sets the function that `cli_main` uses to display commands. Pass None to remove it.
+
+    Both `--decode` and `set_log_entry_deserializer` take precedence over it.
+    """
     set_deserializer("entry_data", function)
 
 
 @also(cb="function")
 def set_entry_context_deserializer(function: Deserializer | None) -> None:
-    """Sets a function for the contexts of entries, or removes it with None. It is never called,
-    because this library does not show them."""
+    """Sets the deserializer for entry contexts. Pass None to remove it.
+
+    It is never called, because this library does not display them.
+    """
     set_deserializer("entry_context", function)
 
 
 @also(cb="function")
 def set_confchange_context_deserializer(function: Deserializer | None) -> None:
-    """Sets a function for the contexts of single changes of members, or removes it with None. It is
-    never called, because this library does not show them."""
+    """Sets the deserializer for the contexts of single membership changes. Pass None to remove it.
+
+    It is never called, because this library does not display them.
+    """
     set_deserializer("confchange_context", function)
 
 
 @also(cb="function")
 def set_confchangev2_context_deserializer(function: Deserializer | None) -> None:
-    """Sets a function for the contexts of `ConfChangeV2`, or removes it with None. It is never
-    called, because this library does not show them."""
+    """Sets the deserializer for `ConfChangeV2` contexts. Pass None to remove it.
+
+    It is never called, because this library does not display them.
+    """
     set_deserializer("confchangev2_context", function)
 
 
 @also(cb="function")
 def set_message_context_deserializer(function: Deserializer | None) -> None:
-    """Sets a function for the contexts of raft messages, or removes it with None. It is never
-    called, because this library does not show them."""
+    """Sets the deserializer for the contexts of Raft messages. Pass None to remove it.
+
+    It is never called, because this library does not display them.
+    """
     set_deserializer("message_context", function)
 
 
 @also(cb="function")
 def set_snapshot_data_deserializer(function: Deserializer | None) -> None:
-    """Sets a function for the data of snapshots, or removes it with None. It is never called,
-    because this library does not show them."""
+    """Sets the deserializer for snapshot data. Pass None to remove it.
+
+    It is never called, because this library does not display snapshot data.
+    """
     set_deserializer("snapshot_data", function)
 
 
 @also(cb="function")
 def set_log_entry_deserializer(function: Deserializer | None) -> None:
-    """Sets the function with which `cli_main` shows commands where no `--decode` is given. It gets
-    the bytes of a command and returns something readable. None removes it."""
+    """Sets the function that `cli_main` uses to display commands if `--decode` is not given.
+
+    It receives the bytes of a command and returns a printable value. Pass None to remove it.
+    """
     set_deserializer("log_entry", function)
 
 
 @also(cb="function")
 def set_fsm_deserializer(function: Deserializer | None) -> None:
-    """Sets a function for the state of the store, or removes it with None. It is never called,
-    because this library does not show the state."""
+    """Sets the deserializer for the store's state. Pass None to remove it.
+
+    It is never called, because this library does not display the state.
+    """
     set_deserializer("fsm", function)

@@ -1,4 +1,4 @@
-"""Encodes a `Message` as raft's own protocol buffer (eraftpb.Message), for `send_message()`. Only this direction is needed."""
+"""Encodes a `Message` as the protobuf `eraftpb.Message`, for `send_message()`. No decoder is needed."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def checked_message(message: object) -> Message:
 
 
 def encode_message(message: Message) -> bytes:
-    """The message as it goes over raft's wire."""
+    """Returns the message in Raft's wire format."""
     parts = [
         _number(1, message.msg_type),
         _number(2, message.to),

@@ -1,4 +1,4 @@
-"""The logger interface of raftify-py, and the part of it that writes to `logging`."""
+"""The logger interface of raftify-py, and an implementation backed by `logging`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import os
 
 
 class Severity(enum.IntEnum):
-    """The levels of log records, with the numbers of `logging`."""
+    """Log levels, with the same numeric values as in `logging`."""
 
     TRACE = 5
     DEBUG = logging.DEBUG
@@ -20,8 +20,10 @@ class Severity(enum.IntEnum):
 
 
 class OverflowStrategy(enum.Enum):
-    """The behaviour of a logger of raftify-py whose channel was full. Here no record is lost
-    between a node and `logging`, so no call takes this value."""
+    """What a raftify-py logger did when its channel was full.
+
+    This library never drops records between a node and `logging`, so no function accepts this value.
+    """
 
     Block = "Block"
     Drop = "Drop"
@@ -34,33 +36,34 @@ class OverflowStrategy(enum.Enum):
 
 
 class AbstractLogger(abc.ABC):
-    """The methods of a logger for `Raft.bootstrap(…, logger)`, which get the log of the node. Any
-    object with these methods will do, and so will a `logging.Logger`; neither needs this base
-    class."""
+    """The interface of a logger passed to `Raft.bootstrap(…, logger)` to receive the node's log.
+
+    Subclassing is optional: any object with these methods works, and so does a `logging.Logger`.
+    """
 
     @abc.abstractmethod
     def info(self, message: str) -> None:
-        """Takes a log line of the level INFO."""
+        """Logs a message at INFO level."""
 
     @abc.abstractmethod
     def debug(self, message: str) -> None:
-        """Takes a log line of the level DEBUG."""
+        """Logs a message at DEBUG level."""
 
     @abc.abstractmethod
     def trace(self, message: str) -> None:
-        """Takes a log line of the level TRACE."""
+        """Logs a message at TRACE level."""
 
     @abc.abstractmethod
     def error(self, message: str) -> None:
-        """Takes a log line of the level ERROR."""
+        """Logs a message at ERROR level."""
 
     @abc.abstractmethod
     def warn(self, message: str) -> None:
-        """Takes a log line of the level WARNING."""
+        """Logs a message at WARNING level."""
 
     @abc.abstractmethod
     def fatal(self, message: str) -> None:
-        """Takes a log line of the level CRITICAL."""
+        """Logs a message at CRITICAL level."""
 
 
 class Slogger(AbstractLogger):
@@ -83,12 +86,11 @@ class Slogger(AbstractLogger):
         rotate_size: int | None = None,
         rotate_keep: int | None = None,
     ) -> Slogger:
-        """Makes the `raftify` loggers write to a file too, from this level on, and returns a logger
-        for them.
+        """Adds a file handler for `level` and above to the `raftify` loggers, and returns a logger that uses them.
 
-        The file is not rotated: for that give `logging` a handler of your own. Version 0.1.67 of
-        raftify-py had no `level`, and its second argument was `chan_size`. So a second argument
-        that is not a `Severity` counts as that, and has no effect.
+        The file is not rotated; add your own `logging` handler if you need rotation. In raftify-py 0.1.67 there was no
+        `level`, and the second argument was `chan_size`. A second argument that is not a `Severity` is therefore
+        treated as `chan_size`, and ignored.
         """
         lowest = level if isinstance(level, Severity) else Severity.INFO
         handler = logging.FileHandler(os.path.expanduser(log_path))

@@ -30,8 +30,7 @@ def _accessors(cls: type[T]) -> type[T]:
 
 
 class _Message:
-    """The base class of the messages. It tells type checkers that there are accessors, which are
-    made from the fields."""
+    """The base class of the messages. It tells type checkers about the accessors generated from the fields."""
 
     if TYPE_CHECKING:
 
@@ -65,7 +64,7 @@ class ConfChangeTransition(_FromInt):
 
 
 class EntryType(_FromInt):
-    """The type of a log entry: a command, or a change of the members in one of two forms."""
+    """The type of a log entry: a command, or one of two forms of membership change."""
 
     EntryNormal = 0
     EntryConfChange = 1
@@ -73,7 +72,7 @@ class EntryType(_FromInt):
 
 
 class MessageType(_FromInt):
-    """The type of a raft message, with the numbers that raft-rs has for them."""
+    """The type of a Raft message, numbered as in raft-rs."""
 
     MsgHup = 0
     MsgBeat = 1
@@ -146,7 +145,7 @@ class ConfChangeV2(_Message):
 
 @dataclass
 class ConfChangeRequest:
-    """Several changes of the members, with the address of each in `addrs`."""
+    """Several membership changes, with the address for each in `addrs`."""
 
     changes: list[ConfChangeSingle] = field(default_factory=list)
     addrs: list[str] = field(default_factory=list)
@@ -196,15 +195,14 @@ class ConfState(_Message):
 @_accessors
 @dataclass
 class SnapshotMetadata(_Message):
-    """The last entry that a snapshot contains, by index and term, and the members of the cluster at
-    that entry."""
+    """The index and term of a snapshot's last entry, and the cluster's membership at that entry."""
 
     conf_state: ConfState | None = None
     index: int = 0
     term: int = 0
 
     def has_conf_state(self) -> bool:
-        """Returns whether the members are given."""
+        """Returns whether `conf_state` is set."""
         return self.conf_state is not None
 
 
@@ -217,7 +215,7 @@ class Snapshot(_Message):
     metadata: SnapshotMetadata | None = None
 
     def has_metadata(self) -> bool:
-        """Returns whether the metadata is given."""
+        """Returns whether `metadata` is set."""
         return self.metadata is not None
 
 

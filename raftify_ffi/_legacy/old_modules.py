@@ -1,4 +1,4 @@
-"""Lets `pickle` load values that an earlier release has pickled. A pickle names the private module of its class."""
+"""Lets `pickle` load values pickled by earlier releases, which refer to their classes by old private module names."""
 
 from __future__ import annotations
 

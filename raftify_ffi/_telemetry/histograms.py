@@ -1,7 +1,7 @@
-"""What a node measures of its own calls, for its metrics: how long they take, and how many fail.
+"""Collects the latency and failure metrics of a node's calls.
 
-A measurement costs about as much as a turn of the event loop. So batches are measured, never single
-entries, and of the proposals at most one in each millisecond.
+A measurement costs about as much as one event loop iteration. So batches are timed rather than single entries, and
+proposals are sampled at most once per millisecond.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Any, Final, NamedTuple
 
 from .._errors import RaftError
 
-#: The upper bounds of the buckets in seconds. The library has the same ones for what it measures.
+#: The upper bounds of the buckets, in seconds. The library's own histograms use the same bounds.
 BOUNDS: Final = (
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
 )  # fmt: skip
-#: The seconds between the beginnings of two measured proposals of one event loop.
+#: The minimum interval between sampled proposals on one event loop, in seconds.
 _BETWEEN: Final = 0.001
 _USUAL_FAILURES: Final = ("LeadershipLost", "NoLeader", "Overloaded", "RaftTimeout")
 
@@ -29,20 +29,19 @@ _USUAL_FAILURES: Final = ("LeadershipLost", "NoLeader", "Overloaded", "RaftTimeo
 class Durations(NamedTuple):
     """The contents of a histogram."""
 
-    #: The number of durations in each bucket, not cumulative. The last one is above all bounds.
+    #: The count in each bucket, not cumulative. The last bucket holds the durations above all bounds.
     counts: Sequence[int]
     seconds: float
     bounds: Sequence[float] = BOUNDS
 
 
 class Histogram:
-    """A histogram of durations. Any thread may add to it."""
+    """A thread-safe histogram of durations."""
 
     __slots__ = ("_counts", "_lock", "_seconds")
 
     def __init__(self) -> None:
-        # The thread that holds the lock may take it again: the handler of a signal may ask for the
-        # metrics in the middle.
+        # Reentrant, because a signal handler may read the metrics in the middle of an update.
         self._lock = threading.RLock()
         self._counts = [0] * (len(BOUNDS) + 1)
         self._seconds = 0.0
@@ -58,30 +57,30 @@ class Histogram:
 
 
 class Measures:
-    """The measurements of one node in this program."""
+    """The Python-side measurements of one node."""
 
     def __init__(self) -> None:
         self.propose = Histogram()
         self.apply = Histogram()
         self._lock = threading.RLock()
-        #: The usual ones begin with 0: Prometheus sees no rise in a series that begins with its first failure.
+        #: Common errors start at 0, because Prometheus sees no increase in a series that appears with its first
+        #: failure.
         self._failures = Counter(dict.fromkeys(_USUAL_FAILURES, 0))
 
     def failed(self, error: BaseException) -> None:
-        """Counts a call that has failed. A command that is committed and was refused by the store has
-        not."""
+        """Counts a failed call. A command that was committed and then rejected by the store does not count."""
         if isinstance(error, RaftError) and not error.committed:
             with self._lock:
                 self._failures[type(error).__name__] += 1
 
     def failures(self) -> Mapping[str, int]:
-        """Returns the number of failed calls by the class of their errors."""
+        """Returns the number of failed calls per error class."""
         with self._lock:
             return dict(self._failures)
 
 
 class ProposeTimer:
-    """Measures how long the proposals of one event loop take until their outcome is known."""
+    """Samples the latency of one event loop's proposals, up to the point when their outcome is known."""
 
     __slots__ = ("_histogram", "_next")
 
@@ -90,7 +89,7 @@ class ProposeTimer:
         self._next = 0.0
 
     def begin(self, future: asyncio.Future[Any]) -> None:
-        """Called with the last future of each turn. Does nothing if one was measured just before."""
+        """Called with the last future of each loop iteration. Does nothing if the previous sample is too recent."""
         now = time.monotonic()
         if now >= self._next:
             self._next = now + _BETWEEN

@@ -1,4 +1,4 @@
-"""The metrics of a node in the text format of Prometheus (version 0.0.4)."""
+"""Renders a node's metrics in the Prometheus text format (version 0.0.4)."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import Final
 from .._model.status import Role, Status
 from .histograms import Durations
 
-#: The type of the answer of a web server that sends metrics.
+#: The `Content-Type` of an HTTP response that contains these metrics.
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-#: The descriptions of the histograms. Their names are `raftify_<key>_duration_seconds`.
+#: The help text of each histogram. The metrics are named `raftify_<key>_duration_seconds`.
 _DURATIONS: Final = {
     "propose": "The time from a call of this program until its outcome is known.",
     "commit": "The time from the append of an entry to its commit, on the leader.",
@@ -22,15 +22,14 @@ _DURATIONS: Final = {
 
 
 class _Page:
-    """The lines of the answer. Every value has the label `node_id`."""
+    """Builds the output line by line. Every sample has a `node_id` label."""
 
     def __init__(self, node_id: int) -> None:
         self._node = f'node_id="{node_id}"'
         self.lines: list[str] = []
 
     def add(self, name: str, kind: str, text: str, values: Iterable[tuple[str, str, float]]) -> None:
-        """Adds a metric with its values: the end of the name, more labels, and the number. A metric
-        without values is left out."""
+        """Adds a metric, unless it has no samples. Each sample is (name suffix, extra labels, value)."""
         lines = [
             f"raftify_{name}{end}{{{self._node}{',' if more else ''}{more}}} {_number(value)}"
             for end, more, value in values
@@ -55,8 +54,7 @@ def _number(value: float) -> str:
 def metrics_of(
     status: Status, durations: Mapping[str, Durations] | None = None, failures: Mapping[str, int] | None = None
 ) -> str:
-    """Returns the metrics of one node. Those about peers have the label `peer`. `failures` has the
-    number of failed calls by their errors."""
+    """Returns one node's metrics. Per-peer metrics have a `peer` label. `failures` counts failed calls by error."""
     page, peers = _Page(status.node_id), status.peers.items()
     for name, text, value in (
         ("running", "Whether the node runs.", status.role not in (Role.STOPPED, Role.REMOVED)),

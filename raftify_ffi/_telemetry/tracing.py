@@ -1,9 +1,11 @@
-"""Spans of OpenTelemetry for proposals: one from the call until the command is applied and has its result,
-and within it one for `apply` on the node that has proposed.
+"""OpenTelemetry spans for proposals.
 
-They are made for nodes and clients of programs that have set up OpenTelemetry before. There, the methods
-that propose are replaced on the object itself, and the applier calls `apply` by way of `ApplySpans`. So other
-programs pay nothing, and do not import it.
+One span lasts from the call until the command has been applied and has its result. A child span covers `apply` on the
+proposing node.
+
+Tracing is enabled only if the application set up OpenTelemetry before starting the node or client. The propose methods
+are then replaced on the instance, and the applier calls `apply` through `ApplySpans`. Other applications pay no
+overhead, and never import OpenTelemetry.
 """
 
 from __future__ import annotations
@@ -27,15 +29,17 @@ _BYTES: Final = (bytes, bytearray, memoryview)
 def trace_proposals(
     proposer: object, methods: tuple[str, ...], attributes: Attributes, *, applies: bool = False
 ) -> ApplySpans | None:
-    """Makes these methods of a node or client write spans, if the program uses OpenTelemetry. Returns what
-    makes the spans of `apply`, if the proposer is a node that `applies`."""
+    """Wraps these methods of a node or client in spans, if the application uses OpenTelemetry.
+
+    If the proposer is a node (`applies`), returns the object that creates the spans for `apply`.
+    """
     api = sys.modules.get("opentelemetry.trace")
     if api is None or isinstance(api.get_tracer_provider(), api.ProxyTracerProvider):
-        return None  # no provider was set: nobody would get the spans
+        return None  # no provider is set, so the spans would be discarded
     spans = ApplySpans(api, attributes) if applies else None
     tracer = api.get_tracer("raftify_ffi")
     for name in methods:
-        # The method of the class is taken, because a node whose start has failed comes here once more.
+        # Wrap the class's method to avoid wrapping twice: this runs again when a failed start is retried.
         propose = getattr(type(proposer), name).__get__(proposer)
         vars(proposer)[name] = _traced(tracer, api.SpanKind.CLIENT, propose, attributes, spans)
     return spans
@@ -62,12 +66,12 @@ def _traced(
 
 
 def _name(command: object) -> str:
-    """Returns the name of the command, if it is one of a `Replicated` class."""
+    """Returns the command's name if it belongs to a `Replicated` class, and "propose" otherwise."""
     return name_of_call(command, "propose") if isinstance(command, bytes) else "propose"
 
 
 class _Proposal:
-    """The commands of one call, and the span of their `apply`: from the first one to the last."""
+    """The commands of one call, and a single `apply` span that covers them all."""
 
     __slots__ = ("applying", "call", "commands", "left")
 
@@ -77,7 +81,7 @@ class _Proposal:
         self.left = len(commands)
         #: The span of the call.
         self.call = call
-        #: The span of `apply` while that is under way.
+        #: The `apply` span, while it is open.
         self.applying: Any = None
 
     def end(self) -> None:
@@ -87,25 +91,26 @@ class _Proposal:
 
 
 class ApplySpans:
-    """Makes the spans of `apply` for the proposals of one node. Proposals come from any thread. They are applied
-    on the home loop."""
+    """Creates the `apply` spans for one node's proposals, which come from any thread and are applied on the home
+    loop.
+    """
 
     def __init__(self, api: Any, attributes: Attributes) -> None:
         self._api = api
         self._tracer: Final = api.get_tracer("raftify_ffi")
         self._attributes = attributes
-        #: The proposals that are under way, by their commands. Equal commands are applied in their order.
+        #: Pending proposals, keyed by command. Identical commands are applied in the order they were proposed.
         self._under_way: dict[bytes, deque[_Proposal]] = {}
 
     def expect(self, commands: list[Any], call: Any) -> _Proposal:
-        """Notes commands that are about to be proposed within the span `call`."""
+        """Registers commands that are about to be proposed within the span `call`."""
         proposal = _Proposal([bytes(command) for command in commands if isinstance(command, _BYTES)], call)
         for command in proposal.commands:
             self._under_way.setdefault(command, deque()).append(proposal)
         return proposal
 
     def forget(self, proposal: _Proposal) -> None:
-        """Notes that the caller has its result, or waits no longer."""
+        """Unregisters a proposal whose caller has its result or has stopped waiting."""
         if proposal.left:
             for command in proposal.commands:
                 waiting = self._under_way.get(command)
@@ -127,8 +132,10 @@ class ApplySpans:
             self._under_way.pop(command, None)
 
     def around(self, apply: Callable[[bytes], Any], table: bytes, begun: float | None) -> Callable[[bytes], Any]:
-        """Returns `apply` with spans. It has to be called for the entries of this table in their order. If the
-        store has applied them all at once, `begun` is the time at which it began."""
+        """Wraps `apply` in spans. The wrapper must be called once for each entry of `table`, in order.
+
+        If the store applied the whole batch in one call, `begun` is when that call started.
+        """
         entries = ENTRY.iter_unpack(table)
         since = None if begun is None else time.time_ns() - int((time.monotonic() - begun) * 1e9)
 

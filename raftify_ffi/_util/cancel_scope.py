@@ -1,5 +1,4 @@
-"""`CancelScope`: a part of a task that is cancelled when there is a reason. At its end the reason is raised
-instead of `CancelledError`."""
+"""`CancelScope`: a cancellable section of a task, which raises the reason instead of `CancelledError` on exit."""
 
 from __future__ import annotations
 
@@ -12,8 +11,7 @@ T = TypeVar("T")
 
 
 class CancelScope:
-    """The rest of what the current task does, until `ends`. The task itself may be cancelled as well, by
-    somebody else: that cancel passes through."""
+    """Covers the current task from now until `ends`. An external cancellation of the task propagates normally."""
 
     __slots__ = ("_cancelling", "_task", "_was_cancelled")
 
@@ -25,19 +23,21 @@ class CancelScope:
             self._cancelling = self._task.cancelling()
 
     def cancel(self, reason: str) -> None:
-        """Cancels the task. Does nothing if the scope was cancelled before or has ended."""
+        """Cancels the task. Does nothing if the scope is already cancelled or has ended."""
         if self._task is not None and not self._was_cancelled:
             self._was_cancelled = True
             self._task.cancel(reason)
 
     def ends(self, kind: type[BaseException] | None) -> bool:
-        """Ends the scope, given the type of the exception with which it ends. Returns whether the reason
-        has to be raised: not if nobody called `cancel`, if somebody else has cancelled the task, too, or
-        if the task ends with an exception of its own."""
+        """Exits the scope, given the type of the exception in flight. Returns whether the caller must raise the reason.
+
+        Returns False if `cancel` was not called, if the task was also cancelled externally, or if it raised an
+        exception of its own.
+        """
         task, self._task = self._task, None
         if not self._was_cancelled:
             return False
-        # Here, as in `asyncio.timeout`, a cancel by somebody else beside this one takes effect.
+        # As in `asyncio.timeout`, a concurrent external cancellation takes precedence.
         if sys.version_info >= (3, 11) and task is not None and task.uncancel() > self._cancelling:
             return False
         return kind is None or issubclass(kind, asyncio.CancelledError)

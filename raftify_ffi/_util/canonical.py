@@ -1,4 +1,4 @@
-"""Values that are the same on every node although they have sets in them."""
+"""Canonicalizes values that contain sets, so that they encode identically on every node."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ _MINUTE: Final = timedelta(minutes=1)
 
 
 def ordered(value: Any, digits: bool = False, offsets: bool = False) -> Any:
-    """Returns the value with a list in place of each set, ordered by the bytes of its items. So a
-    value without an order of its own comes out the same on every node.
+    """Returns the value with each set replaced by a list, sorted by the encoded bytes of its items.
 
-    With `digits` an integer that MessagePack does not have becomes the text of its digits. With `offsets`
-    a datetime that is not in UTC becomes ISO 8601 text, because a MessagePack timestamp has no UTC offset.
+    This makes unordered values deterministic across nodes.
+
+    With `digits`, an integer outside MessagePack's range becomes a decimal string. With `offsets`, a datetime that is
+    not in UTC becomes an ISO 8601 string, because a MessagePack timestamp has no UTC offset.
     """
     kind = type(value)
     changed: Any
@@ -49,6 +50,6 @@ def ordered(value: Any, digits: bool = False, offsets: bool = False) -> Any:
 
 
 def _ordered_key(key: Any, digits: bool, offsets: bool) -> Any:
-    """Returns an ordered value that can be a key, which a list cannot."""
+    """Like `ordered`, but returns tuples instead of lists, so that the result can be a dict key."""
     in_order = ordered(key, digits, offsets)
     return tuple(_ordered_key(one, digits, offsets) for one in in_order) if isinstance(in_order, list) else in_order

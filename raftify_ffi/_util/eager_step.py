@@ -1,16 +1,15 @@
-"""An eager step of a task: work that is begun at once, while the task waits, and not in the task's
-next turn.
+"""Runs work eagerly on behalf of a waiting task, instead of in the task's next event loop iteration.
 
-An eager task of asyncio (Python 3.12) would be a new task for each piece of work, and the work would
-see another `asyncio.current_task()` each time.
+asyncio's eager tasks (Python 3.12) are not a substitute: each piece of work would be a new task, and see a different
+`asyncio.current_task()`.
 
-If the work does not suspend, it ends there. Otherwise the task finishes it. In either case the work
-sees the context variables of the task, and the task as the current one.
+Work that does not suspend completes immediately. Otherwise the task finishes it. Either way, the work sees the task's
+context variables, and sees the task as the current task.
 
-             run()                          it suspends            rest()
-    nothing ───────▶ going on, not in the task ────────▶ half way ───────▶ in the task
-       ▲                        │ ended
-       └────────────────────────┘
+          run()                         it suspends              rest()
+    idle ───────▶ running outside the task ────────▶ suspended ───────▶ running in the task
+     ▲                        │ finished
+     └────────────────────────┘
 """
 
 from __future__ import annotations
@@ -21,31 +20,30 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
 from typing import Any, Final
 
-# These are the functions that asyncio documents for libraries with tasks of their own
-# ("Extending").
+# asyncio documents these functions for third-party task implementations (see "Extending" in its manual).
 _enter_task: Final[Callable[[asyncio.AbstractEventLoop, asyncio.Task[Any]], None]] = asyncio.tasks._enter_task
 _leave_task: Final[Callable[[asyncio.AbstractEventLoop, asyncio.Task[Any]], None]] = asyncio.tasks._leave_task
 
 
 class _Rest:
-    """The rest of a coroutine that suspended outside of its task. The task awaits it, as if it had
-    awaited the coroutine from the start."""
+    """The remainder of a coroutine that suspended outside its task. The task awaits it as if it had awaited the
+    coroutine from the start.
+    """
 
     __slots__ = ("_coroutine", "_error", "_waits_for")
 
     def __init__(self, coroutine: Coroutine[Any, Any, None], waits_for: Any, error: BaseException | None) -> None:
         self._coroutine = coroutine
         self._waits_for = waits_for
-        #: The exception that was thrown into the task while it did not know of this coroutine yet.
+        #: An exception thrown into the task before it took over this coroutine.
         self._error = error
 
     def __await__(self) -> Generator[Any, Any, None]:
         coroutine, waits_for, error = self._coroutine, self._waits_for, self._error
         if isinstance(error, asyncio.CancelledError) and asyncio.isfuture(waits_for) and waits_for.cancel(*error.args):
-            # Here too, as in a task, the future is cancelled first, and its `CancelledError` comes
-            # back.
+            # As a task would, cancel the awaited future first, and let its `CancelledError` come back.
             error = None
-        # A bare yield (None) asks for a turn of the event loop, and that turn has passed.
+        # A bare yield (None) asks for one event loop iteration, which has already passed.
         while error is not None or waits_for is not None:
             if error is not None:
                 thrown, error = error, None
@@ -64,7 +62,7 @@ class _Rest:
 
 
 class EagerStep:
-    """The eager steps of one task, one at a time."""
+    """Runs the eager steps of one task, one at a time."""
 
     __slots__ = ("_context", "_half_way", "_task", "_waits_for", "going_on")
 
@@ -73,18 +71,16 @@ class EagerStep:
         self._context: Context = copy_context()
         self._task: asyncio.Task[None] | None = None
         self._half_way: Coroutine[Any, Any, None] | None = None
-        #: The value that the coroutine yielded when it suspended: a future, or None for a turn of
-        #: the event loop.
+        #: What the coroutine yielded when it suspended: a future, or None to skip one loop iteration.
         self._waits_for: Any = None
-        #: Whether the work runs that `run` has begun. The task itself does not run then.
+        #: Whether `run` is currently executing work. The task itself is not running at that point.
         self.going_on = False
 
     def start(self, body: Coroutine[Any, Any, None]) -> tuple[asyncio.Task[None], bool]:
-        """Starts the task for `body`. Returns it, and whether its work can be done ahead of its
-        turn.
+        """Starts a task for `body`. Returns the task, and whether eager steps are possible.
 
-        That is impossible where the work cannot share the context of the task: on Python 3.10, and
-        where the program has set a task factory, which need not know of contexts.
+        They are not if the work cannot share the task's context: on Python 3.10, or if the application has set a task
+        factory, which may not support contexts.
         """
         loop = asyncio.get_running_loop()
         if sys.version_info < (3, 11) or loop.get_task_factory() is not None:
@@ -93,11 +89,11 @@ class EagerStep:
         return self._task, True
 
     def run(self, work: Callable[[Any], Coroutine[Any, Any, None]], argument: Any) -> bool:
-        """Begins `work(argument)`, and returns True if it has ended without suspending.
+        """Starts `work(argument)`, and returns True if it finished without suspending.
 
-        Returns False if the task is needed. Either the work has suspended half way, see `rest`, or
-        it was not begun, because another task runs. Raises what the work raises. Call this only
-        while the task waits for something else than this work.
+        Returns False if the task must take over: either the work suspended (see `rest`), or it was not started because
+        another task is running. Exceptions from the work propagate. Call this only while the task is waiting for
+        something other than this work.
         """
         task = self._task
         assert task is not None
@@ -123,9 +119,11 @@ class EagerStep:
         return self._half_way is not None
 
     async def rest(self, error: BaseException | None = None) -> None:
-        """Finishes the work that is half way. Awaited by the task. `error` is an exception that was
-        thrown into the task while it waited; it is thrown into the work at the place where that
-        waits."""
+        """Finishes the suspended work. Awaited by the task.
+
+        `error` is an exception that was thrown into the task while it waited. It is thrown into the work at its
+        suspension point.
+        """
         work, self._half_way = self._half_way, None
         waits_for, self._waits_for = self._waits_for, None
         if work is not None:

@@ -1,8 +1,8 @@
-"""A value that is set once. Tasks of any event loop can wait for it.
+"""A write-once value that tasks on any event loop can await.
 
-The standard library has nothing that does this. An `asyncio.Event` belongs to one event loop, and
-may be set on its thread only. A `concurrent.futures.Future` can lose a callback if it is set by the
-handler of a signal while the same thread adds that callback.
+The standard library has no equivalent. An `asyncio.Event` is bound to one event loop, and can only be set from its
+thread. A `concurrent.futures.Future` can lose a callback if a signal handler sets it while the same thread is adding
+that callback.
 """
 
 from __future__ import annotations
@@ -17,12 +17,10 @@ T = TypeVar("T")
 
 
 class Latch(Generic[T]):
-    """A value that is set once. `set` may be called from any thread, and only the first call
-    counts.
+    """A write-once value. `set` is thread-safe, and only the first call has an effect.
 
-    The thread that holds the lock may take it again, because the handler of a signal or a finalizer
-    may run in the middle. The end of a waiting coroutine is such a finalizer if its event loop was
-    closed under it.
+    The lock is reentrant, because a signal handler or finalizer may interrupt its holder. One such finalizer is the
+    cleanup of a coroutine that was still waiting when its event loop was closed.
     """
 
     def __init__(self) -> None:
@@ -43,16 +41,16 @@ class Latch(Generic[T]):
             tell(waiter.get_loop(), _wake, waiter)
 
     async def wait(self, seconds: float | None = None) -> T:
-        """Waits for the value and returns it. Raises `asyncio.TimeoutError` after so many seconds."""
+        """Waits for the value and returns it. Raises `asyncio.TimeoutError` after `seconds`."""
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[None] = loop.create_future()
         with self._lock:
-            # The waiter is added before the value is looked for. So if a `set` comes in between, on
-            # this thread, either `set` finds the waiter or this finds the value.
+            # Register the waiter before checking the value. If `set` interrupts this thread in between, either it finds
+            # the waiter or the check finds the value.
             self._waiters.append(waiter)
         try:
             if not self._value:
-                # `wait_for` is not used, because before Python 3.12 it may swallow a cancel.
+                # Avoid `wait_for`, which can swallow a cancellation before Python 3.12.
                 timer = None if seconds is None else loop.call_later(seconds, _wake, waiter)
                 try:
                     await waiter

@@ -1,5 +1,7 @@
-"""Calls that begin when they are awaited, such as `raft.read(…)` and `raft.members.add(…)`. They
-are accepted wherever a coroutine is, for instance by `create_task`."""
+"""Lazy calls that start when awaited, such as `raft.read(…)` and `raft.members.add(…)`.
+
+They are accepted wherever a coroutine is, for example by `create_task`.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +13,10 @@ T = TypeVar("T")
 
 
 class Call(Coroutine[Any, Any, T]):
-    """A call that has not begun yet. Each `await` makes it once more; a task runs it once."""
+    """A call that has not started yet. Each `await` makes the call again; a task runs it once."""
 
     __slots__ = ("_steps",)
-    #: The generator that a task steps through. It does not exist before the first step.
+    #: The generator that a task drives. Created on the first step.
     _steps: Generator[Any, Any, T]
 
     @abc.abstractmethod

@@ -1,13 +1,12 @@
-"""Threads for blocking calls of the library. Each call has a daemon thread of its own, and the exit
-of the program waits for them for a while.
+"""Runs blocking library calls, each on its own daemon thread. Process exit waits for them for a limited time.
 
-The default executor of the event loop is not used. It belongs to the program, may be busy or shut
-down, and its threads keep a process alive.
+The event loop's default executor is not used: it belongs to the application, it may be busy or shut down, and its
+threads keep the process alive.
 
-Signals belong to the program: none is handled here, and none may end the program because of what is
-done here. To wake an event loop a thread writes to the loop's pipe, whose other end the loop may be
-closing. Where SIGPIPE has its default action, that write would end the program. So these threads
-block SIGPIPE, and on the program's own threads `tell` does.
+Signals also belong to the application. This module handles none, and must not cause one that kills the process. To wake
+an event loop, a thread writes to the loop's pipe, whose other end the loop may be closing. If SIGPIPE has its default
+action, that write would kill the process. These threads therefore block SIGPIPE, and `tell` blocks it temporarily on
+the application's threads.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-#: The seconds that the exit of the program waits for threads that are inside the library.
+#: How long process exit waits for threads that are inside the library, in seconds.
 EXIT_TIMEOUT: Final = 2.0
 
 _running: set[threading.Thread] = set()
 
-#: The signals that these threads do not block: those that a fault of the thread itself raises, and
-#: those that profilers use.
+#: The signals that these threads leave unblocked: those raised by a fault in the thread itself, and those used by
+#: profilers.
 _NOT_BLOCKED: Final = {"SIGABRT", "SIGBUS", "SIGFPE", "SIGILL", "SIGPROF", "SIGSEGV", "SIGSYS", "SIGTRAP"}
 _BLOCKED: Final = {number for number in signal.valid_signals() if getattr(number, "name", "") not in _NOT_BLOCKED}
 
@@ -41,8 +40,7 @@ def _take_no_signals() -> None:
 
 @contextlib.contextmanager
 def no_sigpipe() -> Iterator[None]:
-    """Keeps SIGPIPE from this thread. A write to a pipe that is closed at the other end is an error
-    then, and no signal."""
+    """Suppresses SIGPIPE on this thread, so that writing to a broken pipe is an error instead of a signal."""
     if sys.platform == "win32" or signal.getsignal(signal.SIGPIPE) is not signal.SIG_DFL:
         yield
         return
@@ -53,8 +51,7 @@ def no_sigpipe() -> Iterator[None]:
         try:
             yield
         finally:
-            # A SIGPIPE that was raised here is taken before it can be delivered. It belongs to this
-            # thread alone.
+            # Consume any SIGPIPE raised here before it can be delivered. It is pending for this thread only.
             if not pending and signal.SIGPIPE in signal.sigpending():
                 if sys.platform == "darwin":
                     signal.sigwait({signal.SIGPIPE})
@@ -65,8 +62,7 @@ def no_sigpipe() -> Iterator[None]:
 
 
 def tell(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> bool:
-    """Calls the callback on the thread of that event loop. May be called from any thread. Returns
-    False if the loop is closed, and nobody waits there any more."""
+    """Schedules the callback on `loop` from any thread. Returns False if the loop is closed."""
     try:
         with no_sigpipe():
             loop.call_soon_threadsafe(callback, *arguments)
@@ -85,9 +81,11 @@ def _resolve(future: asyncio.Future[Any], value: Any, error: BaseException | Non
 
 
 async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: None) -> T:
-    """Runs `work()` on a thread, and returns or raises what it does. If the caller is cancelled,
-    the thread finishes alone. `then` is called on the thread in any case, after the caller was
-    told; the caller may be gone with its event loop."""
+    """Runs `work()` on a new thread, and returns its result or raises its exception.
+
+    If the caller is cancelled, the thread still runs to completion. `then` is always called on the thread after the
+    caller has been notified, even if the caller and its event loop are gone.
+    """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
@@ -109,7 +107,7 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
 
 
 def start_daemon(body: Callable[[], None], name: str, *, awaited: bool = True) -> threading.Thread:
-    """Starts a thread. The exit of the program waits for it for a while, unless it is not to be `awaited`."""
+    """Starts a daemon thread. Unless `awaited` is False, process exit waits for it for a limited time."""
 
     def run() -> None:
         _take_no_signals()
@@ -130,8 +128,10 @@ def start_daemon(body: Callable[[], None], name: str, *, awaited: bool = True) -
 
 
 def start_daemon_or_run(body: Callable[[], None], name: str) -> threading.Thread | None:
-    """Runs work that must be done: on a thread, or if none can be started, in this call. At the end
-    of the interpreter, or at a limit of the system, no thread can be started."""
+    """Runs essential work on a thread, or inline if no thread can be started.
+
+    That happens during interpreter shutdown, or when a system limit is reached.
+    """
     try:
         return start_daemon(body, name)
     except RuntimeError:
@@ -140,13 +140,12 @@ def start_daemon_or_run(body: Callable[[], None], name: str) -> threading.Thread
 
 
 def join_all(timeout: float) -> None:
-    """Waits at the exit of the program for threads that are still inside the library, for so many
-    seconds in all."""
+    """At process exit, waits up to `timeout` seconds in total for threads that are still inside the library."""
     deadline = time.monotonic() + timeout
     for thread in list(_running):
         thread.join(max(0.0, deadline - time.monotonic()))
 
 
 def forget_all() -> None:
-    """Forgets all threads, in a forked child, where none of them exists."""
+    """Forgets all threads. Called in a forked child, where they do not exist."""
     _running.clear()
