@@ -1,10 +1,9 @@
-"""The names of raftify-py 0.1.29 and later, with the arguments, keywords and results that they have
-there:
+"""A compatibility layer with the names, arguments and return values of raftify-py 0.1.29 and later:
 
     from raftify_ffi.compat import Config, Peer, Peers, Raft, RaftConfig, Slogger
 
-The names of earlier versions are in `raftify_ffi` itself. docs/guides/raftify-py.md says which program
-needs which, and what behaves differently.
+The API of earlier versions is in `raftify_ffi` itself. docs/guides/raftify-py.md explains which one your application
+needs, and what behaves differently.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The classes that raftify-py has as base classes for a program's own."""
+"""The abstract base classes of raftify-py."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ class AbstractLogEntry(abc.ABC):
     @classmethod
     @abc.abstractmethod
     def decode(cls, packed: bytes) -> AbstractLogEntry:
-        """Returns the command that `encode` has turned into these bytes."""
+        """Decodes a command from the bytes that `encode` returned."""
 
 
 class AbstractStateMachine(abc.ABC):
-    """The methods of a store. Here a store needs neither this base class nor `encode` and `decode`."""
+    """The interface of a store. Unlike in raftify-py, this base class and `encode` and `decode` are optional."""
 
     @abc.abstractmethod
     async def apply(self, message: bytes) -> bytes:
@@ -41,6 +41,6 @@ class AbstractStateMachine(abc.ABC):
 
     @classmethod
     def decode(cls, packed: bytes) -> AbstractStateMachine:
-        """Returns the store that `encode` has turned into these bytes. This library never calls it.
-        Raises `NotImplementedError` unless a subclass defines it."""
+        """Decodes a store from the bytes that `encode` returned. This library never calls it. Raises
+        `NotImplementedError` unless a subclass defines it."""
         raise NotImplementedError

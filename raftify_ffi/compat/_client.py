@@ -1,5 +1,4 @@
-"""`RaftServiceClient` with the results of raftify-py, and with the forms of commands that it
-accepts."""
+"""`RaftServiceClient` with the return values and accepted command types of raftify-py."""
 
 from __future__ import annotations
 

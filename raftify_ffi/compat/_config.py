@@ -1,4 +1,4 @@
-"""`Config` and `RaftConfig` with the order of arguments, the values and the accessors of raftify-py."""
+"""`Config` and `RaftConfig` with the argument order, values and accessors of raftify-py."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from .._model import raft_config as _raft_config
 from .._model.peers import Peers
 from ._enums import ReadOnlyOption
 
-#: The values that apply to options that were not given, for the accessors (docs/reference/settings.md). The
-#: others are 0.
+#: The defaults that the accessors return for unset options (docs/reference/settings.md). All others default to 0.
 _DEFAULTS: Final[Mapping[str, Any]] = {
     "election_tick": 10,
     "heartbeat_tick": 2,
@@ -28,7 +27,7 @@ _DEFAULTS: Final[Mapping[str, Any]] = {
 
 
 class _Ticks(int):
-    """The value that was given for an option. Calling it returns the value that applies."""
+    """The configured value of an option. Calling it returns the effective value."""
 
     holds: int
 
@@ -37,8 +36,8 @@ class _Ticks(int):
 
 
 class _Bound:
-    """An option that can be read and called. `config.min_election_tick` is a method in raftify-py
-    and a field in `raftify_ffi`; here it is both."""
+    """An option that can be both read and called, because `config.min_election_tick` is a method in raftify-py and a
+    field in `raftify_ffi`."""
 
     def __init__(self, name: str, timeouts: int) -> None:
         self._name, self._timeouts = name, timeouts
@@ -58,11 +57,10 @@ class _Bound:
 
 
 class RaftConfig(_raft_config.RaftConfig):
-    """The options of raft itself, as in raftify-py. They may be changed until a `Config` is made
-    with them.
+    """The Raft options, as in raftify-py. You can change them until you pass them to a `Config`.
 
-    `max_size_per_msg=0`, which means one entry a message in raftify-py, stands for the default
-    here. Reads are linearizable with either `read_only_option`.
+    `max_size_per_msg=0` selects the default here, whereas in raftify-py it means one entry per message. Reads are
+    linearizable with either `read_only_option`.
     """
 
     min_election_tick = _Bound("min_election_tick", 1)
@@ -86,12 +84,12 @@ class RaftConfig(_raft_config.RaftConfig):
         return given
 
     def validate(self) -> None:
-        """Checks the options as they are now. Raises `InvalidConfig` if they cannot work."""
+        """Validates the current options. Raises `InvalidConfig` if they are invalid."""
         self.__post_init__()
 
 
 def _set(config: RaftConfig, name: str, value: object) -> None:
-    """Sets an option. In `raftify_ffi` itself the options cannot be changed once they are made."""
+    """Sets an option, bypassing the immutability of `raftify_ffi.RaftConfig`."""
     object.__setattr__(config, name, value)
 
 
@@ -112,11 +110,10 @@ for _field in fields(_raft_config.RaftConfig):
 
 
 class Config(_config.Config):
-    """The settings of a node, as in `raftify_ffi.Config`, with the order of arguments and the
-    default `log_dir` of raftify-py.
+    """A node's settings, as in `raftify_ffi.Config`, with the argument order and default `log_dir` of raftify-py.
 
-    A directory with data always resumes what it was, so `restore_wal_from`,
-    `restore_wal_snapshot_from` and `bootstrap_from_snapshot` have no effect.
+    A node always resumes from the existing data in its directory, so `restore_wal_from`, `restore_wal_snapshot_from`
+    and `bootstrap_from_snapshot` have no effect.
     """
 
     def __init__(

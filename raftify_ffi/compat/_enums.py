@@ -1,5 +1,4 @@
-"""The enumerations of raftify-py. Their members print as their names. As numbers they are equal to
-those of `raftify_ffi`."""
+"""The enums of raftify-py. Their members print as their names, and have the same values as in `raftify_ffi`."""
 
 from __future__ import annotations
 
@@ -64,14 +63,14 @@ class MessageType(_FromInt):
 
 
 class ReadOnlyOption(_Named):
-    """The kind of reads. Reads are linearizable whichever is chosen."""
+    """The read mode. Reads are linearizable with either option."""
 
     Safe = _raft_config.ReadOnlyOption.SAFE
     LeaseBased = _raft_config.ReadOnlyOption.LEASE_BASED
 
 
 class InitialRole(_Named):
-    """The role with which an initial member begins."""
+    """The role that an initial member starts with."""
 
     LEADER = _peers.InitialRole.LEADER
     VOTER = _peers.InitialRole.VOTER

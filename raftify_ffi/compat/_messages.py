@@ -1,5 +1,5 @@
-"""The messages of raftify-py, as its compiled module has them. A part that is not set is an empty
-object, and bytes may be given as a list of numbers."""
+"""The message types of raftify-py's compiled module. An unset field is an empty object, and bytes may be given as a
+list of integers."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ Bytes = Buffer | Iterable[int]
 
 
 def as_bytes(value: Any) -> Any:
-    """Returns bytes for a list or tuple of numbers. Anything else is returned unchanged, and
-    checked by the next function that gets it."""
+    """Converts a list or tuple of integers to bytes. Anything else is returned unchanged, to be validated later."""
     if not isinstance(value, (list, tuple)):
         return value
     try:

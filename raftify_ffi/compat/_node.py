@@ -1,4 +1,4 @@
-"""`RaftNode` with the results of raftify-py, and with the forms of commands that it accepts."""
+"""`RaftNode` with the return values and accepted command types of raftify-py."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ._peers import Peer, Peers
 
 
 class RaftNode(_handle.RaftNode):
-    """The handle of raftify-py for a node. Each `raft.get_raft_node()` returns a new one."""
+    """raftify-py's handle for a node. Each call of `raft.get_raft_node()` returns a new one."""
 
     @also(proposal="data")
     def prepare_proposal(self, data: Bytes) -> None:

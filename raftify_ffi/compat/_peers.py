@@ -1,5 +1,4 @@
-"""The members and tickets of raftify-py. Host names are kept as names here, and resolved at each
-connect."""
+"""The peers and tickets of raftify-py. Here, host names are kept unresolved, and looked up on each connection."""
 
 from __future__ import annotations
 
@@ -39,8 +38,8 @@ class Peers(_peers.Peers):
         return {node_id: self._peers[node_id] for node_id in sorted(self)}
 
     def get_node_id_by_addr(self, addr: str) -> int | None:
-        """Returns the id of the member with this address, or None. If one address has a host name
-        and the other a number, the name is resolved, and the call blocks until that is done."""
+        """Returns the id of the member with this address, or None. Comparing a host name with an IP address requires a
+        DNS lookup, which blocks."""
         found = super().get_node_id_by_addr(addr)
         if found is not None:
             return found
@@ -49,8 +48,7 @@ class Peers(_peers.Peers):
 
 
 def _places(addr: str) -> set[Any]:
-    """Returns the IP addresses and ports that an address stands for. The set is empty if the host
-    is not known."""
+    """Resolves an address to a set of IP addresses and ports. The set is empty if the host is unknown."""
     host, _, port = addr.rpartition(":")
     try:
         return {place[4][:2] for place in socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)}
@@ -58,7 +56,7 @@ def _places(addr: str) -> set[Any]:
         return set()
 
 
-#: The newest ticket that this program has had for each id.
+#: The latest ticket that this process has seen for each id.
 _tickets: dict[int, ClusterJoinTicket] = {}
 
 
@@ -72,8 +70,8 @@ class ClusterJoinTicket(_ticket.ClusterJoinTicket):
 
 
 def ticket_for(node_id: int, raft_addr: str) -> ClusterJoinTicket | None:
-    """Returns the ticket with which this program can join a cluster as that node, or None. The host
-    may have another name in the ticket, but the port has to be the same."""
+    """Returns this process's ticket for joining a cluster as this node, or None. The ticket may use a different host
+    name, but the port must match."""
     ticket = _tickets.get(node_id)
     if ticket is None or (ticket.raft_addr and ticket.raft_addr.rpartition(":")[2] != raft_addr.rpartition(":")[2]):
         return None

@@ -1,4 +1,4 @@
-"""`Raft` as raftify-py has it from 0.1.29 on."""
+"""`Raft` as in raftify-py 0.1.29 and later."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ class Raft(_node.Raft[S]):
         await raft.join([ticket])
         await asyncio.gather(*tasks)
 
-    Awaiting it waits until the node has ended, and raises the error that ended the node. If the
-    waiting task is cancelled, the node is closed.
+    Awaiting it waits until the node stops, and raises the error that stopped it, if any. Cancelling the waiting task
+    closes the node.
 
-    If `initial_peers` or the node's ticket have another address for this node than the one that it
-    was given, others dial that one, and the node listens at its own.
+    If `initial_peers` or the node's ticket lists a different address for this node than `raft_addr`, other nodes
+    connect to that address, and the node listens on `raft_addr`.
     """
 
     _run_to_the_end = True
@@ -63,11 +63,11 @@ class Raft(_node.Raft[S]):
     def bootstrap(
         cls, node_id: int, raft_addr: str, fsm: T, config: Config | None = None, logger: object = None
     ) -> Raft[T]:
-        """Returns a new node, which does not run yet. `run()` starts it.
+        """Creates a node. Call `run()` to start it.
 
-        The members come from `Config.initial_peers`. Without them the node leads a cluster of its
-        own, whatever its id. But if this program holds a ticket for that id, the node waits for
-        `join`. The log of the node goes to `logger`.
+        The members come from `Config.initial_peers`. Without them, the node bootstraps a single-node cluster, whatever
+        its id, unless this process has a ticket for that id: then the node waits for `join`. Log messages go to
+        `logger`.
         """
         raft = cast("type[Raft[T]]", cls)(node_id, raft_addr, fsm, config)
         raft._logger = logger
@@ -76,8 +76,8 @@ class Raft(_node.Raft[S]):
         return raft
 
     def _without_initial_members(self) -> Peers:
-        """Returns the peers of a node without initial members: itself if it founds a cluster, or
-        the members in its ticket, whom it asks until it has joined them."""
+        """Returns the peers of a node without initial members: itself if it bootstraps a cluster, or else the members
+        in its ticket, which it contacts until it has joined."""
         ticket = ticket_for(self.node_id, self._raft_addr)
         if ticket is not None:
             return Peers({node_id: addr for node_id, addr in ticket.peers.items() if node_id != self.node_id})
@@ -102,8 +102,8 @@ class Raft(_node.Raft[S]):
         *,
         logger: object = None,
     ) -> Raft[T]:
-        """Returns a new node, which does not run yet. Up to 0.1.36 a logger stood before the
-        initial members, and that is accepted too: `build(id, addr, store, cfg, logger, peers)`."""
+        """Creates a node without starting it. The argument order of versions up to 0.1.36 is accepted too: `build(id,
+        addr, store, cfg, logger, peers)`."""
         if peers is not None and not isinstance(peers, Mapping):
             peers, logger = None, peers
         raft = cast("type[Raft[T]]", cls)(node_id, raft_addr, store, cfg, peers if peers is not None else initial_peers)
@@ -121,8 +121,7 @@ class Raft(_node.Raft[S]):
         logger: object = None,
         initial_peers: Mapping[int, str] | None = None,
     ) -> Raft[T]:
-        """Returns a new node, as `build` does. Versions 0.1.37 to 0.1.42 have this name for the
-        first node."""
+        """Creates a node, like `build`. Versions 0.1.37 to 0.1.42 use this name for the first node."""
         return cls.build(node_id, raft_addr, fsm, config, initial_peers, logger=logger)
 
     @classmethod
@@ -136,8 +135,7 @@ class Raft(_node.Raft[S]):
         logger: object = None,
         initial_peers: Mapping[int, str] | None = None,
     ) -> Raft[T]:
-        """Returns a new node, as `build` does. Versions 0.1.37 to 0.1.42 have this name for all
-        nodes but the first."""
+        """Creates a node, like `build`. Versions 0.1.37 to 0.1.42 use this name for all other nodes."""
         return cls.build(node_id, raft_addr, fsm, config, initial_peers, logger=logger)
 
     def run(self, *, timeout: float | None = None) -> Call[None]:
@@ -159,9 +157,11 @@ class Raft(_node.Raft[S]):
         timeout: Timeout = DEFAULT,
         tls: TlsConfig | None = None,
     ) -> ClusterJoinTicket:
-        """Reserves an id in a running cluster, and returns the ticket with which a new node joins:
-        `request_id(raft_addr, peer_addr)`, or `request_id(peer_addr)`. Some releases want a logger
-        behind the addresses; it has no effect here."""
+        """Reserves an id in a running cluster, and returns the ticket that a new node joins with.
+
+        Call it as `request_id(raft_addr, peer_addr)` or `request_id(peer_addr)`. Some releases take a logger after the
+        addresses, which is ignored here.
+        """
         given = [addr for addr in addrs if isinstance(addr, str)]
         return as_ticket(
             await _node.Raft.request_id(*given, raft_addr=raft_addr, peer_addr=peer_addr, timeout=timeout, tls=tls)
@@ -173,7 +173,7 @@ class Raft(_node.Raft[S]):
 
 
 class _Run(Call[None]):
-    """A task that has begun already, in the form of a coroutine."""
+    """Wraps an already running task as a coroutine."""
 
     __slots__ = ("_task",)
 
@@ -185,7 +185,6 @@ class _Run(Call[None]):
 
     def throw(self, *raised: Any) -> Any:
         if self._task.cancel():
-            # This also holds if the cancel is the first thing that happens to it. It is finished
-            # when the node has ended.
+            # This also applies if it is cancelled before it is first awaited. It completes once the node has stopped.
             return self.send(None)
         return super().throw(*raised)

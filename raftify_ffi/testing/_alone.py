@@ -1,4 +1,4 @@
-"""A state machine without a node. It gets commands, snapshots and restores as a node gives them."""
+"""Drives a state machine without a node, passing it commands and snapshots as a node would."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ class Alone:
     """A `Replicated` object, or a store with `apply`, `snapshot` and `restore`."""
 
     def __init__(self, store: Any, version: int = 0) -> None:
-        """`version` is the one in force. Without it, that is the object's own for a `Replicated` class,
-        and the first one for a store of bytes."""
+        """`version` is the active version. It defaults to the class's own for a `Replicated` object, and to 1 for a
+        byte-level store."""
         self._store = store
         self.machine = machine_of(store)
         self.methods = inspect_store(store) if self.machine is None else self.machine.methods()
@@ -32,7 +32,7 @@ class Alone:
         self._version = version or (1 if self.machine is None else self.machine.interface.version)
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:
-        """Applies a command. Raises what the store raises."""
+        """Applies a command. Exceptions from the store propagate."""
         apply = self.methods.apply
         applied = placed(self._version, False, self.format)(*applied)
         answer = apply(command, applied) if self.methods.wants_applied else apply(command)
@@ -41,11 +41,11 @@ class Alone:
         return b"" if answer is None else bytes(answer)
 
     def shown(self, answer: bytes) -> str:
-        """Returns the answer of a command as text."""
+        """Formats the result of a command."""
         return repr(answer if self.machine is None else msgpack.decode(answer))
 
     def ask(self, query: str, arguments: bytes, path: bytes = b"") -> None:
-        """Runs a query of a `Replicated` class, or of the part to which the path leads."""
+        """Runs a query on a `Replicated` object, or on its part at `path`."""
         assert self.machine is not None
         state = self.machine.state
         if path:
@@ -56,8 +56,7 @@ class Alone:
         signature_of(getattr(type(state), query)).run(state, arguments)
 
     async def state(self) -> State:
-        """Returns the state, place by place. All that is known of a store of bytes is its
-        snapshot."""
+        """Returns the state as text, by path. For a byte-level store, only the snapshot is available."""
         if self.machine is not None:
             return state_of_object(self.machine.state, self.machine.interface.name)
         return {"its snapshot": repr(await self.snapshot())}
@@ -66,15 +65,15 @@ class Alone:
         return await snapshot_of(self.methods)
 
     async def restore(self, chunks: Iterable[bytes]) -> None:
-        """Gives the store a snapshot in pieces, as a node does at its start."""
+        """Restores the store from snapshot chunks, as a node does at startup."""
         restore_chunks = self.methods.restore_chunks
         done = self.methods.restore(b"".join(chunks)) if restore_chunks is None else restore_chunks(_Chunks(chunks))
         if inspect.isawaitable(done):
             await done
 
     async def must_be_empty(self) -> None:
-        """Raises `InvalidArgument` if the store has found a state on disk that it keeps by itself.
-        That may be the program's real one."""
+        """Raises `InvalidArgument` if a durable store has found existing state on disk, which may be the application's
+        real data."""
         if self.methods.applied_index is None:
             return
         index = self.methods.applied_index()
@@ -87,7 +86,7 @@ class Alone:
     # ---- versions (S22) ----------------------------------------------------------------------------------------------
 
     def lacks(self, version: int) -> str:
-        """Returns the reason why a node of this program would take no calls in that version, or `""`."""
+        """Returns why a node running this code would reject calls in `version`, or `""` if it would not."""
         known = [number for number, _ in self.methods.versions] or [1]
         if version in known:
             return ""
@@ -96,24 +95,23 @@ class Alone:
         )
 
     async def enter(self, index: int, version: int) -> str:
-        """Brings the version of an entry into force, as a node does. Returns why it could not go on."""
+        """Activates the version that an entry sets, as a node does. Returns why a node would stop here, or `""`."""
         if reason := self.lacks(version):
             return reason
         self._version = version
         if self.methods.upgrade is not None:
-            # A failure is the outcome on every node, and leaves the state as it was.
+            # A failed upgrade fails on every node, and leaves the state unchanged.
             with suppress(Exception):
                 await self.methods.upgrade(version, index, self.format)
         return ""
 
     def versions(self) -> tuple[int, int]:
-        """Returns the version in force, and the newest one that the class knows."""
+        """Returns the active version, and the newest one that the class supports."""
         assert self.machine is not None
         return self.machine.interface.version, max(self.machine.interfaces)
 
     async def upgrade(self) -> str:
-        """Brings the newest version into force, as a cluster of this program alone would. Returns
-        the reason if that fails."""
+        """Activates the newest version, as a cluster running only this code would. Returns the reason if that fails."""
         assert self.machine is not None
         try:
             await self.machine.upgrade(
@@ -125,7 +123,7 @@ class Alone:
 
 
 class _Chunks:
-    """A snapshot in pieces, for a plain loop and for `async for`, as `restore_chunks` gets it."""
+    """Snapshot chunks as `restore_chunks` receives them, usable with both `for` and `async for`."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = chunks

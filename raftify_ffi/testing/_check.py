@@ -1,4 +1,4 @@
-"""`check`, which finds commands that do not come to the same on every node."""
+"""`check`, which finds non-deterministic commands."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from ._states import difference
 from ._trace import line_before_they_differ
 from ._worker import Setup
 
-#: The number of runs after which a script is not shortened any more. It is no time limit, so that a
-#: busy machine comes to the same script.
+#: The maximum number of runs spent shrinking a script. It is not a time limit, so that a busy machine produces the same
+#: script.
 _SHRINKS: Final = 200
-#: The number of runs in which a fault must show once more, with its details.
+#: The number of attempts to reproduce a fault with details.
 _TRIES: Final = 5
 
 
@@ -81,7 +81,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
         if found is None:
             return
         steps, found = _shortest(look, steps, found)
-        # This run records what the lines of the command saw. Random numbers may be equal by chance.
+        # This run traces the values at each line of the command. Retry, because random numbers may match by chance.
         for _ in range(_TRIES):
             detailed = look(steps, found.at)
             if detailed is not None and (detailed.kind, detailed.at) == (found.kind, found.at):
@@ -91,7 +91,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
 
 
 def _where(store: object) -> Setup:
-    """Says where a process finds the state machine."""
+    """Returns the information that a worker process needs to import the state machine."""
     name = getattr(store, "__qualname__", None)
     module = getattr(store, "__module__", None)
     if not callable(store) or name is None or module is None:
@@ -107,7 +107,7 @@ def _where(store: object) -> Setup:
 
 
 def _first_fault(answers: list[Answer]) -> _Found | None:
-    """Returns the earliest fault; of several at one step the one that says most."""
+    """Returns the earliest fault. Of several at the same step, it picks the most informative."""
     found = [_Found(fault.kind, fault.at, fault.text) for answer in answers for fault in answer.faults]
     base = answers[0]
     for kind, pairs in (
@@ -123,7 +123,7 @@ def _first_fault(answers: list[Answer]) -> _Found | None:
             )
             if first := next(differing, None):
                 found.append(_Found(kind, first[0], "", first[1]))
-    # A fault whose line is known is worth more than another of its kind.
+    # Among faults of the same kind, prefer one with a known source line.
     return min(found, key=lambda one: (one.at, _ORDER.index(one.kind), not _line_of(one)), default=None)
 
 
@@ -133,11 +133,11 @@ _ORDER: Final = ("query", "stops", "processes", "half", "again", "snapshot", "re
 def _shortest(
     look: Callable[[list[Step]], _Found | None], steps: list[Step], found: _Found
 ) -> tuple[list[Step], _Found]:
-    """Leaves out steps as long as a fault of the same kind is left."""
+    """Shrinks the script by removing steps, as long as a fault of the same kind remains."""
     left = _SHRINKS
 
     def up_to(steps: list[Step], found: _Found) -> list[Step]:
-        # Any step may have left what outlives a state machine.
+        # Any step may have left global state that outlives the state machine.
         return steps if found.kind == "again" else steps[: found.at]
 
     steps = up_to(steps, found)

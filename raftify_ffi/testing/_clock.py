@@ -1,6 +1,6 @@
-"""Another wall clock for a process of `check`.
+"""Shifts the clocks of a `check` process.
 
-Two runs in the same second would agree on `int(time.time())`, and on the date.
+Otherwise two runs in the same second would agree on `int(time.time())` and on the date.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ def _defaulting(convert: Callable[[Any], Any], now: Callable[[], Any]) -> Callab
 
 
 def _set_datetime_ahead(span: datetime.timedelta) -> None:
-    """Changes `datetime.now`, which asks the system without `time.time`.
+    """Patches `datetime.now`, which reads the system clock without calling `time.time`.
 
-    A subclass in the place of `datetime` would be another type for the codec. So the type itself is
-    changed, through the mapping behind its read-only `__dict__`.
+    The codec would treat a subclass of `datetime` as a different type. So the type itself is patched, through the
+    mapping behind its read-only `__dict__`.
     """
     methods: dict[str, Any] = gc.get_referents(datetime.datetime.__dict__)[0]
     now, utcnow = datetime.datetime.now, datetime.datetime.utcnow

@@ -1,4 +1,4 @@
-"""A cluster for tests: nodes on the test's event loop, with quick elections."""
+"""A test cluster whose nodes run on the test's event loop, with fast elections."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ from ._states import first_difference, state_of
 S = TypeVar("S")
 T = TypeVar("T")
 
-#: The seconds after which a wait for something that must happen is given up.
+#: How many seconds to wait for something that is expected to happen.
 PATIENCE: Final = 60.0
-#: The seconds between two looks at who leads.
+#: The polling interval while waiting for a leader, in seconds.
 _LOOK: Final = 0.005
-#: The seconds in which nodes that were started together find each other. After that their own
-#: election timeouts decide.
+#: How many seconds nodes that start together get to connect to each other. After that, the election is left to their
+#: own timeouts.
 _ALONE: Final = 0.5
 
 
@@ -50,9 +50,9 @@ def quick_config(log_dir: Path | str, **settings: Any) -> Config:
     """Returns settings with short ticks, so that elections take tenths of a second."""
     settings.setdefault("tick_interval", 0.03)
     settings.setdefault("request_timeout", 20.0)
-    # Short ticks make no disk quicker: a disk that stalls for half a second does not hang.
+    # Short ticks do not make the disk faster: a stall of half a second is not a hung write.
     settings.setdefault("hung_write", 5.0)
-    # The event loop serves several nodes and a test.
+    # Several nodes and the test share one event loop.
     settings.setdefault("hung_program", 10.0)
     settings.setdefault("raft_config", RaftConfig(election_tick=10, heartbeat_tick=2))
     return Config(log_dir=str(log_dir), **settings)
@@ -179,7 +179,7 @@ class Cluster(Generic[S]):
         self._directory = directory
         self._settings = settings
         self._ports = dict(enumerate(free_ports(nodes), start=1))
-        self._config(1)  # a wrong setting is told before anything is opened
+        self._config(1)  # validate the settings before opening anything
         self._relays: Links | None = None
         self._nodes = {node_id: Node(self, node_id) for node_id in self._ports}
 
@@ -190,7 +190,7 @@ class Cluster(Generic[S]):
         return Raft.build(node_id, self.addrs[node_id], self._make(node_id), self._config(node_id), self.addrs)
 
     def _make(self, node_id: int) -> S:
-        """Makes the state machine for a start of this node."""
+        """Creates a new state machine for this node."""
         return self._store(node_id) if self._wants_id else self._store()
 
     @property
@@ -211,12 +211,12 @@ class Cluster(Generic[S]):
         await self.wait_for_leader()
 
     async def _elect(self) -> None:
-        """Makes one of the nodes campaign as soon as they are connected.
+        """Makes one node start an election as soon as the nodes are connected.
 
-        All of them were started just now, so that an election timeout would be waited for in vain.
-        Elections that a test brings about wait for theirs.
+        They have all just started, so waiting for an election timeout would waste time. Elections that a test provokes
+        later use the normal timeout.
         """
-        # A cluster of one elects itself at once.
+        # A single node elects itself immediately.
         deadline = time.monotonic() + (_ALONE if len(self._nodes) > 1 else 0)
         while self._leader() is None and time.monotonic() < deadline:
             running = [node for node in self._majority() if node.status.role is Role.FOLLOWER]
@@ -273,14 +273,14 @@ class Cluster(Generic[S]):
         return self._nodes[node_id]
 
     def _majority(self) -> list[Node[S]]:
-        """The running nodes that reach a majority, themselves included."""
+        """Returns the running nodes that can reach a majority, counting themselves."""
         linked = self._links.are_linked
         running = [node for node in self.nodes if node.is_running]
         reached = {node.id: sum(linked(node.id, other.id) for other in running) for node in running}
         return [node for node in running if reached[node.id] > len(self._nodes) // 2]
 
     def _leader(self) -> Node[S] | None:
-        """The leader that a majority follows, if there is one at this moment."""
+        """Returns the leader of the majority, if there currently is one."""
         able = self._majority()
         leading = [node for node in able if node.status.role is Role.LEADER]
         if not leading:
@@ -407,7 +407,7 @@ class Cluster(Generic[S]):
         await self._settled()
 
     async def _settled(self) -> list[Node[S]]:
-        """Returns the nodes that have applied the same entries."""
+        """Waits until the reachable nodes have applied the same entries, and returns those nodes."""
         deadline = time.monotonic() + PATIENCE
         while True:
             leader = await self.wait_for_leader()
@@ -444,7 +444,7 @@ class Cluster(Generic[S]):
         return running
 
     async def _compared(self) -> str:
-        """Returns the first difference, or an empty text."""
+        """Returns the first difference, or an empty string."""
         deadline = time.monotonic() + PATIENCE
         while True:
             self._comparable()

@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 
 class Equality:
-    """The outcome of a comparison. It is true if nothing differs. Its text, which pytest shows,
-    names the first difference."""
+    """The result of a comparison, which is true if the states are equal. Its repr, which pytest shows, describes the
+    first difference."""
 
     def __init__(self, difference: str) -> None:
         self.difference = difference
@@ -27,16 +27,16 @@ class Equality:
 
 
 class Comparison:
-    """The value of `states_equal()`.
+    """The return value of `states_equal()`.
 
-    `assert await cluster.states_equal()` waits until every node has applied everything. `assert
-    cluster.states_equal()` looks at once, and raises if the states differ while a node lags.
+    `assert await cluster.states_equal()` waits until every node has applied all committed commands. Without `await` it
+    compares immediately, and raises if the states differ while a node is lagging.
     """
 
     def __init__(self, nodes: Callable[[], Sequence[Node[Any]]], waiting: Callable[[], Awaitable[str]]) -> None:
         self._nodes = nodes
         self._waiting = waiting
-        #: The outcome of the last look.
+        #: The result of the last comparison.
         self._seen: Equality | None = None
 
     def __await__(self) -> Generator[Any, None, Equality]:

@@ -1,17 +1,13 @@
-"""The links between the nodes of one cluster on this machine, which can be cut. Test clusters and the
-demo have them.
+"""Network links between the local nodes of a cluster, which can be cut. Test clusters and the demo use them.
 
-Each node tells the others the address of a relay, which passes bytes on to the port on which the
-node really listens. A connection between nodes begins with a greeting, which names both of them, so
-that the relay knows the two ends of each link. Connections without a greeting are those of clients,
-and are never cut.
+Each node advertises the address of a relay, which forwards bytes to the port that the node really listens on. A
+connection between nodes starts with a handshake that identifies both, so the relay knows the two ends of each link.
+Connections without a handshake belong to clients, and are never cut.
 
-A cut link behaves like a network that loses every packet: nothing passes, not even the end of a
-connection, and nobody is told. Bytes that were under way arrive once the link is whole again, as
-TCP would send them again.
+A cut link behaves like a network that drops every packet: nothing gets through, not even the closing of a connection,
+and neither end is notified. Bytes in flight arrive once the link is restored, as if TCP had retransmitted them.
 
-The relays have a thread and an event loop of their own, so that a test that blocks its loop does
-not cut its cluster.
+The relays have their own thread and event loop, so a test that blocks its loop does not cut the links.
 """
 
 from __future__ import annotations
@@ -25,7 +21,7 @@ from typing import Final
 
 _HOST: Final = "127.0.0.1"
 _CHUNK: Final = 1 << 16
-#: The greeting is among the first bytes of a connection, behind some hundred bytes of HTTP/2.
+#: The handshake is within this many bytes of the start of a connection, after a few hundred bytes of HTTP/2.
 _GREETING_WITHIN: Final = 4096
 
 
@@ -43,25 +39,24 @@ def _address(listening: socket.socket) -> str:
 
 
 def _greeting(speaker: int, to: int, addr: str) -> bytes:
-    """Returns the bytes by which a greeting is known: the fields 2 to 4 of `Hello` in the engine's
-    `wire.rs`.
+    """Returns the bytes that identify a handshake: fields 2 to 4 of `Hello` in the engine's `wire.rs`.
 
-    They stand beside each other: the ids of both ends, and the address of the node that speaks.
+    These fields are adjacent, and hold the ids of both ends and the sender's address.
     """
     name = addr.encode()
     return b"\x10" + _varint(speaker) + b"\x18" + _varint(to) + b"\x22" + _varint(len(name)) + name
 
 
 class Links:
-    """The relays of one cluster. `addrs` has the addresses that its nodes tell each other."""
+    """The relays of one cluster. `addrs` holds the addresses that its nodes advertise."""
 
     def __init__(self, listen_ports: Mapping[int, int]) -> None:
         self._ports = dict(listen_ports)
         self._sockets = {node_id: socket.create_server((_HOST, 0)) for node_id in self._ports}
         self.addrs = {node_id: _address(one) for node_id, one in self._sockets.items()}
         self._servers: list[asyncio.Server] = []
-        #: The partitions that hold now, each with the groups of its nodes. Nodes that a partition does
-        #: not name are one more group.
+        #: The active partitions, each mapping node ids to groups. Nodes that a partition does not list form one more
+        #: group.
         self._partitions: list[dict[int, int]] = []
         self._loop = asyncio.new_event_loop()
         self._changed = asyncio.Event()
@@ -73,7 +68,7 @@ class Links:
     # ---- from the program --------------------------------------------------------------------------------------------
 
     def add(self, node_id: int, listen_port: int) -> str:
-        """Makes the relay of one more node, and returns the address that it tells the others."""
+        """Creates a relay for another node, and returns the address that the node should advertise."""
 
         async def added() -> str:
             self._ports[node_id] = listen_port
@@ -87,19 +82,18 @@ class Links:
 
     @contextlib.contextmanager
     def cut(self, groups: Collection[Collection[int]]) -> Iterator[None]:
-        """Cuts the links between nodes of different groups until the context is left."""
+        """Cuts the links between nodes in different groups while the block runs."""
         partition = {node_id: number for number, group in enumerate(groups) for node_id in group}
         self._partitions.append(partition)
         try:
             yield
         finally:
-            # Two partitions may be equal, so that this one is found by identity.
+            # Two partitions may be equal, so remove this one by identity.
             self._partitions = [one for one in self._partitions if one is not partition]
             self._loop.call_soon_threadsafe(self._wake)
 
     async def drop(self, node_id: int) -> None:
-        """Ends the connections of a node that was killed. Bytes that are still under way are
-        lost."""
+        """Closes the connections of a killed node. Bytes in flight are lost."""
 
         async def dropped() -> None:
             ended = [task for task, link in self._connections.items() if node_id in (link.to, link.speaker)]
@@ -113,7 +107,7 @@ class Links:
         return all(partition.get(one) == partition.get(other) for partition in self._partitions)
 
     def close(self) -> None:
-        """Ends all connections and the thread."""
+        """Closes all connections and stops the thread."""
         self._listening.wait()
         if self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._loop.stop)
@@ -136,7 +130,7 @@ class Links:
             for task in self._connections:
                 task.cancel()
             self._loop.run_until_complete(asyncio.gather(*self._connections, return_exceptions=True))
-            # Transports close their sockets in the next turn.
+            # Transports close their sockets in the next iteration of the event loop.
             self._loop.run_until_complete(asyncio.sleep(0))
             self._loop.close()
 
@@ -161,7 +155,7 @@ class Links:
             finally:
                 back.transport.abort()
         except OSError:
-            pass  # the node does not run
+            pass  # the node is not running
         finally:
             writer.transport.abort()
 
@@ -179,7 +173,7 @@ class Links:
         await self._whole(link)
         writer.close()
         with contextlib.suppress(OSError):
-            await writer.wait_closed()  # with what is still to be sent
+            await writer.wait_closed()  # flushes the remaining data
 
     def _speaker_of(self, link: _Link) -> int | None:
         others = ((speaker, addr) for speaker, addr in self.addrs.items() if speaker != link.to)
@@ -192,7 +186,7 @@ class Links:
 
 
 class _Link:
-    """One connection, and the node that opened it, once that has greeted."""
+    """One connection. `speaker` is the node that opened it, once its handshake has been seen."""
 
     __slots__ = ("head", "speaker", "to")
 

@@ -1,4 +1,4 @@
-"""Free ports for nodes and programs of tests."""
+"""Allocates free ports for nodes and processes in tests."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import random
 import socket
 from typing import Final
 
-#: The ports that are given out. They lie below those that systems take for outgoing connections.
+#: The ports to allocate from. They are below the ephemeral range used for outgoing connections.
 _PORTS: Final = range(20000, 28000)
-#: The size of a block of ports. A block belongs to the process that has its first port bound.
+#: The size of a block of ports. A block belongs to the process that has bound its first port.
 _BLOCK: Final = 100
-#: The first ports of this process's blocks. They stay bound as long as it lives, so that no other
-#: test run on this machine gives out the same.
+#: The first port of each block that this process owns. They stay bound until it exits, so that no other test run on
+#: this machine allocates the same ports.
 _held: list[socket.socket] = []
 _left: list[int] = []
 
@@ -36,7 +36,7 @@ def _give_back() -> None:
 
 
 def _bound(port: int) -> socket.socket | None:
-    """Returns None if another program has the port."""
+    """Binds a socket to the port. Returns None if the port is in use."""
     bound = socket.socket()
     try:
         bound.bind(("127.0.0.1", port))
@@ -47,7 +47,7 @@ def _bound(port: int) -> socket.socket | None:
 
 
 def _take_block() -> None:
-    # The order is random: nodes that ended a moment ago may still be dialled by their peers.
+    # Pick blocks at random, because peers may still be dialling nodes that have just stopped.
     for first in random.SystemRandom().sample(_PORTS[::_BLOCK], len(_PORTS) // _BLOCK):
         if held := _bound(first):
             if not _held:

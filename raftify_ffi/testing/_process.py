@@ -1,4 +1,4 @@
-"""A process of its own for a state machine, with another hash seed, time zone and clock."""
+"""Runs a state machine in a separate process, with a different hash seed, time zone and clock."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Place(NamedTuple):
-    """The surroundings of a process that a state machine must not depend on."""
+    """The aspects of a process's environment that a state machine must not depend on."""
 
     hash_seed: str
     zone: str
@@ -38,15 +38,15 @@ PLACES: Final = (
 )
 
 
-#: Python looks for modules in the working directory first, and that may be a source tree of this
-#: package without its library. The same is true of the paths that pytest adds once the package is
-#: imported. So the process looks first where this one has found the package.
+#: Python searches the working directory first, which may be a source tree of this package without the native library.
+#: So may the paths that pytest adds after the package is imported. The child therefore searches first where this
+#: process found the package.
 _PROGRAM: Final = "import sys; del sys.path[:1]; from raftify_ffi.testing._worker import main; main()"
 _OUR_PLACE: Final = str(Path(__file__).parents[2])
 
 
 class ProcessFailed(RuntimeError):
-    """A state machine could not be run in a process of its own. `reason` is one line."""
+    """A state machine could not be run in a separate process. `reason` is a one-line summary."""
 
     def __init__(self, program: str, traceback: str) -> None:
         super().__init__(f"{program} does not run in a process of its own:\n{traceback}")
@@ -54,7 +54,7 @@ class ProcessFailed(RuntimeError):
 
 
 class Process:
-    """Asks a process for answers, one after the other. `files` are descriptors that it may read."""
+    """A worker process that answers requests one at a time. `files` are the descriptors that it inherits."""
 
     def __init__(self, setup: Setup, place: Place, files: Sequence[int] = ()) -> None:
         self._program = f"{setup.file or setup.module}:{setup.name}"

@@ -1,7 +1,7 @@
-"""The snapshot and the commands of a node's directory, for processes that apply them again.
+"""Extracts the snapshot and commands from a node's directory, for replay in other processes.
 
-The directory is only read, also while its node runs. What the node may remove meanwhile is kept in
-open files without a name, which other processes read by their descriptors.
+The directory is only read, so its node may be running. Anything that the node might delete meanwhile is kept in open,
+unnamed files, which the other processes read through their descriptors.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ from .._ffi.log_inspection import inspect
 from .._model.store import Applied
 from ._session_table import SessionTable, fields_of
 
-#: The head of a command: index, term, microseconds since 1970, size.
+#: The header of a command: index, term, microseconds since 1970, size.
 _COMMAND: Final = struct.Struct("<QQQI")
-#: The newest format of snapshot files that is known.
+#: The newest supported snapshot file format.
 _FORMAT: Final = 4
 #: The fields of `ClusterState` with the changes of the state machine version and of the library format.
 _VERSIONS_FIELD: Final = 15
 _FORMATS_FIELD: Final = 19
 #: The number of entries that are read at a time.
 _PART: Final = 20_000
-#: The number of tries to read a directory whose node removes entries meanwhile.
+#: The number of attempts to read a directory while its node is compacting the log.
 _TRIES: Final = 5
 
 
 class Recording(msgspec.Struct):
-    """A log from a snapshot on."""
+    """A snapshot and the log that follows it."""
 
     #: The index of the snapshot. 0 if the log is replayed from its beginning.
     index: int
@@ -45,7 +45,7 @@ class Recording(msgspec.Struct):
     #: The descriptor of the file with the commands, and their number.
     commands: int
     count: int
-    #: The version of the state machine at the beginning, and the changes since: index and version.
+    #: The initial state machine version, and its later changes as (index, version).
     version: int = 1
     changes: list[tuple[int, int]] = []
     #: The library formats, each with the index after which it is active.
@@ -56,7 +56,7 @@ class Recording(msgspec.Struct):
         return max((format for since, format in self.formats if since < index), default=1)
 
     def state(self) -> Iterator[bytes]:
-        """Yields the state of the snapshot in pieces."""
+        """Yields the snapshot's state in chunks."""
         with _mapped(self.snapshot) as data:
             yield from _content(data, 0, self.state_size)
 
@@ -78,7 +78,7 @@ def _mapped(descriptor: int) -> mmap.mmap:
 
 
 def _content(data: mmap.mmap, first: int, end: int) -> Iterator[bytes]:
-    """Yields the content of a snapshot's file from one byte to another (docs/internals/disk-format.md)."""
+    """Yields a byte range of a snapshot file's content (docs/internals/disk-format.md)."""
     at, place = 20 + int.from_bytes(data[12:16], "little"), 0
     while place < end:
         size = int.from_bytes(data[at : at + 4], "little")
@@ -107,7 +107,7 @@ def recorded(directory: Path) -> Iterator[Recording]:
 
 
 def _read(stack: ExitStack, directory: Path) -> Recording | None:
-    """Returns None if the node has removed what was to be read next."""
+    """Reads the directory. Returns None if the node deleted something before it could be read."""
     report = inspect(directory, 0, 1)
     path = _snapshot_of(directory, report)
     if path is None and report["first_index"] > 2:
@@ -141,7 +141,7 @@ def _newest_in_header(data: mmap.mmap, field: int) -> int:
 
 
 def _snapshot_of(directory: Path, report: dict[str, Any]) -> Path | None:
-    """Returns the oldest snapshot from which the log goes on. None if the log has its beginning."""
+    """Returns the oldest snapshot that the log continues from, or None if the log is complete."""
     node = directory if (directory / "log").is_dir() else directory / f"node-{report['identity']['node_id']}"
     files = sorted((node / "snapshots").glob("*.snapshot"))
     first = report["first_index"]
@@ -160,8 +160,8 @@ def _copy(
     changes: list[tuple[int, int]],
     formats: list[tuple[int, int]],
 ) -> int | None:
-    """Writes the commands that are applied, and notes the changes of the version and the library
-    format. Returns the number of commands, or None if some are gone."""
+    """Writes the applied commands to a file, and records changes of the version and library format. Returns the number
+    of commands, or None if some have been compacted."""
     count = 0
     while start is not None:
         part = inspect(directory, start, _PART)

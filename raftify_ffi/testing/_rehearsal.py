@@ -1,7 +1,7 @@
-"""`rehearse`: a real log, applied by a program that is about to be deployed.
+"""`rehearse`: replays a real log with code that is about to be deployed.
 
-The log has no results to compare with. So the program runs in two processes with other hash seeds,
-time zones and clocks, and beside them the program of before, if there is one.
+The log contains no results to compare with. So the new code runs in two processes with different hash seeds, time zones
+and clocks, and the previous code, if given, runs in a third.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _LONGEST: Final = 300
 
 @dataclass(frozen=True)
 class Difference:
-    """The first command that does not come to the same. `index` is 0 for the snapshot."""
+    """The first command whose outcome or resulting state differs. `index` is 0 for the snapshot."""
 
     index: int
     command: str
@@ -46,21 +46,20 @@ class Rehearsal:
     commands: int
     refused: int
     raised: int
-    #: The first command that raised something else than a refusal: its index, and the text.
+    #: The index and error message of the first command that raised anything other than `Refused`.
     first_raised: tuple[int, str] | None
     difference: Difference | None
-    #: The version of the class that is in force, and the newest one that the program knows.
+    #: The active version of the class, and the newest one that the code supports.
     version: int
     newest: int
-    #: The reason why the newest version cannot come into force.
+    #: Why the newest version cannot be activated.
     not_upgraded: str
-    #: Whether the state was compared, or results alone.
+    #: Whether states were compared, or only results.
     compared_states: bool
 
 
 def program(spec: str) -> Setup:
-    """Returns the place of a state machine: `module:Class`, or `path/to/file.py:Class` for a
-    program in another directory."""
+    """Locates a state machine given as `module:Class`, or as `path/to/file.py:Class` for code in another directory."""
     where, _, name = spec.rpartition(":")
     if not where or not name:
         raise InvalidArgument(f"{spec}: expected module:Class or path/to/file.py:Class, for instance bank:Accounts")
@@ -70,7 +69,7 @@ def program(spec: str) -> Setup:
     file = Path(where).absolute()
     if not file.is_file():
         raise InvalidArgument(f"{spec}: there is no file {where}")
-    # The module is imported by its full name, so that it finds the other parts of its package.
+    # Import the module by its full name, so that it can import the rest of its package.
     root, module = file.parent, file.stem
     while (root / "__init__.py").exists():
         root, module = root.parent, f"{root.name}.{module}"
@@ -78,7 +77,7 @@ def program(spec: str) -> Setup:
 
 
 def rehearse(directory: Path, store: str, against: str | None = None) -> Rehearsal:
-    """Applies the log in the directory. `store` and `against` name state machines (`program`)."""
+    """Replays the log in `directory`. `store` and `against` name state machines, as described in `program`."""
     new, old = program(store), None if against is None else program(against)
     with ExitStack() as stack:
         recording = stack.enter_context(recorded(directory))
@@ -132,7 +131,7 @@ def _both(one: Process, other: Process, request: ReplayLog) -> tuple[Replayed, R
 def _first(
     recording: Recording, one: Process, other: Process, mine: Replayed, theirs: Replayed, comparable: bool
 ) -> int | None:
-    """Returns the number of the first command that does not come to the same, or None."""
+    """Returns the number of the first command on which the two runs differ, or None."""
     alike = _alike(mine.outcomes, theirs.outcomes)
     outcomes_differ = mine.outcomes != theirs.outcomes or bool(mine.stopped) != bool(theirs.stopped)
     if not outcomes_differ and (not comparable or mine.states == theirs.states):
@@ -154,7 +153,7 @@ def _first(
 
 
 def _alike(mine: bytes, theirs: bytes) -> int:
-    """Returns how many outcomes are the same from the beginning on."""
+    """Returns the number of leading outcomes that are equal."""
     if mine == theirs:
         return len(mine) // _SUM
     return next(

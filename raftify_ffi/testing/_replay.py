@@ -1,5 +1,4 @@
-"""Runs a script in this process: straight through, once more, and with a restore before each
-step."""
+"""Runs a script three times in this process: normally, a second time, and with a restore before each step."""
 
 from __future__ import annotations
 
@@ -25,7 +24,7 @@ async def replay(factory: Callable[[], Any], request: Request) -> Answer:
         alone = Alone(factory())
         await alone.must_be_empty()
         if request.first:
-            # The state that `__init__` made here is thrown away, as on every node but the founder.
+            # The state from `__init__` is discarded, as on every node except the one that bootstraps the cluster.
             await alone.apply(request.first, Applied(1, 1, LOG_CLOCK_START))
         return alone
 
@@ -50,7 +49,7 @@ async def _step(alone: Alone, request: Request, number: int) -> tuple[str, BaseE
     try:
         if step.query:
             alone.ask(step.query, step.data, step.path)
-            return "", None, trace  # nodes need not answer a query alike
+            return "", None, trace  # query results may differ between nodes
         applied = Applied(number + 1, 1, LOG_CLOCK_START + number)
         if number == request.detail:
             with trace:
@@ -114,7 +113,7 @@ async def _run_restored(
             return records
         oldest = oldest or (data, state)
     assert oldest is not None
-    # A node that lags far behind gets a snapshot over the state that it has.
+    # A node that lags far behind restores a snapshot over its existing state.
     try:
         await before.restore([oldest[0]])
     except Exception as error:

@@ -23,9 +23,9 @@ class ReplayLog(msgspec.Struct, frozen=True, tag=True):
     recording: Recording
     #: The number of commands to apply.
     until: int
-    #: The numbers of commands after which a checksum of the state is wanted, in order.
+    #: The command counts after which to checksum the state, in ascending order.
     states_at: list[int] = []
-    #: Whether the outcome of the last command is wanted as text, and what it changed.
+    #: Whether to report the last command's outcome as text, along with its changes.
     details: bool = False
 
 
@@ -33,23 +33,22 @@ class Replayed(msgspec.Struct):
     #: The checksum of each command's outcome, 8 bytes long.
     outcomes: bytes = b""
     states: list[bytes] = []
-    #: The numbers of commands that answered with a refusal, and that raised something else.
+    #: How many commands raised `Refused`, and how many raised anything else.
     refused: int = 0
     raised: int = 0
-    #: The first one that raised something else, with its index.
+    #: The index and error message of the first command that raised anything else.
     first_raised: tuple[int, str] | None = None
-    #: The reason why a node would stop at the command after the last one, or at the snapshot.
+    #: Why a node would stop at the next command, or at the snapshot.
     stopped: str = ""
-    #: The last command, its index, its outcome, and the places of the state that it changed.
+    #: The last command, its index, its outcome, and the paths in the state that it changed.
     command: bytes = b""
     index: int = 0
     outcome: str = ""
     changed: State = {}
-    #: The version of the class that is in force at the end, and the newest one that the program
-    #: knows. 0 for a store of bytes.
+    #: The active version of the class at the end, and the newest one that the code supports. 0 for a byte-level store.
     version: int = 0
     newest: int = 0
-    #: The reason why the newest version cannot come into force on the state at the end.
+    #: Why the newest version cannot be activated on the final state.
     not_upgraded: str = ""
 
 

@@ -54,26 +54,26 @@ def at(*path: object) -> At:
 
 
 class Step(msgspec.Struct, frozen=True):
-    #: A command as it stands in the log; a query's arguments.
+    #: A command as it is stored in the log, or the arguments of a query.
     data: bytes
-    #: The call as a Python program would write it.
+    #: The call as Python source.
     text: str
     #: The name of a query; empty for a command.
     query: str = ""
-    #: The way to the part that is asked. Empty if it is the whole state.
+    #: The path to the queried part. Empty for the whole state.
     path: bytes = b""
 
 
 class Request(msgspec.Struct, frozen=True, tag=True):
     steps: list[Step]
-    #: The first entry of the log, for an object.
+    #: The first log entry, for a `Replicated` object.
     first: bytes
-    #: The number of the record that is wanted with all details; -1 for none.
+    #: The number of the record to return with full details, or -1 for none.
     detail: int = -1
 
 
 class Moment(msgspec.Struct, frozen=True):
-    """A line that a command was about to run, or has just returned from, with the values there."""
+    """A line that a command was about to run or had just returned from, with the values of its variables."""
 
     file: str
     line: int
@@ -88,13 +88,13 @@ class Record(msgspec.Struct):
     outcome: str
     #: A checksum of the state after it.
     state: str
-    #: The whole state; in the detailed record alone, like `moments`.
+    #: The whole state. Like `moments`, it is only set in the detailed record.
     places: dict[str, str] = {}
     moments: list[Moment] = []
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A fault that one process found by itself."""
+    """A fault that one process found without comparing to others."""
 
     kind: str
     #: The number of the step's record: 0 is the state before the first one.
@@ -105,9 +105,9 @@ class Fault(msgspec.Struct, frozen=True):
 class Answer(msgspec.Struct):
     """The records of three runs in one process. The first record is the state before any step."""
 
-    #: The run straight through.
+    #: The normal run.
     plain: list[Record]
-    #: The same once more, in the same process.
+    #: A second run in the same process.
     again: list[Record]
     #: The run with a snapshot and a restore before each step.
     restored: list[Record]
@@ -121,7 +121,7 @@ _HELP: Final = "a call is call(Accounts.deposit, 'ann', 5), or the tuple (Accoun
 
 
 def steps_of(store: object, commands: Iterable[Any]) -> list[Step]:
-    """Looks at each command before any process is started."""
+    """Validates and encodes the commands, before any process is started."""
     if isinstance(commands, (str, bytes, dict)) or not isinstance(commands, Iterable):
         raise InvalidArgument(f"check(commands={commands!r}): give it a list of commands; {_HELP}")
     make: Callable[[Any], Step] = _of_object(store) if isinstance(store, Replicated) else _of_bytes
@@ -142,14 +142,14 @@ def steps_of(store: object, commands: Iterable[Any]) -> list[Step]:
 def _queries_alone(
     kind: type[Any], path: Path | None, named: set[_Asked], make: Callable[[Any], Step]
 ) -> Iterator[Step]:
-    """Returns the queries that nobody named and that need no argument."""
+    """Yields steps for the queries that were not listed and need no arguments."""
     for name in dir(kind):
         query = getattr(kind, name, None)
         if isinstance(query, Query) and (name, b"" if path is None else path.data) not in named:
             try:
                 yield make(Call(query, (), {}, path))
             except InvalidArgument:
-                continue  # it needs some
+                continue  # it needs arguments
 
 
 def _of_bytes(command: Any) -> Step:

@@ -1,7 +1,7 @@
-"""The client sessions of a log. A command that a client has sent twice stands in the log twice, and
-is applied once.
+"""Tracks the client sessions in a log. A command that a client has retried may appear in the log twice, but is applied
+only once.
 
-The rules are those of `engine/core/src/apply/sessions.rs`. The table begins as the snapshot has it
+The rules match `engine/core/src/apply/sessions.rs`. The initial table comes from the snapshot
 (docs/internals/disk-format.md).
 """
 
@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-#: The number of sessions that may be open, as the setting `max_sessions` has it by default.
+#: The maximum number of open sessions, which is the default of `max_sessions`.
 _SESSIONS: Final = 4096
-#: The number of commands that are remembered as done, in all sessions together.
+#: The maximum number of applied commands that are remembered across all sessions.
 _COMMANDS: Final = 256 << 10
-#: The number of commands above the first open one that a session may have.
+#: How far a session's sequence numbers may run ahead of its first open command.
 _WINDOW: Final = 1024
 _64_BITS: Final = (1 << 64) - 1
 
@@ -29,8 +29,8 @@ class _Session:
 
 class SessionTable:
     def __init__(self, table: bytes) -> None:
-        """`table` is the one of a snapshot, or empty."""
-        #: The sessions by number. The one that was used last stands last.
+        """`table` is the session table of a snapshot, or empty."""
+        #: The sessions by number, with the most recently used last.
         self._open: dict[int, _Session] = {}
         found = []
         for tag, record in fields_of(table):
@@ -44,8 +44,7 @@ class SessionTable:
         self._commands = sum(len(session.done) for session in self._open.values())
 
     def applies(self, entry: Mapping[str, Any]) -> bool:
-        """Takes the next entry of the log, as `inspect` shows it. Returns whether it is a command
-        that is applied."""
+        """Processes the next log entry, in the format of `inspect`. Returns whether it is a command to apply."""
         kind = entry["kind"]
         if kind == "open_session":
             start = int(entry["proposer"]["start"], 16)

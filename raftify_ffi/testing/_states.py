@@ -1,5 +1,4 @@
-"""States as text, place by place, so that two can be compared and their first difference can be
-named."""
+"""Flattens states to text by path, so that two can be compared and their first difference reported."""
 
 from __future__ import annotations
 
@@ -18,26 +17,26 @@ from .._replicated.context import OURS
 if TYPE_CHECKING:
     from .._model.store import StoreMethods
 
-#: The parts of a state as text, by their places.
+#: The values in a state as text, by path.
 State = dict[str, str]
 
-#: Types whose text says all of a value.
+#: Types whose repr describes the value completely.
 _TEXT: Final = (str, bytes, int, float, complex, type(None))
-#: The number of characters that are shown of a value.
+#: The maximum number of characters shown for a value.
 _SHOWN: Final = 200
-#: The depth up to which objects within each other are looked into.
+#: The maximum depth to which nested objects are inspected.
 _DEEP: Final = 50
 
 
 def without_addresses(text: str) -> str:
-    """Leaves out the places in memory that functions, iterators and many objects name."""
+    """Strips the memory addresses from the reprs of functions, iterators and other objects."""
     return re.sub(r" at 0x[0-9a-fA-F]+", "", text)
 
 
 def places(where: str, value: Any, deep: int = 0) -> Iterator[tuple[str, str]]:
-    """Yields each value within another, with the place where it stands.
+    """Yields the path and text of each value nested in `value`.
 
-    The order of a dictionary counts, because the next loop goes by it; that of a set does not.
+    The order of a dict is significant, because later iteration depends on it. The order of a set is not.
     """
     if deep > _DEEP:
         yield where, "…"
@@ -76,12 +75,12 @@ def _text(value: Any, deep: int) -> str:
 
 
 def state_of_object(state: Replicated, name: str = "") -> State:
-    """Returns the fields of a `Replicated` object, place by place. `name` stands for the class."""
+    """Returns the fields of a `Replicated` object by path. `name` replaces the class name in the paths."""
     return dict(places(name or type(state).__name__, state))
 
 
 def difference(mine: State, theirs: State, here: str, there: str) -> str:
-    """Returns the first place at which two states differ, or an empty text."""
+    """Describes the first difference between two states, or returns an empty string."""
     for place in [*mine, *(place for place in theirs if place not in mine)]:
         one, other = mine.get(place, "not there"), theirs.get(place, "not there")
         if one != other:
@@ -91,7 +90,7 @@ def difference(mine: State, theirs: State, here: str, there: str) -> str:
 
 
 def contrasted(one: str, other: str) -> tuple[str, str]:
-    """Cuts two long texts around the place where they begin to differ."""
+    """Shortens two long strings to the region around their first difference."""
     if max(len(one), len(other)) <= _SHOWN:
         return one, other
     same = next((at for at, (mine, its) in enumerate(zip(one, other)) if mine != its), min(len(one), len(other)))
@@ -105,7 +104,7 @@ def _cut(text: str, begin: int, end: int) -> str:
 
 
 async def snapshot_of(store: StoreMethods | Any) -> bytes:
-    """Returns the whole snapshot of a store of bytes."""
+    """Returns the whole snapshot of a byte-level store."""
     data = store.snapshot()
     if inspect.isawaitable(data):
         data = await data
@@ -142,7 +141,7 @@ def _of_snapshot(store: Any, data: bytes) -> State:
 
 
 def first_difference(states: dict[int, State]) -> str:
-    """Returns the first difference between the states of nodes, by their ids, or an empty text."""
+    """Describes the first difference between the nodes' states, given by node id, or returns an empty string."""
     (first, mine), *others = states.items()
     for node_id, theirs in others:
         if found := difference(mine, theirs, f"on node {first}", f"on node {node_id}"):

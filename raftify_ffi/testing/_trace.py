@@ -1,6 +1,6 @@
-"""The lines that a command runs, with the values at each of them.
+"""Traces the lines that a command runs, and the values of the variables at each.
 
-Where the values of two runs begin to differ, the line before is the reason.
+When the values of two runs first differ, the previous line is the cause.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from .._replicated import Replicated
 from ._script import Moment
 from ._states import places, state_of_object
 
-#: The number of lines after which a command is no longer followed.
+#: The maximum number of lines traced for a command.
 _MOST: Final = 2000
 _LONGEST: Final = 300
-#: The beginnings of files that are not the program's own. Their lines are not looked at.
+#: Path prefixes of files outside the application, which are not traced.
 _OTHERS: Final = (
     str(Path(__file__).resolve().parent.parent) + "/",
     str(Path(msgspec.__file__).parent) + "/",
@@ -41,7 +41,7 @@ def _values(name: str, value: Any) -> Iterator[tuple[str, str]]:
 
 
 class Trace:
-    """Follows the lines that this thread runs within `with Trace() as trace:`."""
+    """Traces the lines that this thread runs inside `with Trace() as trace:`."""
 
     def __init__(self) -> None:
         self.moments: list[Moment] = []
@@ -66,7 +66,7 @@ class Trace:
     def _line(self, frame: FrameType, event: str, argument: Any) -> Callable[..., Any] | None:
         if len(self.moments) >= _MOST:
             return None
-        sys.settrace(None)  # the texts of objects may be made by the program's code
+        sys.settrace(None)  # repr() may run the application's code
         try:
             seen = {
                 place: text[:_LONGEST]
@@ -77,7 +77,7 @@ class Trace:
                 seen.update((place, text[:_LONGEST]) for place, text in places("its result", argument))
             self.moments.append(Moment(frame.f_code.co_filename, frame.f_lineno, seen, self._begins))
         except Exception:
-            pass  # a text that cannot be made is not compared
+            pass  # skip values whose repr() fails
         finally:
             self._begins = False
             sys.settrace(self._called)
@@ -85,11 +85,10 @@ class Trace:
 
 
 def line_before_they_differ(mine: list[Moment], theirs: list[Moment], outlives: bool) -> Moment | None:
-    """Returns the line that is the reason for a difference, or None if no value differs at any
-    line.
+    """Returns the line that caused a difference, or None if the traces do not differ.
 
-    `outlives`: the reason is a value from before the command. A function that begins with it is
-    then named itself, in place of its caller.
+    `outlives` means that the cause is a value from before the command. If a function starts with that value, the
+    function itself is reported instead of its caller.
     """
     last: Moment | None = None
     for here, there in zip(mine, theirs):

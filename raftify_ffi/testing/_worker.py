@@ -1,7 +1,7 @@
-"""A process for a state machine (`_process.py`). It imports the program once and runs each request
-in a fork of its own, so that no run finds what another has left.
+"""The worker process for a state machine (`_process.py`). It imports the application once, and forks for each request,
+so that runs cannot affect each other.
 
-Its standard streams carry messages with their length before them.
+Its standard streams carry length-prefixed messages.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from ._clock import set_clock
 
 
 class Setup(msgspec.Struct, frozen=True):
-    """The place of the state machine for a process, and the clock that it is to have."""
+    """Tells a worker where to import the state machine from, and how to set its clock."""
 
     path: list[str]
     module: str
-    #: The file of the module. Empty if the module is to be found by its name.
+    #: The module's file. Empty to import the module by name.
     file: str
     name: str
     #: The time at which the process's clock starts. None for the real time.
@@ -50,7 +50,7 @@ def write(stream: BinaryIO, data: bytes) -> None:
 
 
 def receive(stream: BinaryIO) -> bytes:
-    """Returns the next message, or nothing at the end of the stream."""
+    """Returns the next message, or empty bytes at the end of the stream."""
     return stream.read(int.from_bytes(stream.read(8), "big"))
 
 
@@ -63,8 +63,7 @@ def _is_found_by_name(module: str, file: str) -> bool:
 
 
 def _load(setup: Setup) -> Callable[[], Any]:
-    # A program that was started by its file is imported as multiprocessing does it: the part under
-    # `if __name__ == "__main__"` does not run.
+    # Import a main script as multiprocessing does, so that its `if __name__ == "__main__"` block does not run.
     name = "__mp_main__" if setup.module == "__main__" else setup.module
     if setup.module != "__main__" and (not setup.file or _is_found_by_name(name, setup.file)):
         found: Any = importlib.import_module(name)
@@ -113,7 +112,7 @@ def _in_a_fork(factory: Callable[[], Any], data: bytes) -> bytes:
 
 
 def main() -> None:
-    # The program may print: its output goes to the standard error.
+    # The application may print, so redirect its output to standard error.
     requests, answers = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
