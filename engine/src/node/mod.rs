@@ -1,4 +1,4 @@
-//! A running node: the threads that carry out what the core asks for.
+//! A running node: the threads that perform the I/O that the core requests.
 //!
 //! ```text
 //!   any thread ──Input──► driver task ◄──Incoming── transport     (on the runtime, which nodes share)
@@ -8,16 +8,16 @@
 //!             log thread ─────┴────────────────────┘
 //! ```
 //!
-//! The log is written on the runtime's own thread when the node has nothing to do but wait for that
-//! write (see `log_writer`).
+//! When the node would only be waiting for a log write, the write runs on the runtime's own thread (see
+//! `log_writer`).
 //!
-//! Lives here: threads, channels, clocks, and files by name. May not live here: any rule of Raft.
+//! This module handles threads, channels, clocks and file paths. It must not contain any Raft logic.
 //!
 //! Invariants:
 //!
 //! - Only the driver touches the core.
-//! - All writes that wait become one transaction with one sync (rule F3, one sync a batch).
-//! - A panic in the core stops this node and no other (rule P7, a node survives its input).
+//! - All pending writes are combined into one transaction with one sync (rule F3, one sync a batch).
+//! - A panic in the core stops only this node (rule P7, a node survives its input).
 //! - `closed` is the last call that a sink receives.
 
 mod commit_timer;

@@ -1,5 +1,4 @@
-//! The share that an answer takes of the calls' budget of bytes, for as long as it waits for the
-//! client to read it.
+//! Charges a reply against the byte budget for calls until the client has read it.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -11,15 +10,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 use tonic::Status;
 
-/// The shares of the budget that one call holds.
+/// The budget permits that one call holds.
 pub struct BookedBytes {
     pub _place: OwnedSemaphorePermit,
     pub answer: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl BookedBytes {
-    /// Books the bytes of an answer. An answer is sent even if the budget has less left. It then
-    /// takes all that is left, and new calls are refused until this answer has been sent.
+    /// Reserves budget for a reply. The reply is sent even if it exceeds the remaining budget. In that case it
+    /// takes all that remains, and new calls are rejected until it has been sent.
     pub fn answers(&self, budget: &Arc<Semaphore>, bytes: usize) {
         let share = u32::try_from(bytes.min(budget.available_permits())).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(budget).try_acquire_many_owned(share) {
@@ -28,7 +27,7 @@ impl BookedBytes {
     }
 }
 
-/// The body of an answer that is being sent. It holds the call's shares of the budget.
+/// The body of a reply that is being sent. It holds the call's budget permits.
 pub struct Sending {
     pub body: Body,
     pub _held: Arc<BookedBytes>,

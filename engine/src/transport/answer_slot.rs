@@ -1,4 +1,4 @@
-//! The way of one answer from the driver back to the client that asked.
+//! Carries one reply from the driver back to the client.
 
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
@@ -23,7 +23,7 @@ enum Way {
 struct Numbered {
     stream: Arc<AnswerStream>,
     number: u64,
-    /// The call's share of the budget. `None` once the answer was given.
+    /// The call's budget permit. `None` once the reply has been sent.
     booked: Option<OwnedSemaphorePermit>,
 }
 
@@ -38,7 +38,7 @@ impl AnswerSlot {
         AnswerSlot(Way::Numbered(Numbered { stream: Arc::clone(stream), number, booked: Some(booked) }))
     }
 
-    /// Whether nobody waits for the answer any more.
+    /// Whether the caller has stopped waiting for the reply.
     pub fn is_closed(&self) -> bool {
         match &self.0 {
             Way::Alone(answer) => answer.is_closed(),
@@ -46,7 +46,7 @@ impl AnswerSlot {
         }
     }
 
-    /// Gives the answer. Returns it if nobody waits for it.
+    /// Sends the reply, or returns it if the caller has stopped waiting.
     pub fn send(self, answer: Result<Reply>) -> Result<(), Result<Reply>> {
         match self.0 {
             Way::Alone(to) => to.send(answer),
@@ -62,8 +62,8 @@ impl AnswerSlot {
 }
 
 impl Drop for Numbered {
-    /// Tells the client that nobody will answer. A call with a stream of its own learns so when its
-    /// sender is dropped.
+    /// Tells the client that no reply will come. A call with its own stream detects this when its sender is
+    /// dropped.
     fn drop(&mut self) {
         if let Some(booked) = self.booked.take() {
             self.stream.answer(self.number, &Err(unanswered()), Some(booked));
@@ -71,7 +71,7 @@ impl Drop for Numbered {
     }
 }
 
-/// Returns the error of a call that the node has taken and cannot answer any more.
+/// Returns the error for a call that the node accepted but can no longer answer.
 pub(super) fn unanswered() -> Error {
     Error::unknown(ErrorCode::Closed, "the node closed while it worked on the request")
 }

@@ -1,8 +1,8 @@
-//! The answers on their way to one client, which has all of its calls on one stream.
+//! The queue of replies for a client whose calls all share one stream.
 //!
-//! Everything that is there goes into one message once HTTP/2 has room for it. Answers that the
-//! client does not read stay here. They take part of the calls' budget of bytes, but never more than
-//! half of it for one stream, so that other clients can go on.
+//! Queued replies are batched into one message when HTTP/2 has room. Replies that the client has not read stay here
+//! and count against the byte budget for calls. One stream can use at most half of that budget, so that it cannot
+//! starve other clients.
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::Pin;
@@ -23,16 +23,15 @@ use crate::error::Result;
 use crate::request::Reply;
 use crate::sys::locks::lock;
 
-/// Size in bytes up to which a message is filled. Only a single answer that is larger makes a larger
-/// message.
+/// The target message size in bytes. A message is larger only if it holds a single larger reply.
 const FILLED: usize = 256 << 10;
-/// Bytes of unread answers above which no more calls are read from this client.
+/// Stop reading calls from a client when its unread replies exceed this many bytes.
 const UNREAD: usize = 1 << 20;
 
 #[derive(Debug)]
 struct AnswerMessage {
     bytes: BytesMut,
-    /// The shares of the budget that its answers take.
+    /// The budget permits that its replies hold.
     booked: Option<OwnedSemaphorePermit>,
 }
 
@@ -41,11 +40,11 @@ struct State {
     /// The numbers of the calls that the client waits for.
     open: HashSet<u64>,
     messages: VecDeque<AnswerMessage>,
-    /// The newest message that names the members, until it is taken.
+    /// The latest member list, until it is sent.
     members: Option<Bytes>,
     unread: usize,
     messages_taken: u64,
-    /// Set when no more calls come: the reason, if it is a failure. A failure ends the answers too.
+    /// Set when no more calls will arrive. An error also ends the replies.
     over: Option<Result<(), Status>>,
     waker: Option<Waker>,
 }
@@ -53,7 +52,7 @@ struct State {
 #[derive(Debug)]
 pub struct AnswerStream {
     state: Mutex<State>,
-    /// Told each time that HTTP/2 takes a message, and when the client is gone.
+    /// Notified whenever HTTP/2 takes a message, and when the client disconnects.
     taken: Notify,
     budget: Arc<Semaphore>,
     /// The most bytes of the budget that unread answers of this stream may take.
@@ -64,13 +63,13 @@ pub struct AnswerStream {
 /// The reason why a call cannot be opened.
 #[derive(Debug, PartialEq, Eq)]
 pub enum NotOpened {
-    /// Another call with this number is under way.
+    /// Another call with this number is in flight.
     Twice,
     TooMany,
 }
 
 impl AnswerStream {
-    /// `slot` is the stream's place among those of all clients.
+    /// `slot` counts this stream against the limit on call streams from all clients.
     pub fn new(budget: Arc<Semaphore>, share: usize, slot: OwnedSemaphorePermit) -> Arc<Self> {
         Arc::new(AnswerStream { state: Mutex::default(), taken: Notify::new(), budget, share, _slot: slot })
     }
@@ -82,7 +81,7 @@ impl AnswerStream {
             return Err(NotOpened::Twice);
         }
         let too_many = state.open.len() >= OPEN_CALLS;
-        // A call that is refused is open too, until its refusal is there.
+        // A rejected call also counts as open until its rejection is queued.
         state.open.insert(number);
         if too_many {
             return Err(NotOpened::TooMany);
@@ -90,7 +89,7 @@ impl AnswerStream {
         Ok(())
     }
 
-    /// Notes that the client waits for this call no longer.
+    /// Records that the client has cancelled this call.
     pub fn withdrawn(&self, number: u64) {
         lock(&self.state).open.remove(&number);
     }
@@ -99,8 +98,8 @@ impl AnswerStream {
         lock(&self.state).open.contains(&number)
     }
 
-    /// Queues an answer, unless nobody waits for it. `booked` is the call's share of the budget. It
-    /// is given back when the answer was taken.
+    /// Queues a reply, unless the client has stopped waiting for it. `booked` is the call's budget permit, which is
+    /// released when HTTP/2 takes the reply.
     pub fn answer(&self, number: u64, answer: &Result<Reply>, booked: Option<OwnedSemaphorePermit>) {
         let mut state = lock(&self.state);
         if !state.open.remove(&number) {
@@ -128,7 +127,7 @@ impl AnswerStream {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Names the members to the client, in a message that takes the place of an unread one.
+    /// Queues a member list for the client, replacing any that has not been sent yet.
     pub fn name_members(&self, message: Bytes) {
         let mut state = lock(&self.state);
         state.members = Some(message);
@@ -137,8 +136,8 @@ impl AnswerStream {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Books the bytes of a large answer. It is sent even if the budget has less left: it then takes
-    /// what is left, up to this stream's share.
+    /// Reserves budget for a large reply. The reply is sent even if it exceeds the remaining budget, in which case
+    /// it takes what remains, up to this stream's share.
     fn book(&self, bytes: usize, state: &State) -> Option<OwnedSemaphorePermit> {
         let left = self.share.saturating_sub(state.unread).min(self.budget.available_permits());
         let bytes = u32::try_from(bytes.min(left)).unwrap_or(u32::MAX);
@@ -156,7 +155,7 @@ impl AnswerStream {
         }
     }
 
-    /// Returns when the client has left many answers unread for this long, without taking any.
+    /// Returns once the client has had a large backlog of replies for `patience` without reading any.
     pub async fn stalled(&self, patience: Duration) {
         let mut before = None;
         loop {
@@ -172,9 +171,8 @@ impl AnswerStream {
         }
     }
 
-    /// Ends the answers: after the last open call if the client has merely said all that it has to
-    /// say, and at once after a failure. A client that has left many answers unread gets none of
-    /// them then.
+    /// Ends the reply stream: after the last open call if the client has finished sending, or immediately on an
+    /// error. On an error, a large backlog of unread replies is discarded.
     pub fn end(&self, why: Result<(), Status>) {
         let mut state = lock(&self.state);
         if why.is_err() {
@@ -217,7 +215,7 @@ impl AnswerStream {
         }
     }
 
-    /// Drops everything, because the client is gone.
+    /// Discards all state after the client has disconnected.
     fn hung_up(&self) {
         let mut state = lock(&self.state);
         state.open.clear();
@@ -229,7 +227,7 @@ impl AnswerStream {
     }
 }
 
-/// The body that HTTP/2 takes the answers from. It is dropped when the client is gone.
+/// The response body from which HTTP/2 reads the replies. It is dropped when the client disconnects.
 pub struct AnswersBody(pub Arc<AnswerStream>);
 
 impl Stream for AnswersBody {

@@ -1,15 +1,15 @@
-//! Backups: a node sends the file of one of its snapshots, byte by byte, and a client writes it.
+//! Backups: a node streams an exact copy of a snapshot file, and a client writes it to disk.
 //!
 //! ```text
 //!  client ── BackupAsk ──► node: reads (the commit index is confirmed) ─► takes a snapshot at or behind that index
 //!         ◄─ Working … Data, Data … Whole, or Refused
 //! ```
 //!
-//! So everything that was acknowledged before the call is in the backup. Any member can give it, with
-//! or without the leadership.
+//! The backup therefore includes everything acknowledged before the call. Any member can provide it, not only the
+//! leader.
 //!
-//! A slow client holds up nobody. Only a few pieces wait for it in memory, a client that takes none is
-//! given up, and the file is read on blocking threads. It keeps a file that the node needs no more, but
+//! A slow client delays no other work. Only a few chunks are buffered in memory, a client that stops reading is
+//! disconnected, and the file is read on blocking threads. A transfer keeps an obsolete snapshot file alive, but
 //! only while the disk has room for another one ([`crate::snapshots::SnapshotBytes`]).
 
 use std::future::Future;
@@ -40,14 +40,14 @@ use crate::log::SnapshotMeta;
 use crate::request::{Reply, Request, Timeout};
 use crate::snapshots::BackupFile;
 
-/// The most backups that a node sends at a time.
+/// The maximum number of backups that a node sends concurrently.
 pub const MOST: usize = 4;
-/// How often a snapshot is opened anew that a newer one has replaced already.
+/// How many attempts to make if the snapshot is replaced by a newer one before it can be opened.
 const TRIES: usize = 10;
-/// How often, and after which pause, a node asks again whether there is a leader.
+/// The number of retries while waiting for a leader, and the delay between them.
 const ELECTION_TRIES: u32 = 20;
 const ELECTION_PAUSE: Duration = Duration::from_millis(500);
-/// The silence of a node after which a client gives it up.
+/// How long a client waits for a silent node before it gives up.
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// The request for a backup, the only message of the client.
@@ -77,7 +77,7 @@ pub enum BackupPartBody {
     /// The file has ended. The CRC-32C of all its bytes.
     #[prost(fixed32, tag = "3")]
     Whole(u32),
-    /// This node gives no backup, or no more of it, for this reason.
+    /// The node has rejected or aborted the backup, for this reason.
     #[prost(message, tag = "4")]
     Refused(ErrorWire),
 }
@@ -102,7 +102,7 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
     Ok(())
 }
 
-/// Sends a backup. The inner error is this node's, and is told to the client.
+/// Sends a backup. The inner error is a local failure, to be reported to the client.
 async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
         let text = format!("this node sends {MOST} backups already; ask another member, or try later");
@@ -116,8 +116,7 @@ async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status>
     let (mut offset, mut crc) = (0u64, 0);
     loop {
         let from = Arc::clone(&source);
-        // The message is encoded on the blocking thread as well: to copy it here would keep the
-        // network waiting.
+        // Encode the message on the blocking thread too. Copying it here would stall network I/O.
         let read = blocking(move || {
             let mut data = vec![0; CHUNK];
             let read = from.read_at(offset, &mut data).map_err(|e| {
@@ -141,7 +140,7 @@ async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status>
     Ok(Ok(()))
 }
 
-/// Sends a message to the client, and waits while earlier ones are on their way.
+/// Sends a message to the client, waiting while the send buffer is full.
 async fn say(stream: &Inbound, message: Bytes) -> Result<(), Status> {
     match timeout(stream.shared.config.snapshot_stall, stream.answers.send(Ok(message))).await {
         Ok(Ok(())) => Ok(()),
@@ -150,7 +149,7 @@ async fn say(stream: &Inbound, message: Bytes) -> Result<(), Status> {
     }
 }
 
-/// Waits for this node's work, and tells the client now and then that it goes on.
+/// Waits for `work`, sending periodic keepalives to the client.
 async fn at_work<T>(stream: &Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
     let mut work = std::pin::pin!(work);
     loop {
@@ -162,8 +161,7 @@ async fn at_work<T>(stream: &Inbound, work: impl Future<Output = T>) -> Result<T
     }
 }
 
-/// Returns the index up to which everything is committed at the time of this call. Waits while the
-/// cluster elects a leader.
+/// Returns the commit index as of this call. Waits if the cluster is electing a leader.
 async fn committed(shared: &TransportShared, limit: Timeout) -> Result<u64> {
     let mut left = ELECTION_TRIES;
     loop {
@@ -177,8 +175,7 @@ async fn committed(shared: &TransportShared, limit: Timeout) -> Result<u64> {
     }
 }
 
-/// Opens a snapshot of this node that has everything that was acknowledged before this call. Returns
-/// its index, too.
+/// Opens a local snapshot that includes everything acknowledged before this call, and returns it with its index.
 async fn newest(shared: Arc<TransportShared>, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>, u64)> {
     let index = committed(&shared, limit).await?;
     for _ in 0..TRIES {
@@ -189,7 +186,7 @@ async fn newest(shared: Arc<TransportShared>, limit: Timeout) -> Result<(Arc<dyn
                 return Ok((source, info.index));
             }
         }
-        // A newer snapshot has taken its place already.
+        // A newer snapshot has already replaced it.
     }
     let text = "this node takes snapshots faster than one can be opened; ask another member, or try later";
     Err(Error::not_done(ErrorCode::SnapshotFailed, text))
@@ -201,16 +198,15 @@ fn strange() -> Error {
 
 // ---- the client
 
-/// The reason why there is no backup.
+/// Why a backup failed.
 pub enum NoBackup {
-    /// The file cannot be written. No other node could change that.
+    /// The local file cannot be written, so trying another node would not help.
     Here(Error),
-    /// The node does not give one.
+    /// The node did not provide a backup.
     There(Error),
 }
 
-/// Asks the node at `addr`, to which `channel` leads, for a backup of the client's cluster, and writes
-/// it to `file`.
+/// Downloads a backup of the client's cluster into `file`. `channel` is connected to the node at `addr`.
 pub async fn fetch(
     client: &ClientLink,
     addr: &str,
@@ -255,7 +251,7 @@ pub async fn fetch(
             }
             Some(BackupPartBody::Whole(crc)) => {
                 return blocking(move || file.finish(crc)).await.map_err(|error| match error.code {
-                    // Another node may have a file that is whole.
+                    // Another node may have an intact file.
                     ErrorCode::CorruptData | ErrorCode::SnapshotFailed => NoBackup::There(error),
                     _ => NoBackup::Here(error),
                 });

@@ -1,5 +1,4 @@
-//! The sockets on which a node listens: every address of this machine that its host name stands
-//! for.
+//! Binds a node's listening sockets, one for each local address that its host name resolves to.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -12,13 +11,13 @@ use super::config::TransportConfig;
 use crate::address;
 use crate::error::{Error, Result};
 
-/// The time for which a node waits until its own name is known. A container's name often reaches
-/// the name server only seconds after the container's start.
+/// How long a node waits for its own host name to resolve. A container's name often appears in DNS several seconds
+/// after the container starts.
 const NAME_PATIENCE: Duration = Duration::from_secs(30);
 /// The pause between two look-ups of that name.
 const NAME_PAUSE: Duration = Duration::from_millis(500);
 
-/// The sockets of a node, and what its operator should know of them.
+/// A node's listening sockets, and any warnings for the operator.
 pub struct Bound {
     /// The listening sockets: at least one, and all with the same port.
     pub listeners: Vec<TcpListener>,
@@ -55,11 +54,10 @@ async fn bind_within(config: &TransportConfig, patience: Duration) -> Result<Bou
                 first.get_or_insert(real);
                 listeners.push(listener);
             }
-            // With port 0 this is no error: a port that the system chose for the first address may
-            // be taken at the next one.
+            // With port 0 this is not an error: the port that the OS chose for the first address may be in use on
+            // the next.
             Err(e) if e.kind() == ErrorKind::AddrInUse && port != 0 => return Err(refusal(field, addr, &e)),
-            // The name may stand for other machines, too, or for an IPv6 address on a machine
-            // without IPv6.
+            // The name may also resolve to other machines, or to an IPv6 address on a machine without IPv6.
             Err(e) => failure = e,
         }
     }
@@ -73,8 +71,7 @@ async fn bind_within(config: &TransportConfig, patience: Duration) -> Result<Bou
     }
 }
 
-/// Returns the addresses that `addr` stands for, each once. A name that is not known yet is looked
-/// up again until the patience is over.
+/// Resolves `addr`, without duplicates. Failed lookups are retried until `patience` has elapsed.
 async fn look_up(addr: &str, patience: Duration) -> io::Result<Vec<SocketAddr>> {
     let over = Instant::now() + patience;
     loop {
@@ -94,8 +91,8 @@ async fn look_up(addr: &str, patience: Duration) -> io::Result<Vec<SocketAddr>> 
     }
 }
 
-/// Returns a warning if a host name stands for this machine alone, as in the /etc/hosts of Debian.
-/// Other machines look the name up in DNS, and find nobody listening there.
+/// Returns a warning if a host name resolves only to loopback addresses, as in Debian's /etc/hosts. Other machines
+/// resolve it through DNS, to an address on which the node does not listen.
 fn only_here(host: &str, port: u16, found: &[SocketAddr]) -> Option<String> {
     let named_so = host.eq_ignore_ascii_case("localhost") || host.to_ascii_lowercase().ends_with(".localhost");
     let is_name = host.trim_matches(['[', ']']).parse::<IpAddr>().is_err();

@@ -1,13 +1,13 @@
-//! The client's side of the method `Calls`: all calls to one node share a stream in each direction.
+//! The client side of the `Calls` method. All calls to one node are multiplexed over one stream in each direction.
 //!
 //! ```text
 //!   ask ──► queue ──(HTTP/2 has room)──► one message with everything that is there ──► node
 //!   ask ◄── by its number ◄── one message with all answers that are there ◄──────────── node
 //! ```
 //!
-//! Invariants (S15, three outcomes): a call that is still in the queue was certainly not done, and is
-//! never sent once its caller has gone. Nobody can say that of a call that was taken from it, unless
-//! the node refuses the call in its answer.
+//! Invariants (S15, three outcomes): a call that is still queued was definitely not executed, and is never sent
+//! after its caller has cancelled. Once a call has left the queue it may have been executed, unless the node's
+//! reply rejects it.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -36,9 +36,9 @@ use crate::error::Result;
 use crate::request::{Reply, Request, Token};
 use crate::sys::locks::lock;
 
-/// Bytes around an answer: its number, the lengths, and the envelope.
+/// The overhead of a reply in bytes: its number, the length prefixes and the envelope.
 const AROUND: usize = 64;
-/// The most bytes that a withdrawal takes.
+/// The maximum encoded size of a withdrawal.
 const WITHDRAWAL: usize = 16;
 
 /// The caller that waits for an answer, and whether the call was sent.
@@ -47,7 +47,7 @@ enum Caller {
         answer: oneshot::Sender<Result<Result<Reply>>>,
         sent: Sent,
     },
-    /// The client itself, which gets all answers of one message together.
+    /// The client's main task, which receives all replies in a message as one batch.
     Client {
         token: Token,
         sent: bool,
@@ -63,18 +63,18 @@ impl Caller {
     }
 }
 
-/// What a connection tells its client.
+/// An event that a connection reports to its client.
 #[derive(Debug)]
 pub enum Heard {
-    /// The ends of calls for which no task waits.
+    /// The outcomes of calls that have no task of their own.
     Answers(Vec<Answered>),
-    /// Where the members are, as the node at the address `from` says.
+    /// The member list, as reported by the node at `from`.
     Members { from: String, members: MembersWire },
-    /// An address belongs to another cluster than the client, and what to do.
+    /// A warning that an address belongs to a different cluster, with advice on fixing it.
     OtherCluster(String),
 }
 
-/// The end of a call for which no task waits.
+/// The outcome of a call that has no task of its own.
 #[derive(Debug)]
 pub struct Answered {
     pub token: Token,
@@ -85,7 +85,7 @@ pub struct Answered {
 pub enum Outcome {
     /// The answer, as [`decode_answers`] returns it.
     Answer(Result<Result<Reply>>),
-    /// The stream has ended before.
+    /// The stream ended before the reply arrived.
     Ended { sent: bool, why: Status },
 }
 
@@ -94,7 +94,7 @@ impl Outcome {
         !matches!(self, Outcome::Ended { sent: false, .. })
     }
 
-    /// Returns what this means for the request, which was sent to `addr`.
+    /// Converts this to the result of `request`, which was sent to `addr`.
     pub fn of(self, addr: &str, request: &Request) -> Result<Reply> {
         match self {
             Outcome::Answer(answer) => understood(request, answer),
@@ -106,15 +106,14 @@ impl Outcome {
 #[derive(Default)]
 struct LineState {
     next: u64,
-    /// Calls that were not handed to the connection yet, with their numbers. Some may have lost
-    /// their callers.
+    /// Calls not yet handed to the connection, with their numbers. Some may have been cancelled.
     queue: VecDeque<(u64, Bytes)>,
     waiting: HashMap<u64, Caller>,
-    /// The ends of calls for which no task waits, until [`Line::tell`].
+    /// Outcomes of calls without a task, buffered until [`Line::tell`].
     untold: Vec<Answered>,
-    /// The number of calls that the node has and has not answered.
+    /// The number of calls sent but not yet answered.
     open: usize,
-    /// The calls that the node has and nobody waits for any more.
+    /// Calls that were sent and then cancelled.
     withdrawn: Vec<u64>,
     /// The reason why the stream has ended.
     ended: Option<Status>,
@@ -157,7 +156,7 @@ impl Line {
         Some(Asked { line: Arc::clone(self), number, sent: sent.clone(), answered })
     }
 
-    /// Lets a task wait for a call that had none. `None`: its end is on the way to the client.
+    /// Hands a call over to a task. Returns `None` if its outcome is already queued for the client.
     fn adopt(self: &Arc<Self>, number: u64) -> Option<Asked> {
         let mut state = lock(&self.state);
         let caller = state.waiting.get_mut(&number)?;
@@ -175,7 +174,7 @@ impl Line {
             return Poll::Ready(None);
         }
         let (mut parts, mut bytes) = (Vec::new(), 0usize);
-        // The withdrawals come first: they make room for new calls.
+        // Send withdrawals first, because they make room for new calls.
         while bytes.saturating_add(WITHDRAWAL) <= CALLS_MESSAGE {
             let Some(number) = withdrawn.pop() else { break };
             let withdrawal = encode_withdrawal(number);
@@ -216,7 +215,7 @@ impl Line {
         }
     }
 
-    /// Tells the client of the calls that have ended, and sends more if there is room now.
+    /// Reports finished calls to the client, and sends more if there is now room.
     fn tell(&self) {
         let mut state = lock(&self.state);
         let untold = std::mem::take(&mut state.untold);
@@ -231,7 +230,7 @@ impl Line {
         }
     }
 
-    /// Notes that nobody waits for the call any more. The node is told if it has the call.
+    /// Cancels a call, and notifies the node if the call was already sent.
     fn give_up(&self, number: u64) {
         let mut state = lock(&self.state);
         let Some(caller) = state.waiting.remove(&number) else { return };
@@ -264,7 +263,7 @@ impl Line {
     }
 }
 
-/// A call for whose answer a task waits. It is given up when this is dropped.
+/// A call that a task is waiting for. Dropping this cancels the call.
 pub struct Asked {
     line: Arc<Line>,
     number: u64,
@@ -339,15 +338,14 @@ impl Drop for Ends {
     }
 }
 
-/// The stream of calls to one node. It ends with its last clone.
+/// The call stream to one node. It is closed when the last clone is dropped.
 #[derive(Clone)]
 pub struct CallStream(Arc<Ends>);
 
 impl CallStream {
-    /// Opens the stream. `None`: the node does not know the method, because it is of an older
-    /// version, or has no place for the stream. `client` is told of the calls of [`Self::submit`], and
-    /// of what the node at `addr` says of the cluster. Returns an error if that is another cluster than
-    /// the client's.
+    /// Opens the stream. Returns `None` if the node is too old to support the method, or has no free slot for the
+    /// stream. `client` receives the outcomes of [`Self::submit`], and the cluster information from the node at
+    /// `addr`. Returns an error if that node belongs to a different cluster.
     pub async fn open(channel: SanitizedChannel, addr: &str, client: ClientLink) -> Result<Option<Self>, Unreachable> {
         let mut grpc = Grpc::new(channel).max_decoding_message_size(MAX_REPLY.saturating_add(AROUND));
         if grpc.ready().await.is_err() {
@@ -375,9 +373,9 @@ impl CallStream {
         self.0.line.ask(request, timeout, sent)
     }
 
-    /// Sends a request for which no task waits, and returns its number. `None`: it was not sent.
+    /// Sends a request without a task, and returns its number, or `None` if it was not sent.
     pub fn submit(&self, token: Token, request: &Request, timeout: Option<Duration>) -> Option<u64> {
-        // Nobody would tell the client of a call that a stream did not take because it has ended.
+        // An ended stream does not accept the call, so the client would never receive an outcome for it.
         let mut taken = false;
         let number = self.0.line.put(request, timeout, || {
             taken = true;
@@ -386,7 +384,8 @@ impl CallStream {
         taken.then_some(number)
     }
 
-    /// Lets a task wait for a request of [`Self::submit`]. `None`: its end is on the way to the client.
+    /// Hands a request from [`Self::submit`] over to a task. Returns `None` if its outcome is already queued for
+    /// the client.
     pub fn adopt(&self, number: u64) -> Option<Asked> {
         self.0.line.adopt(number)
     }

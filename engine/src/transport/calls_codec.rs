@@ -1,7 +1,7 @@
-//! The messages of the method `Calls`: numbered calls, and numbered answers to them.
+//! The messages of the `Calls` method: numbered calls and their replies.
 //!
-//! A message is decoded one element after the other. So many small elements take no more memory than
-//! one, and a call that is not well formed spoils no other.
+//! Messages are decoded one element at a time. Many small elements therefore use no more memory than one, and a
+//! malformed call does not affect the others.
 
 use bytes::Bytes;
 use prost::encoding::decode_varint;
@@ -13,12 +13,12 @@ use crate::error::Result;
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{Reply, Request, Timeout};
 
-/// The first byte of a message that names the members.
+/// The first byte of a message that carries the member list.
 const MEMBERS_KEY: u8 = 0x12;
-/// The most members that a client takes note of.
+/// The maximum number of members that a client records.
 const MOST_MEMBERS: usize = 64;
 
-/// A message from a client: everything that it has to say at the moment.
+/// A message from a client, with all of its pending calls and withdrawals.
 #[derive(Clone, PartialEq, prost::Message)]
 struct CallsWire {
     #[prost(message, repeated, tag = "1")]
@@ -31,12 +31,12 @@ struct NumberedCall {
     number: u64,
     #[prost(message, optional, tag = "2")]
     call: Option<CallWire>,
-    /// Whether nobody waits any more for the answer to the call with this number.
+    /// Whether the client has cancelled the call with this number.
     #[prost(bool, tag = "3")]
     withdrawn: bool,
 }
 
-/// A message to a client: all answers that are there at the moment, in any order.
+/// A message to a client, with all available replies in any order.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct AnswersWire {
     #[prost(message, repeated, tag = "1")]
@@ -45,21 +45,21 @@ pub(super) struct AnswersWire {
     members: Option<MembersWire>,
 }
 
-/// Where the members are, as a node tells its clients.
+/// The member list that a node sends to its clients.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MembersWire {
     #[prost(string, repeated, tag = "1")]
     pub addrs: Vec<String>,
-    /// The term in which the rest holds.
+    /// The term to which the other fields apply.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Whether the node that says this leads.
+    /// Whether the sender is the leader.
     #[prost(bool, tag = "3")]
     pub leads: bool,
     /// The other member to which proposals are best sent. Empty if none is known.
     #[prost(string, tag = "4")]
     pub leader: String,
-    /// The random number of the cluster, 16 bytes (S11, who founds). Empty before it is founded.
+    /// The cluster's 16-byte incarnation (S11, who founds). Empty before bootstrap.
     #[prost(bytes = "vec", tag = "5")]
     pub cluster: Vec<u8>,
 }
@@ -86,8 +86,8 @@ pub enum Said {
     },
 }
 
-/// Encodes a message with one call. Such messages, one after the other, are one message with all of
-/// their calls. Returns `None` if the call is too large for any message.
+/// Encodes a message with one call. Concatenating such messages yields a valid message with all of their calls.
+/// Returns `None` if the call is too large for any message.
 pub fn encode_numbered(number: u64, request: &Request, timeout: Option<std::time::Duration>) -> Option<Bytes> {
     if request.command_bytes() > CALLS_MESSAGE {
         return None;
@@ -107,14 +107,13 @@ pub(super) fn numbered_answer(number: u64, answer: &Result<Reply>) -> AnswersWir
     AnswersWire { answers: vec![NumberedAnswer { number, answer: Some(answer_to_wire(answer)) }], members: None }
 }
 
-/// Encodes a message that names the members.
+/// Encodes a message that carries the member list.
 pub fn encode_members(members: MembersWire) -> Bytes {
     AnswersWire { answers: Vec::new(), members: Some(members) }.encode_to_vec().into()
 }
 
-/// Returns the members that a node's message names. They come in a message without answers, so others
-/// are not searched for them. Nobody's memory is filled: the members beyond [`MOST_MEMBERS`] are left
-/// out.
+/// Returns the member list in a node's message, if there is one. It is never sent together with replies, so other
+/// messages are not scanned. To bound memory use, members beyond [`MOST_MEMBERS`] are dropped.
 pub fn decode_members(message: &[u8]) -> Option<MembersWire> {
     if message.first() != Some(&MEMBERS_KEY) {
         return None;

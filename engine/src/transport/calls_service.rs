@@ -1,5 +1,5 @@
-//! The node's side of the method `Calls`: it reads a client's calls from one stream and hands them to
-//! the driver. The answers go back on the other ([`super::answer_stream`]).
+//! The server side of the `Calls` method. It reads a client's calls from one stream and passes them to the driver.
+//! Replies return on the opposite stream ([`super::answer_stream`]).
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -25,11 +25,11 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::protobuf_fields::Malformed;
 use crate::request::{Request, Timeout};
 
-/// The part of a node's connections up to which it sends its clients on to the leader. More clients
-/// share this node's own connection to the leader, which could not take them all.
+/// A node redirects clients to the leader only while its call streams use at most `1 / SENT_ON` of its connection
+/// limit. Further clients share this node's connection to the leader, which could not accept them all directly.
 const SENT_ON: usize = 8;
 
-/// Serves a stream of calls, if there is a place for it. A client without one goes on with `Call`.
+/// Serves a call stream if a slot is free. Otherwise the client falls back to `Call`.
 pub async fn calls(shared: Arc<TransportShared>, request: http::Request<Body>) -> HttpAnswer {
     if let Some(refused) = refuse_spare(&shared, &request) {
         return refused;
@@ -68,7 +68,7 @@ impl Service<tonic::Request<Streaming<Bytes>>> for CallsService {
     }
 }
 
-/// Names the members to a client, now and whenever they change.
+/// Sends the member list to a client, initially and after each change.
 async fn name_members(shared: &TransportShared, answers: &AnswerStream) -> Infallible {
     let mut news = shared.members.subscribe();
     loop {
@@ -120,8 +120,8 @@ impl CallReader {
         }
     }
 
-    /// Hands a call to the driver, or refuses it by its answer: then it was certainly not done. An
-    /// error ends the stream.
+    /// Passes a call to the driver, or replies with a rejection, in which case it was definitely not executed.
+    /// Returning an error ends the stream.
     fn take(&self, number: u64, bytes: usize, call: Result<(Request, Timeout)>) -> Result<(), Malformed> {
         let refuse = |error| {
             self.answers.answer(number, &Err(error), None);

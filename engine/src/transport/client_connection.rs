@@ -1,6 +1,5 @@
-//! A client's connection to one node. Calls share the stream of the method `Calls`. A node of an
-//! older version does not know it, and gets each call by the method `Call`; so does every node a call
-//! that is too large for the stream.
+//! A client's connection to one node. Calls are multiplexed over the `Calls` stream. The unary `Call` method is
+//! used for older nodes that lack `Calls`, and for calls that are too large for the stream.
 
 use std::time::Duration;
 
@@ -21,10 +20,9 @@ pub struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// Opens the stream of calls on this connection, if the node at `addr` has one. `client` is told how
-    /// the calls of [`Self::submit`] end, and where the members are. Returns an error if the node says
-    /// nothing within `patience`, or belongs to another cluster than the client. Nothing was asked of
-    /// it then.
+    /// Opens the call stream on this connection, if the node at `addr` supports it. `client` receives the outcomes
+    /// of [`Self::submit`] and the member list. Returns an error if the node does not respond within `patience`, or
+    /// belongs to a different cluster. No request has been sent in that case.
     pub async fn open(
         channel: SanitizedChannel,
         addr: &str,
@@ -53,13 +51,14 @@ impl ClientConnection {
         ask(addr, self.channel.clone(), request, timeout, sent).await
     }
 
-    /// Sends a request for which no task waits, and returns its number on the stream. `None`: it was
-    /// not sent, and can be asked.
+    /// Sends a request without a task, and returns its number on the stream. `None` means that it was not sent; the
+    /// caller can use `ask` instead.
     pub fn submit(&self, token: Token, request: &Request, timeout: Option<Duration>) -> Option<u64> {
         self.stream.as_ref()?.submit(token, request, timeout)
     }
 
-    /// Lets a task wait for a request of [`Self::submit`]. `None`: its end is on the way to the client.
+    /// Hands a request from [`Self::submit`] over to a task. Returns `None` if its outcome is already queued for
+    /// the client.
     pub fn adopt(&self, number: u64) -> Option<Asked> {
         self.stream.as_ref()?.adopt(number)
     }

@@ -40,9 +40,8 @@ pub struct TransportConfig {
     pub listen_addr: String,
     /// Address that other nodes dial; port 0 is replaced by the real port.
     pub raft_addr: String,
-    /// Second addresses of peers. A peer that does not answer at its address in
-    /// [`Transport::set_peers`] is dialled at the two by turns, because all members of a cluster
-    /// may have moved at once.
+    /// Alternative peer addresses. If a peer does not respond at its address from [`Transport::set_peers`], the two
+    /// addresses are dialled alternately, because all members of a cluster may have moved at the same time.
     pub elsewhere: BTreeMap<NodeId, String>,
     /// Largest encoded frame, in bytes, that is sent or accepted.
     pub max_frame: usize,
@@ -52,16 +51,15 @@ pub struct TransportConfig {
     /// for what was received and is still held by the driver.
     pub max_inflight_bytes: usize,
     pub connect_timeout: Duration,
-    /// Time in which a new stream must greet; a stream that has not done so is closed.
+    /// Handshake timeout. A new stream that has not sent its `Hello` by then is closed.
     pub hello_timeout: Duration,
-    /// Silence after which a connection is asked for a sign of life. It is closed after as long
-    /// again without one.
+    /// Idle time before a keepalive ping. The connection is closed if the ping gets no reply within the same time.
     pub keepalive: Duration,
-    /// A snapshot that moves no byte for this long is broken off, and so is the stream of a client
-    /// that leaves its answers unread.
+    /// A snapshot transfer that makes no progress for this long is aborted. So is the stream of a client that does
+    /// not read its replies.
     pub snapshot_stall: Duration,
     pub max_connections: usize,
-    /// Largest number of incoming streams of peers and snapshots, greeted or not.
+    /// Maximum number of incoming peer and snapshot streams, including those still in the handshake.
     pub max_streams: usize,
     /// Certificates for all connections; `None` means connections without TLS.
     pub tls: Option<Arc<Tls>>,
@@ -91,9 +89,8 @@ impl TransportConfig {
     }
 }
 
-/// Returns how many accepted connections are allowed: half of the process's descriptors. The other
-/// half is left to the process's log, its own connections and the program around it. `None` means
-/// that the number of descriptors is unlimited.
+/// Returns the limit on accepted connections: half of the process's file descriptor limit. The other half is left
+/// for the log, outgoing connections and the application. `None` means that descriptors are unlimited.
 pub(super) fn connections_for(descriptors: Option<u64>) -> usize {
     let half = descriptors.and_then(|limit| usize::try_from(limit / 2).ok()).unwrap_or(MAX_CONNECTIONS);
     half.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
@@ -115,24 +112,24 @@ pub(super) const CALL: &str = "/raftify.v1.Raft/Call";
 pub(super) const CALLS: &str = "/raftify.v1.Raft/Calls";
 pub(super) const BACKUP: &str = "/raftify.v1.Raft/Backup";
 
-/// Metadata key of a failed call. Its value is the [`ErrorCode`] of a request that was refused
-/// before the driver saw it.
+/// Metadata key on a failed call. Its value is the [`ErrorCode`] of a request that was rejected before it reached
+/// the driver.
 pub(super) const REFUSED: &str = "raftify-refused";
 
 /// Size limit, in bytes, of all messages except frames, calls and answers to calls.
 pub(super) const SMALL: usize = 1 << 20;
 
-/// Size limit, in bytes, of one message with calls. A call that does not fit goes by the method
-/// `Call`, which books its bytes before it takes memory for them.
+/// Size limit, in bytes, of one `Calls` message. Larger calls use the `Call` method, which reserves budget before
+/// it allocates memory.
 pub(super) const CALLS_MESSAGE: usize = 64 << 10;
 
-/// Largest number of calls of one connection that may be under way.
+/// Maximum number of in-flight calls per connection.
 pub(super) const OPEN_CALLS: usize = 4096;
 
 /// Limit in bytes of the control lane's queue, on each side.
 pub(super) const CONTROL_BYTES: usize = 8 << 20;
 
-/// Returns the failure of a call that was refused before the driver saw it.
+/// Returns the status for a call that was rejected before it reached the driver.
 pub(super) fn refuse(code: ErrorCode, message: &str) -> tonic::Status {
     let mut status = tonic::Status::failed_precondition(message);
     status.metadata_mut().insert(REFUSED, (code as i32).into());

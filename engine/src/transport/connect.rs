@@ -1,5 +1,4 @@
-//! Connecting to another node: a connection on which the other side has answered, or the reason why
-//! there is none.
+//! Connects to another node. A connection counts as established only once the other side has responded.
 
 use std::convert::Infallible;
 use std::error::Error as _;
@@ -32,7 +31,7 @@ use super::unreachable::Unreachable;
 use crate::error::ErrorCode;
 use crate::sys::locks::lock;
 
-/// Timings of a connection that this side opens.
+/// Timeouts for an outgoing connection.
 #[derive(Clone, Copy)]
 pub struct Patience {
     pub connect: Duration,
@@ -45,7 +44,7 @@ impl From<&TransportConfig> for Patience {
     }
 }
 
-/// Texts that tonic and hyper put around every failure. They say nothing by themselves.
+/// Generic messages in which tonic and hyper wrap every error. They carry no information.
 const WRAPPINGS: [&str; 4] = [
     "transport error",
     "connection error",
@@ -53,7 +52,7 @@ const WRAPPINGS: [&str; 4] = [
     "h2 protocol error: error reading a body from connection",
 ];
 
-/// Returns the text of an error with those of its causes, which tonic leaves out.
+/// Formats an error together with its causes, which tonic omits.
 pub fn chain(error: &dyn std::error::Error) -> String {
     said(&error.to_string(), error.source())
 }
@@ -64,8 +63,8 @@ pub fn of_status(status: &Status) -> String {
     said(status.message(), status.source())
 }
 
-/// Joins the texts of an error and its causes. Each text appears once, and the [`WRAPPINGS`] only
-/// where there is nothing else.
+/// Joins the messages of an error and its causes, without duplicates. The [`WRAPPINGS`] are dropped unless nothing
+/// else remains.
 fn said(first: &str, mut cause: Option<&(dyn std::error::Error + 'static)>) -> String {
     let mut words = vec![first.to_owned()];
     while let Some(error) = cause {
@@ -105,7 +104,7 @@ impl Unreachable {
     }
 }
 
-/// The addresses of the one host that is dialled. They replace the connector's own look-up.
+/// A resolver that returns the addresses already found for the host, replacing the connector's own lookup.
 #[derive(Clone)]
 struct Found(Vec<SocketAddr>);
 
@@ -136,9 +135,9 @@ async fn open_socket(
     shaken.map(Socket::secured).map_err(|e| Unreachable::at(addr, &e))
 }
 
-/// Opens a connection. No other function of the library does so. On return the other side has sent
-/// its first bytes, and if there are certificates, each side has accepted the other's. The look-up
-/// of the host's name and the connecting may take `patience.connect` each.
+/// Opens a connection. All outgoing connections of the library are made here. On return, the other side has sent
+/// its first bytes and, with TLS, each side has accepted the other's certificate. Name resolution and connecting
+/// may each take up to `patience.connect`.
 pub async fn connect(
     addr: &str,
     names: &HostNames,
@@ -157,15 +156,13 @@ pub async fn connect(
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
         .http2_max_header_list_size(16 << 10)
-        // Answers to calls whose deadline has passed still arrive, and each counts against this
-        // limit for as long as the connection lives. At the usual limit of 1,024 the connection
-        // would end, and with it calls that have time left.
+        // Late replies to timed-out calls count against this limit for the lifetime of the connection. The default
+        // of 1,024 would close the connection, and fail calls that still have time left.
         .http2_max_local_error_reset_streams(None);
     let mut tcp = HttpConnector::new_with_resolver(Found(found));
     tcp.set_nodelay(true);
-    // The system picks a local port for this connection, maybe one on which a node is about to
-    // listen. With this option the node can still have that port, also in the minute after the
-    // connection has ended.
+    // The OS may pick a local port on which a node is about to listen. This option lets the node bind it anyway,
+    // including during the minute of TIME_WAIT after the connection closes.
     tcp.set_reuse_address(true);
     tcp.set_connect_timeout(Some(patience.connect));
     let to = addr.to_owned();
@@ -175,10 +172,9 @@ pub async fn connect(
     let connector = tower::service_fn(move |uri| {
         let (tcp, to, tls, hears, once) = (tcp.clone(), to.clone(), tls.clone(), Arc::clone(&hears), Arc::clone(&once));
         async move {
-            // The channel may connect only once. It would reconnect by itself with the certificates
-            // of the first time, and without waiting for the other side's first bytes: then a
-            // request that was certainly not taken would have an unknown outcome. The caller opens
-            // a new connection instead.
+            // Allow the channel to connect only once. An automatic reconnect would reuse the original certificates
+            // and would not wait for the other side's first bytes, so a request that was never accepted would get
+            // an unknown outcome. The caller opens a new connection instead.
             if !once.swap(false, Ordering::Relaxed) {
                 return Err(Unreachable::from(format!("{to}: the connection is gone")));
             }

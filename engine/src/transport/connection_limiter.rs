@@ -1,5 +1,5 @@
-//! Limits the number of accepted connections. Most places are for anybody. Above them there are
-//! some spare places, which only members of the cluster can keep.
+//! Limits the number of accepted connections. Most slots are open to any caller. Beyond those are a few spare
+//! slots, which only cluster members can keep.
 //!
 //! ```text
 //!  accepted ──► anybody's place: until it ends
@@ -8,8 +8,8 @@
 //!                                              └──(neither, for as long as a greeting may take)──► closed
 //! ```
 //!
-//! Without the spare places, clients that dial again and again could keep a leader's members out,
-//! and a leader that does not hear its members loses its leadership.
+//! Without spare slots, clients that keep reconnecting could lock the other members out of a leader, and a leader
+//! that does not hear from its members loses leadership.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Largest number of spare places. A member has three connections.
+/// The maximum number of spare slots. A member uses three connections.
 const SPARE: usize = 64;
 
 pub struct ConnectionLimiter {
@@ -35,8 +35,8 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Returns a place for a connection that was just accepted. A connection without a place is
-    /// closed at once, so that the backlog does not fill with such connections.
+    /// Returns a slot for a newly accepted connection. A connection without a slot is closed immediately, so that
+    /// such connections do not fill the backlog.
     pub fn slot(&self, from: SocketAddr) -> Option<ConnectionSlot> {
         if let Ok(permit) = Arc::clone(&self.anybody).try_acquire_owned() {
             return Some(ConnectionSlot { standing: SpareSlot::default(), _permit: permit });
@@ -47,7 +47,7 @@ impl ConnectionLimiter {
     }
 }
 
-/// The place of one connection. It is given back when this is dropped.
+/// The slot of one connection. It is released on drop.
 pub struct ConnectionSlot {
     pub standing: SpareSlot,
     _permit: OwnedSemaphorePermit,
@@ -63,21 +63,21 @@ struct Spare {
     fate: AtomicU8,
 }
 
-/// Whether a connection has a spare place, and what has become of that place. tonic attaches this
-/// to each request on the connection.
+/// Whether a connection holds a spare slot, and the state of that slot. tonic attaches this to each request on the
+/// connection.
 #[derive(Clone, Default)]
 pub struct SpareSlot(Option<Arc<Spare>>);
 
 impl SpareSlot {
-    /// Keeps the place, because the connection is a member's.
+    /// Keeps the slot, because the connection belongs to a member.
     pub fn keep(&self) {
         if let Some(spare) = &self.0 {
             spare.fate.store(KEPT, Ordering::Relaxed);
         }
     }
 
-    /// Refuses a client's call if the connection has a spare place: returns the client's address
-    /// and the reason. The connection is then closed, unless a member keeps it.
+    /// Rejects a client's call if the connection holds a spare slot, and returns the client's address and the
+    /// reason. The connection is then closed, unless a member keeps it.
     pub fn refusal(&self) -> Option<(SocketAddr, String)> {
         let spare = self.0.as_ref()?;
         let _ = spare.fate.compare_exchange(WAITS, REFUSED, Ordering::Relaxed, Ordering::Relaxed);
@@ -88,7 +88,7 @@ impl SpareSlot {
         self.0.as_ref().is_some_and(|spare| spare.fate.load(Ordering::Relaxed) == REFUSED)
     }
 
-    /// Whether the connection has a spare place that no member keeps yet, so that it ends soon.
+    /// Whether the connection holds a spare slot that no member has claimed yet, and so will be closed soon.
     pub fn waits(&self) -> bool {
         self.0.as_ref().is_some_and(|spare| spare.fate.load(Ordering::Relaxed) != KEPT)
     }

@@ -1,5 +1,4 @@
-//! The streams that this node opens to its peers: connecting, greeting, sending, and connecting
-//! again when a stream has ended.
+//! Outgoing streams to peers: connecting, the handshake, sending, and reconnecting with backoff.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -33,7 +32,7 @@ const MAX_QUEUED: usize = 1 << 20;
 /// Largest number of bytes that a frame adds around its only item.
 const FRAME_OVERHEAD: usize = 64;
 
-/// The template of a greeting, and the directory that the log records for each peer.
+/// The `Hello` template, and the directory id that the log records for each peer.
 pub type Greeting = (Hello, BTreeMap<NodeId, Vec<u8>>);
 
 /// The state that the tasks on the runtime's thread share.
@@ -63,7 +62,7 @@ pub type Slot = Arc<Mutex<Option<Arc<LaneQueue>>>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub addr: String,
-    /// Counter that is raised to have the peer dialled anew.
+    /// Incremented to force a reconnect.
     pub dial: u64,
 }
 
@@ -73,8 +72,8 @@ pub fn jitter(span: Duration) -> Duration {
     span / 2 + span / 2 * part / 1024
 }
 
-/// Returns the address at which to dial a peer after `failed` dials that came to nothing: every
-/// second time the peer's other address, if it has one.
+/// Returns the address to dial after `failed` failed attempts. Every second attempt uses the peer's alternative
+/// address, if it has one.
 fn place<'a>(addr: &'a str, elsewhere: Option<&'a String>, failed: u32) -> &'a str {
     elsewhere.filter(|_| failed % 2 == 1).map_or(addr, String::as_str)
 }
@@ -87,22 +86,21 @@ impl Backoff {
         Backoff(BACKOFF_MIN)
     }
 
-    /// Notes that a session has ended after so long. `connected` says whether the peer had accepted
-    /// it. Only a session that has lasted makes the waits short again: a peer that accepts this
-    /// node and hangs up at once must not be dialled in a tight loop.
+    /// Records that a session has ended. `connected` is whether the peer had accepted it. Only a long-lived session
+    /// resets the backoff, so that a peer that accepts and immediately disconnects is not dialled in a tight loop.
     fn ended(&mut self, connected: bool, lasted: Duration) {
         if connected && lasted > BACKOFF_MAX {
             self.0 = BACKOFF_MIN;
         }
     }
 
-    /// Makes the next wait longer, after this one was waited out.
+    /// Increases the backoff after a full wait.
     fn waited(&mut self) {
         self.0 = self.0.saturating_mul(2).min(BACKOFF_MAX);
     }
 }
 
-/// Asks the driver whether to go on with a peer that has answered the greeting with `welcome`.
+/// Asks the driver whether to proceed with a peer that answered the handshake with `welcome`.
 pub async fn agree(shared: &TransportShared, peer: NodeId, kind: StreamKind, welcome: Welcome) -> Result<(), String> {
     let refused = match Verdict::try_from(welcome.verdict) {
         Ok(Verdict::Accepted) => None,
@@ -142,8 +140,8 @@ pub async fn keep_dialling(
             why = session(&local, peer, lane, &addr, &slot) => Some(why),
             changed = target.changed() => changed.is_ok().then(|| "to be dialled anew".into()),
             () = poked_while_connecting(&slot, &poke) => {
-                // An attempt to connect to a host that was cut off may hang in TCP's own timers
-                // although the peer is back already.
+                // A connection attempt to a partitioned host may be stuck in TCP retransmission timers, even though
+                // the peer is reachable again.
                 finish(&shared, peer, lane, &slot, "the peer is there: to be dialled anew".into());
                 backoff = Backoff::new();
                 continue;
@@ -230,8 +228,7 @@ async fn greet_and_send(local: &Local, peer: NodeId, lane: Lane, addr: &str, slo
     let _ = shared.incoming.send(Incoming::Connected { peer, lane });
     loop {
         match answers.message().await {
-            // The peer has nothing more to say on this stream. A newer version may, and that is
-            // ignored.
+            // No more messages are expected on this stream. Ignore any that a newer version sends.
             Ok(Some(_)) => {}
             Ok(None) => return Ok(()),
             Err(status) => return Err(of_status(&status).into()),

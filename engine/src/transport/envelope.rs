@@ -1,9 +1,8 @@
-//! The envelope of every gRPC message: one format byte, the CRC32C of the rest, and the rest, which
-//! prost has encoded.
+//! The envelope of every gRPC message: a format byte, the CRC32C of the payload, and the prost-encoded payload.
 //!
-//! The codec checks the checksum and hands on the bytes. They are decoded by the code that reads
-//! the stream, because their type depends on what was said before. A wrong checksum ends the
-//! stream. TCP's own checksum is not enough: it misses one damaged segment in thousands.
+//! The codec verifies the checksum and returns the raw payload. The stream's reader decodes it, because its type
+//! depends on the earlier messages. A checksum mismatch ends the stream. TCP's own checksum is not enough: it
+//! misses one in several thousand corrupted segments.
 
 use std::marker::PhantomData;
 
@@ -18,7 +17,7 @@ pub const FORMAT: u8 = 1;
 /// Number of bytes of the format byte and the checksum.
 pub const OVERHEAD: usize = 5;
 
-/// The bytes of one message, in pieces that are joined when they are sent.
+/// The bytes of one message, as chunks that are concatenated when it is sent.
 #[derive(Clone, Debug, Default)]
 pub struct Parts(Vec<Bytes>);
 
@@ -98,7 +97,7 @@ pub(super) fn seal(parts: &[Bytes], dst: &mut impl BufMut) {
     parts.iter().for_each(|part| dst.put_slice(part));
 }
 
-/// Opens exactly one message, which is all that `src` holds.
+/// Verifies and unwraps a message. `src` must hold exactly one.
 pub(super) fn open(src: &mut impl Buf) -> Result<Bytes, Status> {
     if src.remaining() < OVERHEAD {
         return Err(Status::invalid_argument("message without format byte and checksum"));

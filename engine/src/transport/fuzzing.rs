@@ -1,4 +1,4 @@
-//! Checks of what the transport promises for any input from the network ([`crate::fuzzing`]).
+//! Fuzz checks for the transport's guarantees on arbitrary network input ([`crate::fuzzing`]).
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use std::fmt::Debug;
@@ -54,7 +54,7 @@ fn raft_message(bytes: &Bytes, frame: usize) {
     }
 }
 
-/// Checks the greetings of streams, and the messages that carry a snapshot.
+/// Checks the handshake messages, and the messages that carry a snapshot.
 pub fn greetings(bytes: &[u8]) {
     same_again::<Hello>(bytes);
     same_again::<Welcome>(bytes);

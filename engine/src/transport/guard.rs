@@ -1,5 +1,5 @@
-//! Ends accepted connections for reasons that lie outside of them: the node stops, the other side
-//! says nothing, or there is no place for the connection.
+//! Closes an accepted connection when the node stops, when the other side stays silent, or when there is no slot
+//! for it.
 
 use std::future::Future;
 use std::io;
@@ -16,17 +16,17 @@ use super::service::TransportShared;
 /// Length in bytes of HTTP/2's preface, which a connection must send before anything else.
 pub(super) const PREFACE: usize = 24;
 
-/// Time between a refusal and the end of the connection. In that time the refusal reaches the
-/// client, which then sends nothing more on the connection.
+/// The delay between a rejection and closing the connection. It lets the rejection reach the client, which then
+/// stops sending on the connection.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 
-/// The guard of one connection. It ends the connection by letting a read fail.
+/// Guards one connection, and closes it by failing a read.
 pub struct Guard {
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Deadline for the preface, until that is there.
+    /// The deadline for the preface. `None` once it has arrived.
     greeting: Option<Pin<Box<Sleep>>>,
     read: usize,
-    /// Deadline of a connection with a spare place, until a member keeps the place.
+    /// The deadline for a connection in a spare slot. `None` once a member has claimed the slot.
     spare: Option<Pin<Box<Sleep>>>,
     slot: ConnectionSlot,
 }
@@ -53,8 +53,8 @@ impl Guard {
     /// Checks the connection before a read. An error ends the connection.
     pub fn before_read(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.stopped.as_mut().poll(cx).is_ready() {
-            // A finished future must not be polled again. A new one that is ready at once takes its
-            // place, so a later read fails as well.
+            // A finished future must not be polled again. Replace it with a ready one, so that later reads also
+            // fail.
             self.stopped = Box::pin(std::future::ready(()));
             return Err(io::Error::new(ErrorKind::ConnectionAborted, "the node is closing"));
         }
@@ -73,7 +73,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Notes that a read has brought so many bytes. An error ends the connection.
+    /// Records that `bytes` bytes were read. An error ends the connection.
     pub fn after_read(&mut self, cx: &mut Context<'_>, bytes: usize) -> io::Result<()> {
         if self.greeting.is_some() {
             self.read = self.read.saturating_add(bytes);

@@ -1,12 +1,12 @@
-//! The cluster that a client belongs to: that of the first node which it has reached.
+//! Pins a client to one cluster: that of the first node it reaches.
 //!
-//! The addresses of a client may be those of two clusters by mistake. Another cluster may also be
-//! founded or restored at the same addresses while the client runs. Some of the client's commands
-//! would then be in one cluster, and some in the other. So each node names its cluster when a client
-//! connects, in the metadata of every answer, and later on the stream of calls.
+//! A client may be misconfigured with the addresses of two clusters, or a new cluster may be bootstrapped or
+//! restored at the same addresses while it runs. Its commands would then be split between the two. To prevent this,
+//! each node identifies its cluster when a client connects, in the metadata of every response, and later on the
+//! call stream.
 //!
-//! Invariant: a client that has a cluster asks nothing of a node that names another one, or that has
-//! none yet. Nodes of earlier releases name nothing, and are asked.
+//! Invariant: once a client has a cluster, it sends no request to a node that reports a different cluster or none
+//! yet. Nodes from earlier releases do not report one, and are accepted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,19 +21,18 @@ use crate::cluster::Uid;
 use crate::error::ErrorCode;
 use crate::sys::locks::lock;
 
-/// Metadata key of all answers to clients: the number of the node's cluster in hexadecimal, or
-/// [`NONE_YET`].
+/// Metadata key on all responses to clients: the cluster's incarnation in hexadecimal, or [`NONE_YET`].
 pub(super) const CLUSTER: &str = "raftify-cluster";
 const NONE_YET: &str = "none";
-/// The most addresses whose cluster is remembered. They are named in messages.
+/// The maximum number of addresses whose cluster is remembered for error messages.
 const REMEMBERED: usize = 1024;
 
-/// The cluster of a node, as the node says it.
+/// The cluster that a node reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeCluster {
-    /// The node is of an earlier release, and says nothing.
+    /// The node runs an earlier release, which does not report its cluster.
     Untold,
-    /// The cluster was not founded yet, or the node waits to be joined.
+    /// The cluster has not been bootstrapped yet, or the node is waiting to be added to one.
     NoneYet,
     Is(Uid),
 }
@@ -48,7 +47,7 @@ impl NodeCluster {
         }
     }
 
-    /// Returns the metadata's value for a node of the cluster with this number, if it has one.
+    /// Returns the metadata value for a node with this cluster incarnation, if it has one.
     pub(super) fn value(cluster: Option<Uid>) -> HeaderValue {
         let number = cluster.and_then(|cluster| HeaderValue::from_str(&cluster.to_string()).ok());
         number.unwrap_or(HeaderValue::from_static(NONE_YET))
@@ -70,8 +69,7 @@ impl Known {
     }
 }
 
-/// The part of a client that its connections share: where they tell what they hear, and the client's
-/// cluster.
+/// The client state that its connections share: the channel on which they report events, and the client's cluster.
 #[derive(Clone, Debug)]
 pub struct ClientLink {
     pub heard: mpsc::UnboundedSender<Heard>,
@@ -83,9 +81,9 @@ impl ClientLink {
         ClientLink { heard, known: Arc::default() }
     }
 
-    /// Checks the cluster of the node at `addr`. The first cluster becomes the client's own. Returns
-    /// an error if the client must ask nothing of this node. The client is told once of each address
-    /// that belongs to another cluster.
+    /// Checks the cluster of the node at `addr`. The first cluster seen becomes the client's own. Returns an error
+    /// if the client must not send requests to this node. The client is warned once about each address that belongs
+    /// to another cluster.
     pub fn admit(&self, addr: &str, node: NodeCluster) -> Result<(), Unreachable> {
         let mut known = lock(&self.known);
         let theirs = match (node, known.home) {

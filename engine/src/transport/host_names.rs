@@ -1,12 +1,10 @@
-//! Look-ups of host names. They run on their own, beside the connections that need them.
+//! Host name resolution, with a cache. Lookups run independently of the connections that need them.
 //!
-//! The system asks the next name server only after some seconds of silence (5, by resolv.conf(5)),
-//! which is more than a connection may take. So a look-up has its own time, and goes on when its
-//! caller has given up. Its result is kept for the next caller, and is used again while the name
-//! servers are silent.
+//! The system resolver tries the next name server only after a timeout (5 seconds, see resolv.conf(5)), which is
+//! longer than the connect timeout. A lookup therefore continues after its caller has given up. The result is
+//! cached for the next caller, and is reused while the name servers do not respond.
 //!
-//! Invariant: at most one look-up of each name runs at a time, so silent name servers hold one
-//! thread for each name.
+//! Invariant: at most one lookup runs per name, so unresponsive name servers block only one thread per name.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,10 +17,10 @@ use tokio::time::{timeout, Instant};
 
 use crate::sys::locks::lock;
 
-/// The age up to which an answer is used as it is.
+/// How long a cached result is used without a new lookup.
 const FRESH: Duration = Duration::from_secs(5);
 
-/// The number of names at which the old ones are forgotten.
+/// The cache size at which stale names are evicted.
 const MANY: usize = 1024;
 
 /// The outcome of one look-up, once there is one.
@@ -66,13 +64,12 @@ impl HostNames {
         })
     }
 
-    /// Returns a fresh answer, or else the look-up that is under way. If none is, a new one is
-    /// started.
+    /// Returns a fresh cached result, or else the lookup in progress, starting one if necessary.
     fn ask(&self, host: &str) -> Result<Vec<SocketAddr>, watch::Receiver<Outcome>> {
         let mut names = lock(&self.0);
         if names.len() >= MANY {
-            // The names come from the cluster, which could use up this node's memory if the list
-            // only grew.
+            // The names come from the network, so an unbounded cache would let the cluster exhaust this node's
+            // memory.
             names.retain(|_, name| name.found.as_ref().is_some_and(|(at, _)| at.elapsed() < FRESH));
         }
         let name = names.entry(host.to_owned()).or_default();

@@ -11,8 +11,8 @@ use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
 use crate::wire::{Hello, Item, SnapshotHeader, StreamKind, Welcome};
 
-/// The share of a stream's budget of bytes that a received frame takes, until this is dropped. A
-/// driver that keeps its permits stops the peer from sending.
+/// A received frame's share of its stream's byte budget, released on drop. Holding permits applies backpressure to
+/// the peer.
 #[derive(Debug)]
 pub struct Permit(#[allow(dead_code)] pub(super) OwnedSemaphorePermit);
 
@@ -26,22 +26,22 @@ impl Permit {
 /// An event for the driver.
 #[derive(Debug)]
 pub enum Incoming {
-    /// A peer has opened a stream to this node and greeted. Its frames are passed on only after an
-    /// answer with [`crate::wire::Verdict::Accepted`]. Dropping `answer` refuses the stream.
+    /// A peer has opened a stream and sent its `Hello`. Its frames are delivered only after a reply with
+    /// [`crate::wire::Verdict::Accepted`]. Dropping `answer` rejects the stream.
     Hello {
         hello: Hello,
         kind: StreamKind,
         answer: oneshot::Sender<Welcome>,
     },
-    /// A peer has answered this node's greeting, with whatever verdict. Items are sent to it only
-    /// if the verdict is `Accepted` and `answer` is `true`.
+    /// A peer has answered this node's `Hello`, with any verdict. Items are sent to it only if the verdict is
+    /// `Accepted` and `answer` is `true`.
     Welcomed {
         peer: NodeId,
         kind: StreamKind,
         welcome: Welcome,
         answer: oneshot::Sender<bool>,
     },
-    /// The lane is connected: items for it are taken from now on.
+    /// The lane is connected, and now accepts items.
     Connected {
         peer: NodeId,
         lane: Lane,
@@ -51,8 +51,7 @@ pub enum Incoming {
         lane: Lane,
         reason: String,
     },
-    /// An attempt to connect to a peer has failed. The peer is dialled again and again, after waits
-    /// that grow to one second.
+    /// A connection attempt has failed. It is retried indefinitely, with a backoff of up to one second.
     DialFailed {
         peer: NodeId,
         lane: Lane,
@@ -69,12 +68,12 @@ pub enum Incoming {
         from: NodeId,
         lane: Lane,
         items: Vec<Item>,
-        /// Length of the whole frame, in whose memory the items still lie.
+        /// The length of the whole frame, whose buffer the items still reference.
         bytes: usize,
         permit: Permit,
     },
-    /// Items that certainly never left this process, so proposals in them may be sent again (S15,
-    /// three outcomes). This comes before the lane's `Disconnected`.
+    /// Items that definitely never left this process, so their proposals are safe to retry (S15, three outcomes).
+    /// Delivered before the lane's `Disconnected`.
     NotSent {
         to: NodeId,
         lane: Lane,
@@ -104,8 +103,7 @@ pub enum Incoming {
         index: u64,
         result: Result<(), String>,
     },
-    /// A request of a client, or of a node that joins. Once `answer.is_closed()`, nobody waits for
-    /// the answer any more.
+    /// A request from a client or a joining node. `answer.is_closed()` means that the caller has stopped waiting.
     Call {
         request: Request,
         timeout: Timeout,

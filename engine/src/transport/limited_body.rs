@@ -1,9 +1,9 @@
-//! A request body that limits how many bytes a client, or a peer that is not accepted yet, can make
-//! this node hold.
+//! A request body that limits how much data a client, or a peer that has not been accepted yet, can make this node
+//! buffer.
 //!
-//! tonic's own limit is fixed when a stream starts, and tonic reserves memory for as many bytes as
-//! a message announces. So this body reads the first announced length itself. Before a greeting is
-//! accepted only [`GREETING`] bytes pass, and the bytes of a call are booked as a whole.
+//! tonic's own limit is fixed when a stream starts, and tonic allocates as many bytes as a message's length prefix
+//! declares. So this body checks the first length prefix itself. Only [`GREETING`] bytes may pass before the
+//! handshake is accepted, and a call's full size is reserved from the budget up front.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,16 +21,16 @@ use tonic::Status;
 use super::config::refuse;
 use crate::error::ErrorCode;
 
-/// Bytes that a stream may send before its greeting was accepted.
+/// The number of bytes that a stream may send before its handshake is accepted.
 pub const GREETING: usize = 64 << 10;
 /// Length in bytes of gRPC's prefix of a message: whether the message is compressed, and its
 /// length.
 const PREFIX: usize = 5;
-/// Bytes that are booked for each call in addition to its own, as soon as its headers are there. So
-/// calls that are empty, or never go on, are bounded in number too.
+/// A fixed cost in bytes, charged for each call as soon as its headers arrive. This also bounds the number of empty
+/// or stalled calls.
 pub const PER_CALL: u32 = 1024;
 
-/// Returns the refusal of a call for which the budget of calls has no bytes left.
+/// Returns the rejection for a call that does not fit in the remaining budget.
 pub fn overloaded() -> Status {
     refuse(ErrorCode::Overloaded, "this node holds as many bytes of client calls as it may; try later")
 }
@@ -73,7 +73,7 @@ impl LimitedBody {
         LimitedBody { inner, rule, seen: 0, prefix: Vec::with_capacity(PREFIX), announced: None, deadline }
     }
 
-    /// Looks at the next bytes and says whether they may pass.
+    /// Checks the next bytes against the rule.
     fn admit(&mut self, data: &[u8]) -> Result<(), Status> {
         if let Rule::Greeting(open) = &self.rule {
             if open.load(Ordering::Relaxed) {

@@ -1,9 +1,7 @@
-//! Limits on the memory that a peer's message takes once it is decoded. The bytes that a client may
-//! send are limited in `limited_body`.
+//! Limits on the memory that a peer's message uses once decoded. Client requests are limited in `limited_body`.
 //!
-//! The transport limits the length of a message, but that is not enough: an empty repeated element
-//! is two bytes in the message and a whole struct in memory. So the elements are counted before
-//! anything is decoded.
+//! Limiting the encoded length is not enough: an empty repeated element takes two bytes on the wire, but a whole
+//! struct in memory. So the elements are counted before anything is decoded.
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,15 +11,14 @@ use crate::core::types::raft_message::ROOM;
 use crate::protobuf_fields::walk;
 use crate::wire::{DigestMark, ForwardedProposal, Frame, Item};
 
-/// Largest number of items in one frame. A sender keeps to it, and a receiver refuses more.
+/// The maximum number of items per frame, enforced by both sender and receiver.
 pub const MAX_ITEMS: usize = 65_536;
 
 pub(super) fn malformed(_: impl std::fmt::Display) -> Status {
     Status::invalid_argument("message is not well formed")
 }
 
-/// Decodes a frame. Refuses one that would take more memory than four times its length and a
-/// constant.
+/// Decodes a frame. Rejects it if it would use more memory than four times its length plus a constant.
 pub fn decode_frame(bytes: &Bytes) -> Result<Vec<Item>, Status> {
     let mut items = 0usize;
     let mut proposals = 0usize;

@@ -20,12 +20,11 @@ use super::tcp::Tcp;
 use super::tls_reason::{handshake, Side};
 use crate::sys::descriptors::Inherited;
 
-/// Largest number of streams on one connection at the same time. Each call by the method `Call` is
-/// one.
+/// The maximum number of concurrent streams per connection. Each unary `Call` uses one.
 const STREAMS: u32 = 4096;
 
-/// Accepts connections and serves them. No other function of the library does so. Returns the tasks
-/// that do it; they end when the node stops.
+/// Accepts and serves connections. All incoming connections of the library are accepted here. Returns the server's
+/// tasks, which end when the node stops.
 pub fn serve(shared: Arc<TransportShared>, listeners: Vec<TcpListener>) -> Vec<JoinHandle<()>> {
     let config = &shared.config;
     let server = Server::builder()
@@ -35,9 +34,9 @@ pub fn serve(shared: Arc<TransportShared>, listeners: Vec<TcpListener>) -> Vec<J
         .initial_stream_window_size(2 << 20)
         .initial_connection_window_size(8 << 20)
         .max_concurrent_streams(STREAMS)
-        // After this node or the network has stood still, calls arrive together with the news that
-        // their clients have given them up. At the usual limit of 20 such calls the connection
-        // would end, and the calls on it that have time left would have an unknown outcome.
+        // After a pause of this node or the network, calls arrive together with their cancellations. The default
+        // limit of 20 such calls would close the connection, and calls that still have time left would get an
+        // unknown outcome.
         .http2_max_pending_accept_reset_streams(Some(4 * STREAMS as usize))
         .max_frame_size(256 << 10)
         .http2_max_header_list_size(16 << 10);
@@ -74,8 +73,8 @@ async fn accept(
         let (tcp, from) = match accepted {
             Ok(accepted) => accepted,
             Err(_) => {
-                // Mostly the process is out of descriptors. The connection then stays in the
-                // backlog, and to try again at once would only waste CPU time.
+                // Usually the process is out of file descriptors. The connection stays in the backlog, so retrying
+                // immediately would only waste CPU time.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
@@ -102,8 +101,7 @@ async fn accept(
     }
 }
 
-/// Secures a connection with TLS, and hands it on once the other side has shown a certificate that
-/// is accepted here.
+/// Performs the TLS handshake, and passes the connection on once the other side's certificate is accepted.
 async fn secure(
     shared: &TransportShared,
     tcp: Tcp,
@@ -116,7 +114,7 @@ async fn secure(
         let Some(config) = shared.taking().await else { return Ok(None) };
         match timeout(patience, TlsAcceptor::from(config).accept(tcp)).await {
             Ok(Ok(stream)) => Ok(Some(stream)),
-            // A caller that hangs up before the handshake only looked whether somebody listens.
+            // A caller that disconnects before the handshake was only checking whether the port is open.
             Ok(Err(e)) => handshake(&e, Side::Taken).map_or(Ok(None), Err),
             Err(_) => Err(format!("it showed no certificate within {patience:?}")),
         }

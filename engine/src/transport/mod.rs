@@ -1,33 +1,33 @@
-//! The network of a node: a tonic server and tonic clients, with one ordered stream for each peer
-//! and lane.
+//! A node's networking: a tonic server and tonic clients, with one ordered stream per peer and lane.
 //!
-//! Lives here: listening, dialling, greetings, the batching of items into frames, the transfer of
-//! snapshots, the calls of clients.
-//! May not live here: any rule of Raft, and any decision on who may join. The driver decides how a
-//! greeting is answered; this module carries that out.
+//! This module handles listening, dialling, handshakes, batching items into frames, snapshot transfers and client
+//! calls. It must not contain any Raft logic, or decide who may join. The driver decides how to answer a handshake,
+//! and this module carries that out.
 //!
 //! Invariants:
-//! - Everything received is treated as hostile (P7, a node survives its input): sizes are limited
-//!   before memory is taken, checksums are checked, and a stream speaks only for the node of its
-//!   greeting. A violation ends that stream, never the node.
-//! - Frames of one peer and lane arrive in the order they were sent, or the stream ends. After
-//!   [`Incoming::Disconnected`] nothing that was queued for the old stream is sent any more.
-//! - The items in [`Incoming::NotSent`], and those that [`Transport::send`] hands back, certainly
-//!   never left this process (S15, three outcomes).
-//! - Each lane and each snapshot has a connection of its own, so a full bulk lane never delays
-//!   heartbeats (S18, bounded send queues).
 //!
-//! Threads: all tasks run on the runtime on which [`Transport`] must be used, one task at a time.
-//! The files of snapshots are read and written on blocking threads only.
+//! - All input is treated as hostile (P7, a node survives its input). Sizes are limited before memory is allocated,
+//!   checksums are verified, and a stream can act only for the node named in its handshake. A violation ends that
+//!   stream, never the node.
+//! - Frames for one peer and lane arrive in the order they were sent, or the stream ends. After
+//!   [`Incoming::Disconnected`], nothing that was queued for the old stream is sent.
+//! - The items in [`Incoming::NotSent`], and those that [`Transport::send`] returns, definitely never left this
+//!   process (S15, three outcomes).
+//! - Each lane and each snapshot has its own connection, so a full bulk lane never delays heartbeats (S18, bounded
+//!   send queues).
 //!
-//! Limits on what others may send, from the outside in. Most of their sizes are in `config`.
+//! Threads: all tasks run one at a time on one runtime, and [`Transport`] must be used on that runtime. Snapshot
+//! files are read and written only on blocking threads.
+//!
+//! These modules limit incoming traffic, from the outermost layer inwards. Most of the sizes are in `config`.
+//!
 //! - `connection_limiter`: the number of connections.
-//! - `limited_body`: the bytes of a client's call, alone and together with all other calls, and
-//!   those of a peer whose greeting is not accepted yet.
-//! - `calls_service`: the calls on a client's stream. `answer_stream`: the answers that a client has
-//!   not read.
+//! - `limited_body`: the size of client calls, individually and in total, and the bytes that a peer sends before
+//!   its handshake is accepted.
+//! - `calls_service`: the calls on a client's stream.
+//! - `answer_stream`: the replies that a client has not read.
 //! - `service`: the number of streams, and the bytes of a peer's frames that the driver holds.
-//! - `limits`: the memory that a peer's message takes once it is decoded.
+//! - `limits`: the memory that a peer's message uses once decoded.
 
 mod answer_budget;
 mod answer_slot;
@@ -110,8 +110,8 @@ struct Peer {
     lanes: [Slot; 2],
 }
 
-/// The network of one node. Dropping it ends everything at once; [`Transport::shutdown`] also waits
-/// until the port is free.
+/// The networking of one node. Dropping it closes everything immediately; [`Transport::shutdown`] also waits until
+/// the port is released.
 pub struct Transport {
     local: Arc<Local>,
     stop: watch::Sender<bool>,
@@ -158,8 +158,8 @@ impl Transport {
         self.listen_addr
     }
 
-    /// Sets the peers to which streams are kept. Streams to other peers end, and a peer whose
-    /// address has changed is dialled anew. This node's own id is skipped.
+    /// Sets the peers to stay connected to. Streams to other peers are closed, and a peer whose address has changed
+    /// is redialled. This node's own id is skipped.
     pub fn set_peers(&mut self, peers: &BTreeMap<NodeId, String>) {
         let own = self.local.shared.config.node_id;
         let (shared, own_peers) = (&self.local.shared, &mut self.peers);
@@ -204,15 +204,15 @@ impl Transport {
         }
     }
 
-    /// Sets the greeting of new streams: a template, and the directory that the log records for
-    /// each peer. The template's `version`, `node_id`, `to`, `recorded` and `kind` are filled in
-    /// for each stream. Streams that exist stay; [`Transport::hang_up`] makes them greet anew.
+    /// Sets the `Hello` template for new streams, and the directory id that the log records for each peer. The
+    /// template's `version`, `node_id`, `to`, `recorded` and `kind` are filled in per stream. Existing streams are
+    /// unaffected; use [`Transport::hang_up`] to force a new handshake.
     pub fn set_hello(&self, hello: Hello, recorded: BTreeMap<NodeId, Vec<u8>>) {
         *lock(&self.local.hello) = Some((hello, recorded));
         self.local.hello_set.notify_waiters();
     }
 
-    /// Tells the clients where the members are, at once and when they connect.
+    /// Sends the member list to all connected clients, and to later ones when they connect.
     pub fn set_members(&self, members: MembersWire) {
         self.local.shared.members.send_if_modified(|known| {
             let changed = *known != members;
@@ -221,7 +221,7 @@ impl Transport {
         });
     }
 
-    /// Ends all streams with this peer, both ways, and dials and greets it again at once.
+    /// Closes all streams to and from this peer, and reconnects immediately with a new handshake.
     pub fn hang_up(&self, peer: NodeId) {
         self.local.shared.hang_up(peer);
         if let Some(peer) = self.peers.get(&peer) {
@@ -229,8 +229,8 @@ impl Transport {
         }
     }
 
-    /// Queues items for a peer's lane, from the front, as long as they fit. Hands back the rest in
-    /// order: the lane is full or not connected.
+    /// Queues as many items as fit on a peer's lane, in order. Returns the rest, in order, if the lane is full or
+    /// disconnected.
     pub fn send(&self, to: NodeId, lane: Lane, items: Vec<Outgoing>) -> Result<(), Vec<Outgoing>> {
         let [control, bulk] = match self.peers.get(&to) {
             Some(peer) => &peer.lanes,
@@ -282,16 +282,14 @@ impl Transport {
         });
     }
 
-    /// Breaks off the snapshot that is being sent to this peer, if there is one (S19, snapshot
-    /// pace).
+    /// Aborts the snapshot transfer to this peer, if there is one (S19, snapshot pace).
     pub fn cancel_snapshot(&self, to: NodeId) {
         if let Some(cancel) = lock(&self.sending).remove(&to) {
             let _ = cancel.send(());
         }
     }
 
-    /// Ends all streams and connections and frees the port. Waits for that, but for two seconds at
-    /// most.
+    /// Closes all streams and connections and releases the port, waiting at most two seconds.
     pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
         self.peers.clear();

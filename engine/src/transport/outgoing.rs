@@ -1,8 +1,7 @@
-//! Items to be sent, each encoded once in the form that it has in its frame.
+//! Outgoing items, each encoded once in its final wire form.
 //!
-//! A frame is its items one after the other, because `Frame` has no other field. So the items of a
-//! frame are never copied into a buffer of its own, and entries that go to several peers are
-//! encoded once for all of them.
+//! A frame is the concatenation of its items, because `Frame` has no other field. Items are therefore never copied
+//! into a frame buffer, and entries sent to several peers are encoded only once.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -12,7 +11,7 @@ use raft::eraftpb::Message;
 use crate::core::types::raft_message::{field_len, open, Encoded};
 use crate::wire::{Item, ItemBody};
 
-/// The kind of an item, by which its sender knows what to do if it could not be sent.
+/// The kind of an item, which tells the sender how to handle a failure to send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutgoingKind {
     Raft,

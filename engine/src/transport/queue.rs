@@ -1,9 +1,8 @@
-//! The queue of items to be sent to one peer on one lane, and the request body that takes them from
-//! the queue.
+//! The send queue for one peer and lane, and the request body that drains it.
 //!
-//! A queue belongs to one stream and ends with it. An item that is still in the queue has certainly
-//! not left this process. Once an item is taken into a frame, nobody knows whether it arrived. This
-//! border decides between the outcomes "not done" and "unknown" (S15, three outcomes).
+//! A queue belongs to one stream and ends with it. An item that is still queued has definitely not left this
+//! process. Once it is in a frame, it may or may not have arrived. This boundary separates the outcomes "not done"
+//! and "unknown" (S15, three outcomes).
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,13 +16,12 @@ use super::envelope::Parts;
 use super::limits::MAX_ITEMS;
 use super::outgoing::Outgoing;
 
-/// Size in bytes up to which a frame is filled. Only a single item that is larger makes a larger
-/// frame.
+/// The target frame size in bytes. A frame is larger only if it holds a single larger item.
 const FRAME_TARGET: usize = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum QueuePhase {
-    /// The peer has not accepted the greeting yet, so no items are taken.
+    /// The peer has not accepted the handshake yet, so items are rejected.
     Greeting,
     Open,
     Closed,
@@ -87,8 +85,7 @@ impl LaneQueue {
         Ok(())
     }
 
-    /// Closes the queue, which takes nothing any more. Returns the items that were never sent, in
-    /// order, and whether the queue had been open.
+    /// Closes the queue to new items. Returns the unsent items in order, and whether the queue was open.
     pub fn close(&self) -> (Vec<Outgoing>, bool) {
         let mut state = self.state();
         let was_open = state.phase == QueuePhase::Open;
@@ -136,8 +133,8 @@ fn wake(mut state: MutexGuard<'_, QueueState>) {
     }
 }
 
-/// The request body of a stream to a peer: the greeting, then frames. HTTP/2 polls it only while
-/// the peer has room for more.
+/// The request body of a stream to a peer: the `Hello`, then frames. HTTP/2 polls it only while flow control
+/// allows.
 pub struct LaneBody {
     hello: Option<Bytes>,
     queue: Arc<LaneQueue>,

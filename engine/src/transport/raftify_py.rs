@@ -1,9 +1,9 @@
-//! The gRPC service of raftify-py, for its client programs: those that were not changed yet when the
-//! cluster was. Its messages have no envelope, and are described in its `raft_service.proto`.
+//! The gRPC service of raftify-py, for clients that have not been migrated along with the cluster. Its messages
+//! have no envelope, and are defined in raftify-py's `raft_service.proto`.
 //!
-//! Answered is what its Python client can ask. The client drops the text of an error in an answer,
-//! and then takes the call as done, so every failure is one of gRPC. Nodes of raftify-py cannot be
-//! members, and what only they say is refused.
+//! The methods that its Python client can call are supported. That client ignores an error inside a response and
+//! treats the call as successful, so every failure is returned as a gRPC status. raftify-py nodes cannot be
+//! members, so the methods that only nodes use are rejected.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{MemberChange, Reply, Request, Timeout};
 use crate::status::Status;
 
-/// What the paths of all methods begin with.
+/// The path prefix of all methods.
 pub const METHODS: &str = "/raft_service.RaftService/";
 
 /// The codec of messages without an envelope.
@@ -70,7 +70,7 @@ pub async fn answer(shared: &TransportShared, method: &str, message: Bytes) -> R
         "DebugNode" => status(shared).await.map(|status| text(described(&status).to_string())),
         "ChangeConfig" => change_members(shared, &message).await,
         "CreateSnapshot" => done(shared, Request::Snapshot).await,
-        // Members leave the joint configuration by themselves.
+        // Members leave the joint configuration automatically.
         "LeaveJoint" => Ok(Bytes::new()),
         _ => return Err(refused(shared, method)),
     };
@@ -147,7 +147,7 @@ fn members(status: &Status) -> serde_json::Value {
     json!(voters.chain(learners).collect::<BTreeMap<_, _>>())
 }
 
-/// Returns what a node of raftify-py says of itself, as far as there is the same here.
+/// Returns the status in the format of a raftify-py node, limited to the fields that have an equivalent here.
 fn described(status: &Status) -> serde_json::Value {
     let progress = status.peers.iter().filter_map(|(id, peer)| {
         let matched = peer.match_index?;

@@ -1,5 +1,4 @@
-//! Log lines about callers that were turned away. There is not one for each caller, so that unknown
-//! callers cannot fill the disk.
+//! Rate-limits log messages about rejected callers, so that unknown callers cannot fill the disk.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -8,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::sys::locks::lock;
 
-/// Least time between two lines about the same host and reason.
+/// The minimum interval between messages about the same host and reason.
 const PAUSE: Duration = Duration::from_secs(60);
-/// Largest number of pairs of host and reason that are remembered. Others are not logged meanwhile.
+/// The maximum number of (host, reason) pairs to track. While the table is full, other pairs are not logged.
 const KINDS: usize = 64;
 
 #[derive(Default)]

@@ -21,8 +21,7 @@ use super::sanitized_channel::SanitizedChannel;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 
-/// Whether the request's bytes were handed to the connection. Once they were, nobody can say
-/// whether they arrived.
+/// Whether the request was handed to the connection. Once it was, it may or may not have arrived.
 #[derive(Clone, Default)]
 pub struct Sent(Arc<AtomicBool>);
 
@@ -58,13 +57,13 @@ impl Stream for Once {
     }
 }
 
-/// Whether a request changes nothing. If such a request fails, certainly nothing was done.
+/// Whether a request is read-only, in which case a failure definitely had no effect.
 pub fn changes_nothing(request: &Request) -> bool {
     matches!(request, Request::Read | Request::Status | Request::Query(_))
 }
 
-/// Sends a request once and returns the answer. This has no deadline of its own: `timeout` is what
-/// the node is told. `addr` is the address to which `channel` leads.
+/// Sends a request once and returns the reply. `timeout` is only passed to the node, and is not enforced here.
+/// `channel` is connected to `addr`.
 pub async fn ask(
     addr: &str,
     channel: SanitizedChannel,
@@ -94,7 +93,7 @@ pub(super) fn understood(request: &Request, answer: Result<Result<Reply>>) -> Re
 
 /// Returns the error for a failed call. `doubt` says that the request may have been carried out.
 pub(super) fn failure(addr: &str, status: &Status, doubt: bool) -> Error {
-    // Only this library's service writes this, and only if it has not passed the request on.
+    // Only this library's service sets this key, and only if it has not passed the request to the driver.
     let refused = status.metadata().get(REFUSED).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<i32>().ok());
     if let Some(code) = refused.and_then(ErrorCode::from_i32) {
         return Error::not_done(code, status.message());

@@ -61,7 +61,7 @@ enum RequestWire {
     OpenSession(()),
     #[prost(uint64, tag = "23")]
     CloseSession(u64),
-    /// The version of the state machine that is to come into force.
+    /// The state machine version to activate.
     #[prost(uint32, tag = "24")]
     SetVersion(u32),
     #[prost(message, tag = "25")]
@@ -72,11 +72,11 @@ enum RequestWire {
 struct QueryWire {
     #[prost(bytes = "vec", tag = "1")]
     data: Vec<u8>,
-    /// The state that answers has applied this index at least.
+    /// The query must be answered from a state that has applied at least this index.
     #[prost(uint64, tag = "2")]
     not_before: u64,
-    /// The digest of the answer that the client has: the node answers once the answer is another
-    /// one. Without it the query is linearizable.
+    /// The digest of the result that the client already has. The node replies when the result changes. If this is
+    /// absent, the query is linearizable.
     #[prost(fixed64, optional, tag = "3")]
     seen: Option<u64>,
 }
@@ -103,7 +103,7 @@ struct JoinWire {
     directory: Vec<u8>,
     #[prost(bool, tag = "4")]
     learner: bool,
-    /// The versions of the state machine that the node's program knows.
+    /// The state machine versions that the node's application supports.
     #[prost(message, repeated, tag = "5")]
     versions: Vec<MachineVersion>,
     /// The newest library format that the node supports. 0 means 1.
@@ -173,14 +173,14 @@ enum ReplyWire {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct AnsweredWire {
-    /// Empty for a client that watches, if nothing has changed by its deadline.
+    /// Empty if a watch reached its deadline without a change.
     #[prost(bytes = "vec", tag = "1")]
     data: Vec<u8>,
-    /// No state that has applied this index is older than the one that answered. A client that watches
-    /// sends it back as `not_before`.
+    /// Any state that has applied this index is at least as new as the one that answered. A watching client sends
+    /// it back as `not_before`.
     #[prost(uint64, tag = "2")]
     index: u64,
-    /// CRC-64/NVME of the answer. For a client that watches it is `seen` if nothing has changed.
+    /// CRC-64/NVME of the result. For a watch, it equals `seen` if nothing has changed.
     #[prost(fixed64, tag = "3")]
     digest: u64,
 }
@@ -229,7 +229,7 @@ pub struct ErrorWire {
     code: i32,
     #[prost(string, tag = "2")]
     message: String,
-    /// Whether the request was committed. 0: nobody can say, 1: yes, 2: certainly not.
+    /// Whether the request was committed. 0: unknown, 1: yes, 2: definitely not.
     #[prost(uint32, tag = "3")]
     committed: u32,
     #[prost(uint64, tag = "4")]
@@ -247,7 +247,7 @@ pub struct ErrorWire {
     lasting: bool,
 }
 
-/// Encodes a request with the time that the node may take. `None` means as long as it needs.
+/// Encodes a request with the node's timeout. `None` means no timeout.
 pub fn encode_call(request: &Request, timeout: Option<Duration>) -> Vec<u8> {
     call_to_wire(request, timeout).encode_to_vec()
 }
@@ -324,8 +324,7 @@ pub(super) fn answer_to_wire(answer: &Result<Reply>) -> AnswerWire {
     AnswerWire { reply: Some(ReplyWire::Error(error_to_wire(&lost))) }
 }
 
-/// Decodes an answer. The outer error means that the answer itself cannot be understood, so nobody
-/// can say what was done.
+/// Decodes a reply. The outer error means that the reply could not be decoded, so the outcome is unknown.
 pub fn decode_answer(bytes: &[u8]) -> Result<Result<Reply>> {
     let unknown = || {
         Error::unknown(ErrorCode::ConnectionFailed, "the node's answer is not known here; it may be of a newer version")

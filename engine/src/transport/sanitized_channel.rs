@@ -1,5 +1,5 @@
-//! A channel whose answers cannot make tonic panic. tonic expects base64 in one header, in which
-//! any listener can write anything, so that header is removed.
+//! A channel whose responses cannot make tonic panic. tonic assumes that one header holds valid base64, but a
+//! server can put anything there, so that header is removed.
 
 use std::future::Future;
 use std::pin::Pin;

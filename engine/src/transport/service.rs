@@ -1,6 +1,5 @@
-//! The server's side of the gRPC methods: `Peer` and `Snapshot` for other nodes, `Call` and `Backup`
-//! for clients, and the way to `Calls` ([`super::calls_service`]). It is written by hand: there is no
-//! generated code.
+//! The server side of the gRPC methods: `Peer` and `Snapshot` for other nodes, `Call` and `Backup` for clients, and
+//! routing to `Calls` ([`super::calls_service`]). It is handwritten, with no generated code.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -49,7 +48,7 @@ use crate::request::{Reply, Request, Timeout};
 use crate::sys::locks::lock;
 use crate::wire::{Hello, StreamKind, Verdict};
 
-/// Time in which the whole of a call must have arrived.
+/// The timeout for receiving a complete call.
 const CALL_ARRIVES: Duration = Duration::from_secs(30);
 /// Bytes that are charged for each frame, and for each item in it, in addition to their own.
 const PER_FRAME: usize = 256;
@@ -64,29 +63,28 @@ pub struct TransportShared {
     pub intake: Arc<dyn SnapshotIntake>,
     pub stop: watch::Receiver<bool>,
     streams: Arc<Semaphore>,
-    /// The budget of bytes of all calls, and what the answers of one stream may take of it.
+    /// The byte budget for all calls, and the share of it that one stream's replies may use.
     pub(super) calls: Arc<Semaphore>,
     pub(super) answers_share: usize,
-    /// The places for streams of calls. Each may hold a message that is not booked yet.
+    /// The slots for call streams. Each stream may hold one message that is not yet charged to the budget.
     pub(super) call_streams: Arc<Semaphore>,
-    /// Where the members are, for clients.
+    /// The member list for clients.
     pub(super) members: watch::Sender<MembersWire>,
     pub backups: Arc<Semaphore>,
     /// The accepted stream of each peer and kind; dropping the sender ends that stream.
     accepted: Mutex<HashMap<Key, (u64, oneshot::Sender<()>)>>,
     numbers: AtomicU64,
     pub rejections: RejectionLog,
-    /// Whether it was logged that a program of raftify-py was refused.
+    /// Whether the rejection of a raftify-py caller has been logged.
     pub(super) refused_raftify_py: AtomicBool,
     pokes: Mutex<HashMap<NodeId, Arc<Notify>>>,
     /// Look-ups of the peers' host names.
     pub names: HostNames,
-    /// Locks by which only one snapshot at a time is received from each sender.
+    /// Per-sender locks, so that only one snapshot at a time is received from each sender.
     intakes: Mutex<HashMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-/// Returns a budget of so many bytes, but of 4 GiB at most: a semaphore's permits are counted with
-/// `u32`.
+/// Creates a byte budget, capped at 4 GiB because semaphore permits are counted with `u32`.
 fn bytes_budget(bytes: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(bytes.clamp(1, u32::MAX as usize).min(Semaphore::MAX_PERMITS)))
 }
@@ -124,7 +122,7 @@ impl TransportShared {
         let _ = self.incoming.send(Incoming::Said { level, message });
     }
 
-    /// Logs that a caller was refused, either its connection or the place for its call.
+    /// Logs that a caller's connection or call was rejected.
     pub fn turn_away(&self, from: std::net::SocketAddr, reason: String) {
         if let Some(line) = self.rejections.line(from, reason, std::time::Instant::now()) {
             self.say(slog::Level::Warning, line);
@@ -247,7 +245,7 @@ impl Service<http::Request<Body>> for RaftService {
                     None => Status::unimplemented("no such method").into_http(),
                 },
             };
-            // A client asks no node of another cluster than its own.
+            // Lets the client avoid nodes of a different cluster.
             let cluster = Uid::from_bytes(&names.members.borrow().cluster);
             answer.headers_mut().insert(CLUSTER, NodeCluster::value(cluster));
             Ok(answer)
@@ -368,8 +366,7 @@ impl Inbound {
         let Some(registration) = registration else { return Ok(()) };
         self.open.store(true, Ordering::Relaxed);
         self.standing.keep();
-        // Only peers that this node dials have an entry here, so greetings cannot make the map
-        // grow.
+        // Only peers that this node dials have an entry, so incoming handshakes cannot grow the map.
         if let Some(poke) = lock(&self.shared.pokes).get(&peer) {
             poke.notify_waiters();
         }
@@ -380,8 +377,8 @@ impl Inbound {
         }
     }
 
-    /// Sends a message to the peer, without waiting. Few messages are sent this way, and a peer
-    /// that does not read them is cut off.
+    /// Sends a message to the peer without waiting. Such messages are rare, so a peer that does not read them is
+    /// disconnected.
     pub fn say(&self, message: Vec<u8>) -> Result<(), Status> {
         self.answers.try_send(Ok(message.into())).map_err(|_| Status::aborted("the answers are not read"))
     }
@@ -394,8 +391,7 @@ impl Inbound {
         .clamp(1, u32::MAX as usize);
         let budget = bytes_budget(capacity);
         loop {
-            // `replaced` is checked first: once frames of the newer stream may come, none of this
-            // stream may.
+            // Check `replaced` first: once the newer stream can deliver frames, this one must not.
             let message = tokio::select! {
                 biased;
                 _ = &mut registration.replaced => return Err(Status::aborted("a newer stream took its place")),
@@ -421,7 +417,7 @@ impl Inbound {
     }
 }
 
-/// Refuses the call of a client whose connection has one of the places that are for members.
+/// Rejects a client's call if its connection holds a spare slot, which is reserved for members.
 pub(super) fn refuse_spare(shared: &TransportShared, request: &http::Request<Body>) -> Option<HttpAnswer> {
     let (from, why) = request.extensions().get::<SpareSlot>()?.refusal()?;
     shared.turn_away(from, why.clone());
@@ -435,8 +431,7 @@ async fn call(shared: Arc<TransportShared>, request: http::Request<Body>) -> Htt
     unary(shared, request, Envelope::default(), answer).await
 }
 
-/// Serves a call that has an HTTP/2 stream of its own. `answer` turns the client's message into the
-/// node's.
+/// Serves a call that has its own HTTP/2 stream. `answer` maps the request message to the response.
 async fn unary<C, F, A>(shared: Arc<TransportShared>, request: http::Request<Body>, codec: C, answer: F) -> HttpAnswer
 where
     C: Codec<Encode = Bytes, Decode = Bytes> + Send + 'static,
@@ -454,8 +449,7 @@ where
     let budget = Arc::clone(&shared.calls);
     let request = request
         .map(|body| LimitedBody::call(body, limit.saturating_add(OVERHEAD), budget, Arc::clone(&slot), CALL_ARRIVES));
-    // The request's share of the budget is held until the answer is there, and the answer's share
-    // until the answer has been sent.
+    // The request's budget is held until the reply is ready, and the reply's budget until it has been sent.
     let held = Arc::new(BookedBytes { _place: place, answer: OnceLock::new() });
     let service = CallService { shared, held: Arc::clone(&held), _slot: slot, answer: Some(answer) };
     let answer =
@@ -500,7 +494,7 @@ async fn answer(shared: &TransportShared, message: Bytes) -> Result<Reply> {
     ask(shared, request, timeout).await
 }
 
-/// Has this node carry out a request of a client.
+/// Passes a client's request to the driver and waits for the reply.
 pub async fn ask(shared: &TransportShared, request: Request, timeout: Timeout) -> Result<Reply> {
     let (answer, answered) = oneshot::channel();
     shared

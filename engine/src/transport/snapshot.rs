@@ -1,9 +1,8 @@
-//! The transfer of a snapshot from file to file: its header, the offset to resume from, its chunks,
-//! and the receiver's final answer.
+//! File-to-file snapshot transfer: the header, the offset to resume from, the chunks, and the receiver's final
+//! reply.
 //!
-//! Each side holds only a few chunks in memory. Files are read and written on blocking threads
-//! only. Every chunk travels in a message with a checksum, and the receiving file's `finish` checks
-//! the whole.
+//! Each side buffers only a few chunks. Files are read and written only on blocking threads. Every chunk travels in
+//! a checksummed message, and the receiving file's `finish` verifies the whole snapshot.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,16 +30,14 @@ use crate::wire::{
 
 /// Bytes in one chunk.
 pub const CHUNK: usize = 256 << 10;
-/// Longest time between two messages by which the receiver, while its disk works, says that it is
-/// still alive.
+/// The maximum interval between the keepalives that the receiver sends during disk I/O.
 pub(super) const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 
 /// The place where received snapshots are stored. It is called on blocking threads.
 pub trait SnapshotIntake: Send + Sync + 'static {
-    /// Opens the file for this snapshot. Returns how many of its bytes are already there from an
-    /// earlier attempt: 0 if none, at most `header.size`. This is never called again for the same
-    /// sender before the file given out has been dropped. It may be called for another sender, and
-    /// from then on the file given out before may fail.
+    /// Opens the file for this snapshot, and returns it with the number of bytes left from an earlier attempt (from
+    /// 0 to `header.size`). It is not called again for the same sender until that file is dropped. It may be called
+    /// for another sender, after which operations on the earlier file may fail.
     fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(Box<dyn IntakeFile>, u64)>;
 
     /// Opens one of this node's own snapshot files, to send it as a backup. Returns `None` if it has
@@ -76,7 +73,7 @@ fn down(body: SnapshotDownBody) -> Vec<u8> {
     SnapshotDown { body: Some(body) }.encode_to_vec()
 }
 
-/// Decodes the greeting, which is the first message of an incoming stream.
+/// Decodes the `Hello`, which is the first message of an incoming stream.
 pub fn hello(message: &[u8]) -> Result<Hello, Status> {
     match limits::decode::<SnapshotUp>(message)?.body {
         Some(SnapshotUpBody::Hello(hello)) => Ok(hello),
@@ -103,7 +100,7 @@ async fn answer(answers: &mut Streaming<Bytes>, patience: Duration) -> Result<Sn
     message.body.ok_or_else(|| "the peer's answer is not known here; it may be of a newer version".into())
 }
 
-/// Sends one snapshot; returns when the receiver has it whole and durable.
+/// Sends one snapshot, and returns once the receiver has stored all of it durably.
 pub async fn send(
     local: &Local,
     to: NodeId,
@@ -144,8 +141,7 @@ pub async fn send(
     while offset < size {
         let want = usize::try_from(size.saturating_sub(offset)).unwrap_or(CHUNK).min(CHUNK);
         let from = Arc::clone(&source);
-        // The chunk is encoded on the blocking thread as well: to copy it here would keep the
-        // network waiting.
+        // Encode the chunk on the blocking thread too. Copying it here would stall network I/O.
         let (read, chunk) = blocking(move || {
             let mut data = vec![0; want];
             let read = from.read_at(offset, &mut data).map_err(|e| {
@@ -160,7 +156,7 @@ pub async fn send(
             return Err(format!("the snapshot file ends at {offset}, its header says {size}"));
         }
         let length = u64::try_from(read).unwrap_or(u64::MAX);
-        // A receiver with a slow disk says that it is alive. Only silence counts as a stall.
+        // A receiver with a slow disk sends keepalives. Only silence counts as a stall.
         let mut pushing = std::pin::pin!(chunks.send(chunk));
         let mut heard = Instant::now();
         loop {
@@ -200,9 +196,9 @@ fn unexpected(said: SnapshotDownBody) -> String {
 
 // ---- receiving ----
 
-/// Receives a snapshot, after the greeting.
+/// Receives a snapshot after the handshake.
 pub async fn receive(stream: &mut Inbound, from: NodeId, mut registration: Registration) -> Result<(), Status> {
-    // The sender's stream before this one was told to end, but may still have a write under way.
+    // The sender's previous stream has been told to end, but may still have a write in progress.
     let turn = stream.shared.intake_lock(from);
     let _turn = turn.lock_owned().await;
     let stall = stream.shared.config.snapshot_stall;
@@ -290,8 +286,8 @@ async fn take(
     at_work(stream, *at, move || file.finish()).await
 }
 
-/// Does disk work, and tells the sender now and then that this side is alive. The work is always
-/// waited for, so no two threads touch the file at the same time.
+/// Runs disk I/O, sending periodic keepalives to the sender. The work is always awaited, so two threads never
+/// access the file concurrently.
 async fn at_work<T: Send + 'static>(
     stream: &Inbound,
     at: u64,

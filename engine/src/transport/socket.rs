@@ -19,8 +19,8 @@ enum Carrier {
     Secured(Box<TlsStream<Tcp>>),
 }
 
-/// Receives the outcome of a connection's first read. Before that read nobody knows whether the
-/// other side has accepted this side's certificate, or speaks TLS where this side does not.
+/// Receives the result of a connection's first read. Until then, it is unknown whether the other side has accepted
+/// our certificate, or expects TLS on a plaintext connection.
 pub type FirstWord = oneshot::Sender<io::Result<()>>;
 
 /// A connection, accepted or dialled.
@@ -50,7 +50,7 @@ impl Socket {
         Socket { first_word: Some(first_word), ..self }
     }
 
-    /// Turns the first read into its outcome, for the code that dialled and for the reader.
+    /// Interprets the first read, for both the dialling code and the reader.
     fn first(&self, read: io::Result<&[u8]>) -> io::Result<()> {
         match (read?, &self.carrier) {
             ([], _) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it hung up")),

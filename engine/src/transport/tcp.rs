@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::sys::descriptors::Inherited;
 
-/// A TCP connection. Every one of the library, accepted or dialled, is of this type.
+/// A TCP connection. The library uses this type for all connections, accepted or dialled.
 pub struct Tcp {
     _inherited: Inherited,
     stream: TcpStream,

@@ -49,7 +49,7 @@ impl Ca {
 pub fn write(dir: &Path, pair: &Pair, ca: &str) -> TlsFiles {
     let put = |name: &str, text: &str| -> PathBuf {
         let (path, new) = (dir.join(name), dir.join(format!("{name}.new")));
-        // Files of certificates are replaced in this way: another file is renamed to the same name.
+        // Replace the file by renaming over it, as certificate rotation does.
         std::fs::write(&new, text).unwrap();
         std::fs::rename(new, &path).unwrap();
         path

@@ -1,10 +1,10 @@
-//! The certificates in use. They are read again when their files change.
+//! The active TLS certificates, which are reloaded when their files change.
 //!
 //! Invariants:
-//! - Both sides of every connection show a certificate of a CA in `tls_ca`, and prove that it is
-//!   theirs.
-//! - Without TLS in the settings, nothing in this module is used.
-//! - If the new files cannot be used, the certificates from before stay in use.
+//!
+//! - Both sides of every connection present a certificate issued by a CA in `tls_ca`, and prove that they own it.
+//! - This module is unused unless TLS is configured.
+//! - If the new files are unusable, the previous certificates stay in use.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,14 +22,12 @@ use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
 
-/// Least time between two looks at the files. They are looked at before a connection is made.
+/// The minimum interval between checks of the files. They are checked before a connection is made.
 const LOOK: Duration = Duration::from_secs(1);
-/// Time for which a connection waits for a look at the files. A disk that hangs must not keep a
-/// node from its peers.
+/// How long a connection waits for that check. A hung disk must not cut a node off from its peers.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The identity of each of the three files: number (inode), length in bytes, time of its last
-/// change. `None` if there was no file.
+/// The inode, size and modification time of each of the three files, or `None` if it is missing.
 type Stamp = [Option<(u64, u64, i64, i64)>; 3];
 
 struct Present {
@@ -39,11 +37,11 @@ struct Present {
     looked: Instant,
     /// The reason why newer files are not in use, if they cannot be used.
     trouble: Option<String>,
-    /// A message that was not handed out yet.
+    /// A log message that has not been reported yet.
     news: Option<News>,
 }
 
-/// Lets the next look at the files begin once this one has ended, in whatever way.
+/// A guard that allows the next check to start when this one ends, even by a panic.
 struct Looking(Arc<Tls>);
 
 impl Drop for Looking {
@@ -52,7 +50,7 @@ impl Drop for Looking {
     }
 }
 
-/// A message for the log about a look at the files: good news, or an error.
+/// The result of checking the files, as an informational or error message for the log.
 pub type News = Result<String, String>;
 
 /// The certificates of one node, or of one client.
@@ -70,8 +68,7 @@ impl std::fmt::Debug for Tls {
     }
 }
 
-/// The TLS configuration for dialling, and the name that the other side's certificate has to bear
-/// if the settings give one.
+/// The TLS configuration for dialling, and the server name to verify if one is configured.
 #[derive(Clone, Debug)]
 pub struct Dialling {
     pub config: Arc<ClientConfig>,
@@ -79,7 +76,7 @@ pub struct Dialling {
 }
 
 impl Dialling {
-    /// Returns the name that the certificate at `addr` has to bear.
+    /// Returns the name to verify in the certificate of `addr`.
     pub fn name(&self, addr: &str) -> Result<ServerName<'static>, Unreachable> {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
         self.name.clone().or_else(|| server_name(host)).ok_or_else(|| Unreachable {
@@ -119,8 +116,7 @@ impl Tls {
 
     fn load(files: &TlsFiles, own: Option<ServerName<'static>>) -> Result<Arc<Tls>> {
         check(files)?;
-        // The files are identified before they are read, so a file that is replaced meanwhile is
-        // seen as new.
+        // Stamp the files before reading them, so that a file replaced in between is detected as changed.
         let stamp = stamp(files);
         let loaded = load(files, own.as_ref())?;
         let present = Mutex::new(Present { loaded, stamp, looked: Instant::now(), trouble: None, news: None });
@@ -128,16 +124,14 @@ impl Tls {
         Ok(Arc::new(Tls { files: files.clone(), own, present, looking }))
     }
 
-    /// Looks at the files if it is time to, and returns the certificates that are in use from now
-    /// on.
+    /// Checks the files if a check is due, and returns the active certificates.
     async fn current(self: &Arc<Self>) -> (Loaded, Option<News>) {
         let due = lock(&self.present).looked.elapsed() >= LOOK;
-        // Only one look runs at a time, so a disk that hangs takes one thread, not one for each
-        // connection.
+        // Run one check at a time, so that a hung disk blocks one thread instead of one per connection.
         if due && !self.looking.swap(true, Ordering::AcqRel) {
             let looking = Looking(Arc::clone(self));
             let look = tokio::task::spawn_blocking(move || looking.0.look());
-            // If the look takes longer, the next caller gets the message about it.
+            // If the check times out, a later caller receives its message.
             let _ = timeout(PATIENCE, look).await;
         }
         let mut present = lock(&self.present);
@@ -156,7 +150,7 @@ impl Tls {
                 (present.loaded, present.stamp, present.trouble) = (loaded, stamp, None);
                 Some(Ok("the certificates were read anew, for all connections from now on".into()))
             }
-            // The old stamp stays, so files that are half replaced are looked at again.
+            // Keep the old stamp, so that a partly replaced set of files is checked again.
             Some(Err(error)) => {
                 let told = present.trouble.as_ref() == Some(&error.message);
                 present.trouble = Some(error.message.clone());

@@ -1,5 +1,4 @@
-//! Checks the settings of TLS, reads the files that they name, and makes the TLS library's
-//! configurations of them.
+//! Validates the TLS settings, reads the certificate files, and builds the rustls configurations.
 
 use std::fs::File;
 use std::io::Read;
@@ -20,11 +19,11 @@ use super::tls_reason::{certificate, KINDS};
 use crate::config::{Config, TlsFiles};
 use crate::error::{Error, ErrorCode, Result};
 
-/// Largest number of bytes that is read of a file, far above any file of certificates.
+/// The maximum number of bytes read from a file, far more than any certificate file needs.
 const MAX_FILE: u64 = 4 << 20;
 const H2: &[u8] = b"h2";
 
-/// The configurations that were made of the files.
+/// The configurations built from the files.
 #[derive(Clone, Debug)]
 pub struct Loaded {
     pub server: Arc<ServerConfig>,
@@ -48,7 +47,7 @@ pub fn validate(config: &Config) -> Result<()> {
     check(&config.tls)
 }
 
-/// Checks that either all files of TLS are named or none. The files themselves are not looked at.
+/// Checks that either all TLS files are configured or none. Does not access the files.
 pub fn check(files: &TlsFiles) -> Result<()> {
     if files.is_empty() {
         return Ok(());
@@ -115,8 +114,8 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
         .map_err(fits)?;
     server.alpn_protocols = vec![H2.to_vec()];
     client.alpn_protocols = vec![H2.to_vec()];
-    // On every connection both sides prove themselves anew. With a ticket they would not, and it
-    // would outlive the certificate for which it was given.
+    // Disable session resumption, so that both sides authenticate on every connection. A session ticket would skip
+    // that, and would outlive the certificate it was issued for.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     client.resumption = Resumption::disabled();
@@ -133,8 +132,8 @@ fn key(files: &TlsFiles) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| of_file("tls_key", &files.key, why))
 }
 
-/// Checks this node's certificate as the other members will, so that the reason of a refusal is
-/// told on the node that has the files.
+/// Verifies this node's certificate as the other members will, so that any problem is reported on the node that has
+/// the files.
 fn check_own(
     files: &TlsFiles,
     chain: &[CertificateDer<'static>],

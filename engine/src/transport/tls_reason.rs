@@ -1,5 +1,4 @@
-//! Reasons for failures of TLS, written for people. The TLS library names the rule that was broken;
-//! these texts name what to look at.
+//! Readable explanations of TLS failures. rustls reports which rule was violated; these messages say what to check.
 
 use std::io;
 
@@ -37,7 +36,7 @@ pub fn certificate(error: &Error) -> String {
     }
 }
 
-/// The kinds of keys that the TLS library accepts, as advice for people who have others.
+/// Advice that lists the supported key types.
 pub const KINDS: &str = "let the keys of CA and certificate be EC P-256 (signed with SHA-256 or SHA-384), EC P-384, Ed25519, or RSA of 2048 to 8192 bits";
 
 /// The side of a connection on which a failure is seen.
@@ -52,7 +51,7 @@ pub enum Side {
 #[error("what listens there wants TLS; give this side tls_cert, tls_key and tls_ca as well")]
 pub struct Expected;
 
-/// Returns what the failure of a handshake means. Returns `None` if TLS has no part in it.
+/// Explains a handshake failure. Returns `None` if it is unrelated to TLS.
 pub fn handshake(error: &io::Error, side: Side) -> Option<String> {
     let inner = error.get_ref()?;
     if let Some(expected) = inner.downcast_ref::<Expected>() {
@@ -77,8 +76,8 @@ pub fn handshake(error: &io::Error, side: Side) -> Option<String> {
     })
 }
 
-/// Whether the bytes begin with a TLS alert. With that a TLS listener answers a connection without
-/// TLS, before anything is encrypted. HTTP/2 never begins so.
+/// Whether the bytes start with a TLS alert, which a TLS listener sends unencrypted in response to a plaintext
+/// connection. HTTP/2 never starts with these bytes.
 pub fn is_alert(bytes: &[u8]) -> bool {
     matches!(bytes, [0x15, 0x03, ..])
 }

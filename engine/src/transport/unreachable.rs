@@ -1,9 +1,9 @@
-//! The error of a connection that was not made.
+//! The error for a failed connection attempt.
 
 use crate::error::ErrorCode;
 
-/// The reason why a node cannot be reached, or is not the one that was meant. The code is `Tls`,
-/// `ClusterMismatch` or `ConnectionFailed`. Nothing was asked of the node.
+/// Why a node is unreachable, or is not the intended node. The code is `Tls`, `ClusterMismatch` or
+/// `ConnectionFailed`. No request was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Unreachable {
