@@ -24,7 +24,7 @@ class AbandonedBatches(dict["asyncio.Task[Any]", Latch[None]]):
             batch.add_done_callback(lambda _: self.pop(batch).set(None))
 
     async def wait(self, limit: float | None) -> float | None:
-        """Waits for the batches that are abandoned now, and returns the seconds that are left of `limit`."""
+        """Waits for the currently abandoned batches, and returns the remaining seconds of `limit`."""
         deadline = None if limit is None else time.monotonic() + limit
         own, left = asyncio.current_task(), limit
         for batch, finished in list(self.items()):

@@ -36,8 +36,7 @@ T = TypeVar("T")
 
 
 class Run(Protocol):
-    """Makes one call of the client, and returns or raises its outcome. `what` names the call in
-    messages."""
+    """Runs one client call, and returns its result or raises its error. `what` names the call in messages."""
 
     def __call__(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T: ...
 
@@ -54,8 +53,8 @@ class BlockingClient:
     def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
         self._new = partial(RaftServiceClient, *addrs, tls=tls, session=session)
         self._remake = partial(BlockingClient, *addrs, tls=tls, session=session)
-        self._shown = repr(self._new())  # this also raises if an argument is wrong
-        #: The client and its thread, by the process that uses them.
+        self._shown = repr(self._new())  # also validates the arguments
+        #: The client and its thread, by process id.
         self._threads: dict[int, LoopThread[RaftServiceClient]] = {}
         self._close_was_called = False
         weakref.finalize(self, _end, self._threads).atexit = False
@@ -68,12 +67,12 @@ class BlockingClient:
         thread = self._threads.get(os.getpid())
         if thread is None:
             _refuse_green_threads()
-            # Of several threads that come here at once, all use the one that is stored first. The others
-            # have not started.
+            # If several threads race here, all use the `LoopThread` that is stored first. The others never start.
             thread = self._threads.setdefault(os.getpid(), LoopThread(self._new()))
         return thread.call(work)
 
-    # ---- end ---------------------------------------------------------------------------------------------------------------------------
+    # ---- shutdown
+    # --------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
         """Closes the client and its connections. Other threads' pending calls raise `Closed`. Closing is idempotent."""
@@ -111,7 +110,7 @@ class BlockingClient:
         """Selects a part of the cluster's `Replicated` class:
         `client.at("queues", "mail").call(Queue.put, "a letter")`.
         """
-        Path(path)  # raises if it is none
+        Path(path)  # validates the path
         return BlockingAt(self._run, path)
 
     def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
@@ -130,7 +129,7 @@ class BlockingClient:
         self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
     ) -> list[Any]:
         """Replicates several commands, and returns their results in the same order, like `Raft.propose_many`."""
-        taken = list(commands)  # what the program's iterator does belongs to this thread
+        taken = list(commands)  # run the caller's iterator on the caller's thread
 
         def work(client: RaftServiceClient) -> Awaitable[list[Any]]:
             return client.propose_many(taken, timeout=timeout, return_exceptions=return_exceptions)
@@ -154,7 +153,7 @@ class BlockingClient:
                 print(total)
             ```
         """
-        self._new().watch(what, *args, **kwargs)  # raises if an argument is wrong
+        self._new().watch(what, *args, **kwargs)  # validates the arguments
         return BlockingWatch(self._run, lambda client: client.watch(what, *args, **kwargs))
 
     def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
@@ -210,7 +209,7 @@ class BlockingClient:
 
 
 class BlockingWithin:
-    """Calls with a deadline: `client.within(2.0).call(…)`."""
+    """Makes calls with a deadline: `client.within(2.0).call(…)`."""
 
     __slots__ = ("_run", "_timeout")
 
@@ -232,16 +231,16 @@ class BlockingAt:
         self._path = path
 
     def _run_there(self, what: str, work: Callable[[Any], Awaitable[T]]) -> T:
-        """Makes a call of the part, which has the calls of the client."""
+        """Like `Run`, but passes `work` the part, which has the same methods as the client."""
         return self._run(what, lambda client: work(client.at(*self._path)))
 
     def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command of the part, as `client.call` does it for the whole state."""
+        """Calls a command or query of the part, like `BlockingClient.call`."""
         return self._run_there("call()", lambda part: part.call(method, *args, **kwargs))  # type: ignore[no-any-return]
 
     def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
         """Watches a query of the part, like `BlockingClient.watch`."""
-        question_of(what, args, kwargs, path=Path(self._path))  # raises if an argument is wrong
+        question_of(what, args, kwargs, path=Path(self._path))  # validates the arguments
         return BlockingWatch(self._run, lambda client: client.at(*self._path).watch(what, *args, **kwargs))
 
     def within(self, timeout: float | None) -> BlockingWithin:
@@ -283,8 +282,9 @@ class BlockingMembers:
         self._run("members", lambda client: change(client.members))
 
     def add(self, node_id: int, addr: str, *, learner: bool = False, timeout: Timeout = DEFAULT) -> None:
-        """Adds a member at this address: a voter, or with `learner=True` a learner, which receives
-        the log but has no vote. The id must be one that no member ever had."""
+        """Adds a voter, or with `learner=True` a learner, which receives the log but does not vote. The id must never
+        have belonged to another member.
+        """
         self._change(lambda members: members.add(node_id, addr, learner=learner, timeout=timeout))
 
     def promote(self, node_id: int, *, timeout: Timeout = DEFAULT) -> None:
@@ -330,10 +330,10 @@ def _end(threads: dict[int, LoopThread[Any]]) -> None:
 
 
 def _refuse_inside_loop(what: str) -> None:
-    """Raises `InvalidArgument` if an event loop runs on this thread: the call would hold all that it runs.
+    """Raises `InvalidArgument` if an event loop is running on this thread, because the call would block it.
 
-    In IPython and in notebooks a cell holds the event loop in any case, so calls are taken while a cell
-    runs. IPython has its own names among the builtins then.
+    In IPython and notebooks, a running cell blocks the event loop anyway, so calls are allowed there. IPython is
+    detected by the names that it adds to the builtins while a cell runs.
     """
     try:
         asyncio.get_running_loop()

@@ -25,8 +25,9 @@ async def call_client(
     named: dict[str, Any],
     limit: float | None,
 ) -> Any:
-    """Calls a command from a client. It is sent again while the cluster has no first state, and in
-    another version if the cluster refuses this one: in both cases it was certainly not done."""
+    """Calls a command from a client. Retries while the cluster has no initial state, and retries with another version
+    if the cluster rejects this one. In both cases the command certainly did not run.
+    """
     check_method(method, "Accounts.")
     if not isinstance(method, Command):
         raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
@@ -35,11 +36,11 @@ async def call_client(
     interfaces, newest = versions_of(method.owner), interface_of(method.owner)
     interface = interfaces.get(client._versions.get(newest.name, newest.version), newest)
     begun = time.monotonic()
-    #: Whether the cluster has said during this call which version is in force.
+    #: Whether the cluster has reported its active version during this call.
     told = False
     while True:
-        # The cluster may have gone on since it was heard of. So a call that the older version does
-        # not take is sent in the newest one, and the cluster says which version is in force.
+        # The cluster may have been upgraded since it last replied. So a call that the older version does not accept is
+        # sent with the newest one, and the cluster reports which version is active.
         if method.name not in interface.commands:
             interface = newest
         signature = interface.commands[method.name]
@@ -76,8 +77,9 @@ async def call_client_at(
     named: dict[str, Any],
     limit: float | None,
 ) -> Any:
-    """Calls a command of a part from a client. The client knows the class of the part alone. A command of
-    a part keeps its arguments under its name, so the version that brought it says all."""
+    """Calls a command of a part from a client, which knows only the part's class. A part's command never changes its
+    arguments without changing its name, so the version that added it is enough to identify it.
+    """
     owner = owner_of(method)
     if not isinstance(method, Command):
         raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
@@ -91,5 +93,5 @@ async def call_client_at(
         except Refused as error:
             if not error.retryable or (left is not None and left <= _RETRY_DELAY_S):
                 raise
-        await asyncio.sleep(_RETRY_DELAY_S)  # the cluster is being founded
+        await asyncio.sleep(_RETRY_DELAY_S)  # the cluster is being bootstrapped
         left = None if limit is None else max(0.0, begun + limit - time.monotonic())

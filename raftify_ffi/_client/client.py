@@ -78,7 +78,7 @@ class RaftServiceClient:
         if not addrs:
             raise InvalidArgument("no address: give at least one node's host:port")
         for addr in addrs:
-            if not isinstance(addr, str):  # all of them at once, or their ids
+            if not isinstance(addr, str):  # such as a list of addresses, or a node id
                 text = f'addr: {addr!r} is not text; give each "host:port" by itself, as in connect(*NODES.values())'
                 raise InvalidConfig(text, field="addr", value=addr)
         self._addrs = [checked_address(addr, "addr") for addr in addrs]
@@ -87,12 +87,12 @@ class RaftServiceClient:
         self._connection: Connection | None = None
         self._close_was_called = False
         self._abandoned = AbandonedBatches()
-        #: The versions of `Replicated` classes that the cluster was seen to have in force, by name.
+        #: The last known active version of each `Replicated` class, by name.
         self._versions: dict[str, int] = {}
-        #: The start of each command that is called through a base class, by method and path.
+        #: The encoded prefix of each command that is called through a base class, by method and path.
         self._inherited = Recent()
-        #: The arguments that were prepared for a later call, by task: one task never sends what
-        #: another has prepared. None if nothing ever was.
+        #: The arguments prepared for a later call, by task, so that a task never sends another task's arguments. None
+        #: until something is prepared.
         self._prepared: weakref.WeakKeyDictionary[asyncio.Task[Any], dict[str, Any]] | None = None
         trace_proposals(self, ("propose", "propose_many", "_propose_once"), {"raftify.addrs": ",".join(self._addrs)})
 
@@ -122,20 +122,21 @@ class RaftServiceClient:
         return self._close_was_called or (self._connection is not None and self._connection.closed)
 
     async def _checked_connection(self, what: str) -> Connection:
-        """Returns the connection for a call, or raises the reason why there can be none."""
+        """Returns the connection for a call, or raises if the call is not possible."""
         refuse_inside_store(what)
         if self._connection is not None:
             self._connection.bridge.check()
         if self._closed:
-            await asyncio.sleep(0)  # lets other tasks run first, as in `_outbox`
+            await asyncio.sleep(0)  # let other tasks run before raising
         return self._open()
 
     async def _outbox(self, what: str, *, once: bool = False) -> Outbox:
         return (await self._checked_connection(what)).outbox(_DEFAULT_TIMEOUT, once=once)
 
     async def _request(self, what: str, function: Any, *arguments: Any) -> Any:
-        """Sends one request to the library and returns its answer. The last of `arguments` is the
-        deadline in milliseconds."""
+        """Sends one request to the engine and returns its reply. The last of `arguments` is the deadline in
+        milliseconds.
+        """
         connection = await self._checked_connection(what)
         pointer = connection.pointer
         assert pointer is not None
@@ -144,12 +145,13 @@ class RaftServiceClient:
             pointer.call(function, token, *arguments)
 
         def withdraw(token: int) -> None:
-            with contextlib.suppress(RaftError):  # the client was closed meanwhile, which has ended the call
+            with contextlib.suppress(RaftError):  # the client was closed, which also ends the call
                 pointer.call(lib.raftify_client_withdraw, token)
 
         return await connection.bridge.request(submit, span(arguments[-1], _DEFAULT_TIMEOUT), withdraw)
 
-    # ---- end ---------------------------------------------------------------------------------------------------------------------------
+    # ---- shutdown
+    # --------------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Closes the client and its connections. Pending calls raise `Closed`. Closing is idempotent."""
@@ -221,7 +223,7 @@ class RaftServiceClient:
         return await call_command(self, path, method, args, kwargs, seconds(timeout, _DEFAULT_TIMEOUT))
 
     async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
-        """Proposes a command that is applied once, however often it is sent."""
+        """Proposes a command that is applied at most once, however often it is retried."""
         if self._abandoned:
             timeout = await self._abandoned.wait(seconds(timeout, _DEFAULT_TIMEOUT))
         outbox = None
@@ -400,7 +402,7 @@ class RaftServiceClient:
         try:
             return Status.from_json(await self.debug_node(timeout=timeout))
         except (RaftTimeout, ConnectionFailed) as error:
-            if type(error) in (RaftTimeout, ConnectionFailed):  # a wrong certificate, for one, is another matter
+            if type(error) in (RaftTimeout, ConnectionFailed):  # not subclasses, such as for a bad certificate
                 error.args = (
                     f"{error}; for a status the client asks only the members that it was given ({', '.join(self._addrs)}): give it "
                     "more of them if any will do",

@@ -1,7 +1,7 @@
-"""A client inside the library, and its place in a bridge.
+"""The engine's client object, and its registration with a bridge.
 
-The connection outlives its `RaftServiceClient` until it is freed. So a client that is dropped
-without `close()`, as in programs of earlier releases, does not keep its connections for good.
+The connection outlives its `RaftServiceClient` until it is freed. A client that is dropped without `close()`, as
+applications of earlier releases do, therefore does not leak its connections.
 """
 
 from __future__ import annotations
@@ -25,13 +25,12 @@ from .._util.threads import EXIT_TIMEOUT, in_thread, start_daemon_or_run, tell
 
 _CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
 _LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
-#: The seconds after which another event loop that closes the client checks whether the home loop
-#: runs.
+#: When another event loop closes the client, how many seconds it waits before checking that the home loop is running.
 _PATIENCE: Final = 0.5
 
 
 class Connection:
-    """The client object of the library. It belongs to the event loop on which it was made."""
+    """The engine's client object. It belongs to the event loop on which it was created."""
 
     def __init__(self, addrs: str, settings: Mapping[str, Any]) -> None:
         text = addrs.encode()
@@ -41,7 +40,7 @@ class Connection:
         #: The outboxes for proposals. There are none once the client is being closed, nor in a forked
         #: child.
         self.outboxes = Outboxes()
-        #: Those for commands that count once.
+        #: The outboxes for commands in a session, which are applied at most once.
         self.once_outboxes = Outboxes()
         self.ended: Latch[None] = Latch()
         self.pointer: Pointer | None = None
@@ -58,22 +57,24 @@ class Connection:
         bridge.sources.attach(self.pointer.number, self)
 
     def outbox(self, default: float, *, once: bool = False) -> Outbox:
-        """Returns the outbox of the event loop that calls; with `once`, that for commands that count once.
-        `default` is the default deadline in seconds."""
+        """Returns the calling event loop's outbox. With `once`, returns the one for at-most-once commands. `default` is
+        the default deadline in seconds.
+        """
         assert self.pointer is not None
         outboxes, way = (self.once_outboxes, ONCE_FROM_CLIENT) if once else (self.outboxes, FROM_CLIENT)
         return outbox_of(outboxes, self.bridge, self.pointer, way, None, default)
 
     def free(self) -> None:
-        """Begins to free the client. Calls that are still waiting end with `Closed`, and `ended` is
-        set when everything is done. May be called from any thread and any number of times, and even
-        if nobody waits for the end."""
+        """Starts freeing the client. Pending calls raise `Closed`, and `ended` is set when everything is done. This is
+        thread-safe and idempotent, and the caller need not wait for `ended`.
+        """
         if not self.closed and not self.bridge.closed:
             tell(self.bridge.loop, self._free)
 
     async def close(self) -> None:
-        """Frees the client and waits until that is done. If the home loop stands still, the client
-        is freed without it."""
+        """Frees the client and waits until that is done. If the home loop is blocked, the client is freed
+        without it.
+        """
         self.free()
         other = self.bridge.watch(asyncio.get_running_loop())
         while True:
@@ -86,16 +87,16 @@ class Connection:
                     return
 
     def _free_without_home(self) -> None:
-        """Ends the connections and calls at once. The home loop does the rest if it ever runs
-        again, and `ended` is set then."""
+        """Ends the connections and calls immediately. If the home loop ever runs again, it does the rest and sets
+        `ended`.
+        """
         if self.pointer is not None:
             self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT)
 
     def _free(self) -> None:
         if not self.closed and self.pointer is not None:
             self.closed = True
-            # This does not run on the event loop, because a client with a session first closes the
-            # session, and its node may not answer.
+            # Run this off the event loop: a client with a session first closes it, and the node may not reply.
             self._freeing = start_daemon_or_run(partial(self._free_pointer, self.pointer), "raftify-call")
 
     def _free_pointer(self, pointer: Pointer) -> None:
@@ -103,8 +104,9 @@ class Connection:
         tell(self.bridge.loop, self._over)
 
     def _over(self) -> None:
-        """Counts two events: the call that frees the client has returned, and its last record has
-        arrived. Nothing that the call uses is freed before both."""
+        """Called twice: when the call that frees the client returns, and when its last record arrives. Nothing that the
+        call uses is freed until both have happened.
+        """
         self._ends += 1
         if self._ends == 2:
             self.bridge.let_go(self, partial(self.ended.set, None))

@@ -23,7 +23,7 @@ from .call import call_client, call_client_at
 if TYPE_CHECKING:
     from .client import RaftServiceClient
 
-#: The refusals that a call gets if it names the wrong class. The command has not run.
+#: The error codes for a call that names the wrong class. The command has not run.
 _WRONG_CLASS: Final = ("raftify.wrong_call", "raftify.version")
 
 
@@ -61,8 +61,9 @@ async def call_command(
 async def _look_up(
     client: RaftServiceClient, method: Command[Any, Any, Any], path: bytes, deadline: float | None, refusal: Refused
 ) -> bytes:
-    """Returns the start of the call under the name of the cluster's class. Raises `refusal` if that class does not
-    derive from the method's."""
+    """Returns the call's prefix under the name of the cluster's class. Raises `refusal` if that class does not derive
+    from the method's class.
+    """
     assert method.owner is not None
     question = Plain(_start(LIBRARY, 1, "interface", path) + msgpack.encode({}) + path)
     try:
@@ -84,7 +85,7 @@ async def _look_up(
 
 
 def _start(cls: str, version: int, name: str, path: bytes) -> bytes:
-    """Returns the bytes of a call up to its arguments. The call of a part has a fifth value, its path."""
+    """Returns the encoded prefix of a call, up to its arguments. A call to a part has its path as a fifth value."""
     return (b"\x95" if path else b"\x94") + b"".join(map(msgpack.encode, (cls, version, name)))
 
 

@@ -1,11 +1,11 @@
-"""An event loop on a thread of its own, for programs that have none. Their threads hand it calls, and wait
-for the outcomes.
+"""An event loop on a background thread, for applications that have none. Their threads submit calls to it and wait for
+the outcomes.
 
 Invariants:
-- Every call ends, also if the thread ends meanwhile: a caller notes its call before it looks whether
-  calls are still taken, and the thread stops taking calls before it looks which ones are left.
-- Outcomes are given on this thread only.
-- A forked child does not have the thread, and touches nothing of it: the event loop shares its
+- Every call completes, even if the thread exits meanwhile. A caller registers its call before checking that calls are
+  still accepted, and the thread stops accepting calls before checking which ones remain.
+- Outcomes are only set on this thread.
+- A forked child does not have the thread, and must not touch its objects, because the event loop shares its file
   descriptors with the parent.
 """
 
@@ -33,11 +33,11 @@ class Closable(Protocol):
 T = TypeVar("T")
 C = TypeVar("C", bound=Closable)
 
-#: The seconds that the calls have to come to their ends after the close that ends them.
+#: How many seconds pending calls have to finish after the close that ends them.
 _GRACE: Final = 1.0
 
-#: The threads that have not ended. In a forked child those of the parent stay here for good, so that no
-#: finalizer touches their event loops.
+#: The threads that are still running. A forked child keeps its parent's entries here permanently, so that no finalizer
+#: touches their event loops.
 _living: set[LoopThread[Any]] = set()
 
 
@@ -59,8 +59,9 @@ class ThreadCall(Generic[T]):
     # ---- on the caller's thread ------------------------------------------------------------------------
 
     def outcome(self) -> T:
-        """Waits for the outcome, and returns or raises it. The handler of a signal may raise in here, as
-        that of Ctrl-C does."""
+        """Waits for the outcome, and returns or raises it. A signal handler, such as the one for Ctrl-C, may raise
+        during the wait.
+        """
         self._end.acquire()
         error, self._error = self._error, None
         if error is None:
@@ -71,13 +72,13 @@ class ThreadCall(Generic[T]):
             del error  # its traceback holds this frame
 
     def give_up(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Cancels the call, because nobody waits for it any more. Does nothing if it has ended."""
+        """Cancels the call, because its caller has stopped waiting. Does nothing if it has finished."""
         self._given_up = True
         if not self._is_over:
             tell(loop, self._cancel)
 
     def leave_waiting(self) -> None:
-        """Makes the caller wait for ever."""
+        """Makes the caller block forever."""
         self._is_over = True
 
     # ---- on the loop's thread --------------------------------------------------------------------------
@@ -101,7 +102,7 @@ class ThreadCall(Generic[T]):
             self._wake()
 
     def fail(self, error: BaseException) -> None:
-        """Ends the call with this error. Does nothing if it has ended."""
+        """Fails the call with this error. Does nothing if it has finished."""
         if not self._is_over:
             self._error = error
             self._wake()
@@ -120,14 +121,14 @@ def closed(committed: bool | None) -> Closed:
 
 
 class LoopThread(Generic[C]):
-    """A thread with an event loop, and the object that is used there. The object is closed before the
-    thread ends. The thread starts with the first call."""
+    """A thread with an event loop, and the object that is used on it. The thread starts on the first call, and closes
+    the object before it exits.
+    """
 
     def __init__(self, subject: C) -> None:
         self._subject = subject
         self._pid = os.getpid()
-        #: Guards the start. The thread that holds the lock may take it again, because the handler of a
-        #: signal may make a call.
+        #: Guards startup. It is reentrant, because a signal handler may make a call.
         self._starting = threading.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -139,8 +140,9 @@ class LoopThread(Generic[C]):
     # ---- on the callers' threads -----------------------------------------------------------------------
 
     def call(self, work: Callable[[C], Awaitable[T]]) -> T:
-        """Runs `work` with the object on the event loop, and returns or raises what it does. If the
-        caller is interrupted, the work is cancelled."""
+        """Runs `work` with the object on the event loop, and returns its result or raises its error. If the caller is
+        interrupted, the work is cancelled.
+        """
         loop = self._started()
         call: ThreadCall[T] = ThreadCall(partial(work, self._subject))
         self._calls.add(call)
@@ -161,7 +163,7 @@ class LoopThread(Generic[C]):
                     loop = asyncio.new_event_loop()
                     try:
                         self._thread = start_daemon(partial(self._run, loop), "raftify-client")
-                    except RuntimeError:  # the system has no thread left
+                    except RuntimeError:  # the system is out of threads
                         loop.close()
                         raise
                     _living.add(self)
@@ -169,36 +171,36 @@ class LoopThread(Generic[C]):
         return self._loop
 
     def belongs_here(self) -> bool:
-        """Returns whether this process has the thread, and not its parent."""
+        """Returns whether the thread belongs to this process rather than to its parent."""
         return self._pid == os.getpid()
 
     def end(self) -> None:
-        """Begins to close the object and to end the thread. May be called from any thread and any number
-        of times."""
+        """Starts closing the object and stopping the thread. Thread-safe and idempotent."""
         if self.belongs_here():
             self._end_was_asked.set(None)
 
     def join(self, timeout: float | None = None) -> None:
-        """Waits after `end` until the thread has ended."""
+        """Waits for the thread to exit after `end`."""
         if self._thread is not None:
             self._thread.join(timeout)
 
     def leave_daemons(self) -> None:
-        """Makes daemon threads, the only ones that still run at the exit of the program, wait for ever from now on:
-        an error would make them write a traceback."""
+        """Makes calls from daemon threads block forever from now on. They are the only threads still running at process
+        exit, and an error would make them print a traceback.
+        """
         self._program_ends = True
         for call in list(self._calls):
             call.leave_waiting()
 
     def end_with_program(self) -> None:
-        """Begins the end at the exit of the program."""
+        """Starts the shutdown at process exit."""
         self.leave_daemons()
         self.end()
 
     # ---- on its own thread -----------------------------------------------------------------------------
 
     async def cancel_others(self) -> None:
-        """Cancels the calls that other threads wait for, and waits until they have ended, or for a second."""
+        """Cancels the calls that other threads are waiting for, and waits up to a second for them to finish."""
         own = asyncio.current_task()
         tasks = [call._task for call in list(self._calls) if call._task not in (None, own)]
         for task in tasks:
@@ -225,7 +227,7 @@ class LoopThread(Generic[C]):
         await self._end_was_asked.wait()
         await self._subject.close()
         self._takes_calls = False
-        # The close has ended what the calls wait for, so their tasks need no more than a few turns.
+        # Closing has ended whatever the calls were waiting for, so their tasks need only a few loop iterations.
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             _, late = await asyncio.wait(tasks, timeout=_GRACE)
             for task in late:
@@ -234,7 +236,7 @@ class LoopThread(Generic[C]):
 
 
 def _at_exit() -> None:
-    """Closes everything at the exit of the program, in order if that takes no longer than it may."""
+    """Closes everything at process exit, gracefully if that is possible within `EXIT_TIMEOUT`."""
     threads = [thread for thread in list(_living) if thread.belongs_here()]
     for thread in threads:
         thread.end_with_program()

@@ -1,5 +1,6 @@
-"""Checks of addresses and node ids. An address is the text `host:port`. Host names are kept as they
-are and resolved at each connect."""
+"""Validation of addresses and node ids. An address is a `host:port` string. Host names are kept as given, and resolved
+on each connection attempt.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +8,9 @@ from .._errors import InvalidConfig
 
 
 def checked_address(value: object, field: str, whose: str = "") -> str:
-    """Returns the address as text. Raises `InvalidConfig` if it is none; the error names the field,
-    and `whose` address it is where there are several."""
+    """Returns the address as a string, or raises `InvalidConfig` if it is invalid. The error names the field, and
+    `whose` address it is if the field has several.
+    """
     shown = f"{whose} has {value!r}, which" if whose else repr(value)
     if not isinstance(value, str):
         raise InvalidConfig(f'{field}: {shown} is not text; use "host:port"', field=field, value=value)
@@ -25,8 +27,7 @@ def checked_address(value: object, field: str, whose: str = "") -> str:
 
 
 def checked_node_id(value: object, field: str = "node_id") -> int:
-    """Returns the id of a node. Raises `InvalidConfig` if it is not a whole number above 0 and
-    below 2**64."""
+    """Returns the node id. Raises `InvalidConfig` unless it is an integer from 1 to 2**64 - 1."""
     if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**64:
         raise InvalidConfig(f"{field}: {value!r} is not a whole number from 1 to 2**64 - 1", field=field, value=value)
     return int(value)

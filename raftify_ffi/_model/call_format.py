@@ -1,4 +1,4 @@
-"""The bytes of a command or a query, as docs/internals/objects-format.md describes them."""
+"""The encoding of a command or query, as described in docs/internals/objects-format.md."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 
 class EncodedCall(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """A command of the log, or a query that is sent to a node. The arguments are not decoded yet."""
+    """A command in the log, or a query sent to a node. The arguments are still encoded."""
 
     cls: str
     version: int
@@ -23,7 +23,7 @@ read_call: Final = msgpack.Decoder(EncodedCall).decode
 
 
 def name_of_call(data: bytes, otherwise: str = "of bytes that are no call") -> str:
-    """Returns the class and the method that are called, for messages."""
+    """Returns the names of the class and method being called, for messages."""
     try:
         call = read_call(data)
     except (ValueError, RecursionError, msgspec.MsgspecError):

@@ -46,7 +46,7 @@ _SETTINGS: Final = {
     "accept_older_copy": "flag",
 }
 
-#: The settings that may change while a node runs. The library refuses the others.
+#: The settings that may change while a node runs. The engine rejects changes to the others.
 _CHANGEABLE: Final = (
     "request_timeout",
     "conf_change_request_timeout",
@@ -55,11 +55,11 @@ _CHANGEABLE: Final = (
     "snapshot_interval",
     "trailing_entries",
 )
-#: The settings that the library does not know.
+#: The settings that are implemented in Python, and unknown to the engine.
 _OF_PYTHON: Final = ("on_apply_error", "replace_lost_voters")
-#: The election timeouts for which a voter has to be silent before it may be replaced.
+#: The minimum number of election timeouts for which a voter must be silent before it may be replaced.
 _ELECTIONS: Final = 10
-#: The number of ticks of an election timeout that is not set.
+#: The default election timeout, in ticks.
 _ELECTION_TICK: Final = 10
 
 APPLY_ERROR_POLICIES: Final = ("reply", "stop")
@@ -228,7 +228,7 @@ class Config:
         return 3 * ticks * self.tick_interval
 
     def settings(self) -> dict[str, Any]:
-        """Returns the settings that were given, under the names that the library has for them."""
+        """Returns the settings that were given, under the engine's names for them."""
         given = {
             name: checked(name, kind, getattr(self, name))
             for name, kind in _SETTINGS.items()
@@ -238,8 +238,9 @@ class Config:
         return {**given, **certificates, **self.raft_config.settings(given.get("tick_interval") or 0.1)}
 
     def changes_to(self, other: Config) -> dict[str, str]:
-        """Returns the settings that are different in `other`, as the library takes them. Raises
-        `InvalidConfig` if one of them cannot change while a node runs."""
+        """Returns the settings that differ in `other`, formatted for the engine. Raises `InvalidConfig` if one of them
+        cannot be changed while a node runs.
+        """
         if not isinstance(other, Config):
             raise InvalidConfig(f"cfg: {other!r} is not a Config", field="cfg", value=other)
         other.validate()
@@ -256,8 +257,9 @@ class Config:
         return {name: as_text(after.get(name, _or_default(name, None) or 0)) for name in changed}
 
     def to_native(self) -> NativeConfig:
-        """Returns the settings as an object of the C library, for internal use. Raises
-        `InvalidConfig` if they cannot work."""
+        """Returns the settings as a native configuration object, for internal use. Raises `InvalidConfig` if they are
+        invalid.
+        """
         return NativeConfig(self.settings())
 
     def __repr__(self) -> str:
@@ -305,7 +307,7 @@ class Config:
         toml = _toml_reader(path)
         try:
             with open(path, "rb") as file:
-                # Some editors put a mark at the beginning, which is no part of the text.
+                # Some editors add a byte order mark.
                 text = file.read().decode("utf-8-sig")
             settings = toml.loads(text.replace("\r\n", "\n"))
         except UnicodeDecodeError as error:
@@ -322,8 +324,7 @@ def _or_default(name: str, value: Any) -> Any:
 
 
 def _known(table: str, settings: Mapping[str, Any], taken_by: type) -> dict[str, Any]:
-    """Returns the settings as a dict, if the class takes all their names. Otherwise raises
-    `InvalidConfig`."""
+    """Returns the settings as a dict. Raises `InvalidConfig` if the class does not accept one of their names."""
     if not isinstance(settings, Mapping):
         raise InvalidConfig(f"{settings!r} is not a mapping of settings", value=settings)
     names = [*inspect.signature(taken_by).parameters, *([] if table else ["raft"])]
@@ -338,7 +339,7 @@ def _known(table: str, settings: Mapping[str, Any], taken_by: type) -> dict[str,
 
 
 def _remedy(table: str, name: str, names: list[str]) -> str:
-    """Returns what to do about a name that is not among those of its table."""
+    """Returns advice for a setting name that is unknown in its table."""
     if name in ("peers", "nodes", "members"):
         return "the addresses of the initial members belong in the table [initial_peers]"
     others = {
@@ -360,11 +361,11 @@ def _remedy(table: str, name: str, names: list[str]) -> str:
 
 
 def _node_id(key: object) -> int:
-    """Returns the id of a member as a number. In plain data, such as TOML, keys are text."""
+    """Parses a member's id. In plain data such as TOML, keys are strings."""
     try:
         return int(key)  # type: ignore[call-overload,no-any-return]
     except (TypeError, ValueError):
-        # In TOML, every line behind the name of a table belongs to that table.
+        # In TOML, every line after a table header belongs to that table.
         if any(key in inspect.signature(settings).parameters for settings in (Config, RaftConfig)):
             field = f"initial_peers.{key}"
             raise InvalidConfig(f"{field}: {_remedy('initial_peers.', str(key), [])}", field=field) from None

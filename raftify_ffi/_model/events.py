@@ -1,8 +1,7 @@
-"""The events of a node, as `raft.events()` gives them. Each iterator has its own bounded queue and
-starts with the present state.
+"""The events that `raft.events()` yields. Each iterator has its own bounded queue, and starts with the current status.
 
-The library sends an event as JSON, and `_MAKERS` makes an object of it. An event that has no entry
-there arrives as an `UnknownEvent`.
+The engine sends each event as JSON, and `_MAKERS` converts it to an object. An event that is not listed there becomes
+an `UnknownEvent`.
 """
 
 from __future__ import annotations
@@ -206,8 +205,9 @@ def event_from_json(text: bytes) -> Event:
 
 
 class EventStream:
-    """An async iterator over the events of a node, for one event loop. It ends when the node was
-    closed, and raises the error if one has ended the node."""
+    """An async iterator over a node's events, bound to one event loop. It ends when the node is closed. If an error
+    stopped the node, it raises that error.
+    """
 
     CAPACITY: Final = 1024
 
@@ -232,8 +232,7 @@ class EventStream:
         return self._loop
 
     def begin(self) -> None:
-        """Reads the present state once more for the first item, now that this stream gets all later
-        events."""
+        """Refreshes the status in the first item, now that this stream receives all later events."""
         self._items[0] = PresentState(self._status())
 
     def put(self, event: Event) -> None:
@@ -241,8 +240,7 @@ class EventStream:
         if self._on_event is not None:
             self._on_event(event)
         elif len(self._items) >= self.CAPACITY or self._stale:
-            # A reader as slow as this gets the state at the moment when it reads on, instead of the
-            # past events.
+            # The consumer is too slow. Drop the backlog, and give it the current status when it next reads.
             self._items.clear()
             self._stale = True
         else:
@@ -280,14 +278,14 @@ class EventStream:
             if self._items:
                 return self._items.popleft()
             if self._ended:
-                await asyncio.sleep(0)  # lets other tasks run first, as in `_outbox`
+                await asyncio.sleep(0)  # let other tasks run before raising
                 if self._error is not None:
                     error, self._error = self._error, None
                     raise plain_copy(error)
                 raise StopAsyncIteration
             self._waiter = self._loop.create_future()
             try:
-                # `wait_for` is not used, because before Python 3.12 it may swallow a cancel.
+                # Not `wait_for`: before Python 3.12, it may swallow a cancellation.
                 done, _ = await asyncio.wait([self._waiter], timeout=self._timeout)
             finally:
                 self._waiter = None
@@ -296,19 +294,16 @@ class EventStream:
 
 
 class EventHub:
-    """The event streams of a node. The node holds them weakly, so a stream that nobody reads any
-    more is collected.
+    """The event streams of a node. They are held weakly, so an abandoned stream is garbage collected.
 
-    The thread that holds the lock may take it again, because the handler of a signal or a finalizer
-    may run in the middle and ask for events. So the data under the lock is changed, and copied, in
-    single steps.
+    The lock is reentrant, because a signal handler or finalizer may run while it is held and ask for events. The data
+    that it guards is therefore only changed or copied in single atomic steps.
     """
 
     def __init__(self, home: asyncio.AbstractEventLoop) -> None:
         self._home = home
         self._streams: list[weakref.ref[EventStream]] = []
-        #: The damage that was found at the start, before anybody could listen. The status does not
-        #: show it.
+        #: Damage that was found at startup, before any stream could subscribe. The status does not show it.
         self._found: list[SnapshotDamaged] = []
         self._over = False
         #: The error that ended the node, for streams that are added later.
@@ -317,12 +312,12 @@ class EventHub:
 
     def add(self, stream: EventStream) -> None:
         """Adds a stream. Called on the stream's own event loop."""
-        # The callback refers to the list and not to this object. So a stream that somebody keeps
-        # does not keep this object alive.
+        # The callback refers to the list rather than to this object, so a stream that is kept does not keep this object
+        # alive.
         entry = weakref.ref(stream, self._streams.remove)
         with self._lock:
-            # The stream is added before the end is looked for. So if the node ends in between, on
-            # this thread, either the end finds the stream or this finds the end.
+            # Add the stream before checking whether the node has stopped. If it stops in between, on this thread,
+            # either the shutdown sees the stream or this check sees the shutdown.
             self._streams.append(entry)
             found, over = self._found.copy(), self._over
         for event in found:
@@ -353,8 +348,7 @@ class EventHub:
             tell(stream.loop, stream.end, None)
 
     def _last_streams(self, error: RaftError | None = None) -> list[EventStream]:
-        """Marks the node as ended, for streams that are added later, and returns the streams that
-        there are."""
+        """Marks the node as stopped, for streams that are added later, and returns the existing streams."""
         with self._lock:
             self._error, self._over = error, True
             streams = self._streams.copy()

@@ -1,4 +1,4 @@
-"""`raft.members`: changes of the members of a cluster, one or several in one step."""
+"""`raft.members`: membership changes, one or several in a single step."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Change(NamedTuple):
     addr: str = ""
 
 
-#: A function that hands changes to the library and waits for their completion.
+#: A function that submits changes to the engine and waits for their completion.
 Submit = Callable[[list[Change], Timeout], Awaitable[object]]
 
 
@@ -108,8 +108,9 @@ class MemberChanges(Call[None]):
 
 
 def native_changes(changes: list[Change]) -> tuple[Any, int, list[Any]]:
-    """Returns the changes as the C ABI takes them: the table, its length, and the texts that have
-    to stay alive until the call has copied them."""
+    """Converts the changes for the C ABI. Returns the table, its length, and the buffers that must stay alive until the
+    call has copied them.
+    """
     table = ffi.new("raftify_member_change[]", len(changes))
     kept: list[Any] = []
     for slot, change in zip(table, changes):
@@ -121,8 +122,7 @@ def native_changes(changes: list[Change]) -> tuple[Any, int, list[Any]]:
 
 
 def changes_of(request: ConfChangeV2 | ConfChangeRequest, voters: set[int], learners: set[int]) -> list[Change]:
-    """Returns the changes that a message of earlier releases stands for. Adding a node that is a
-    member already changes its role."""
+    """Converts a raftify-py message to membership changes. Adding an existing member changes its role."""
     if isinstance(request, ConfChangeRequest):
         addrs: list[str] = list(request.addrs or ())
         aligned = len(addrs) == len(request.changes)

@@ -1,5 +1,6 @@
-"""Settings on their way to the library: the check of their types, and the configuration object.
-Only the library knows the names, the ranges and what to do about a wrong value."""
+"""Passes settings to the engine: checks their Python types, and builds the native configuration object. Only the engine
+knows the names, the valid ranges and the advice for an invalid value.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +28,9 @@ def invalid(field: str, value: object, reason: str) -> InvalidConfig:
 
 
 def checked(field: str, kind: str, value: object) -> Any:
-    """Returns the value if it is of its kind, and otherwise raises `InvalidConfig`. `True` does not
-    count as a number, nor 1 as `True`."""
+    """Returns the value if it is of the given kind, and otherwise raises `InvalidConfig`. `True` does not count as a
+    number, nor 1 as `True`.
+    """
     says, types = _KINDS[kind]
     if not isinstance(value, types) or (isinstance(value, bool) and kind != "flag"):
         raise invalid(field, value, f"is not {says}")
@@ -50,14 +52,12 @@ def as_text(value: object) -> str:
 
 
 class NativeConfig:
-    """The configuration object of the library, made from settings by name. It is freed with this
-    object."""
+    """The engine's configuration object, built from named settings. It is freed with this object."""
 
     __slots__ = ("raw",)
 
     def __init__(self, settings: Mapping[str, object]) -> None:
-        """Makes the object. Raises `InvalidConfig` if a setting, or all of them together, cannot
-        work."""
+        """Raises `InvalidConfig` if a setting, or the combination of settings, is invalid."""
         self.raw = ffi.gc(lib.raftify_config_new(), lib.raftify_config_free)
         for name, value in settings.items():
             key, text = name.encode(), as_text(value).encode()
@@ -69,7 +69,7 @@ class NativeConfig:
         try:
             call(function, *arguments)
         except InvalidConfig as error:
-            # The library knows only the text of the value. The value as it was given is known here.
+            # The engine only sees the value as text, so attach the original value here.
             if error.field is not None:
                 error.value = settings.get(error.field)
             raise

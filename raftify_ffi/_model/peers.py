@@ -1,4 +1,4 @@
-"""`Peers`: node ids and their addresses, as a mapping; `Peer`: an address that also knows its role."""
+"""`Peers`, a mapping from node ids to addresses, and `Peer`, an address with an initial role."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class InitialRole(enum.IntEnum):
 
 
 def checked_role(value: object) -> InitialRole:
-    """Returns the role for a role or its number. Raises `InvalidConfig` for anything else."""
+    """Converts a role or its number to an `InitialRole`. Raises `InvalidConfig` for anything else."""
     try:
         return InitialRole(value)  # type: ignore[arg-type]
     except ValueError:
@@ -106,7 +106,7 @@ class Peers(MutableMapping[int, Peer]):
     # The names of earlier releases.
 
     def is_empty(self) -> bool:
-        """Returns whether there is no member."""
+        """Returns whether there are no members."""
         return not self._peers
 
     def to_dict(self) -> dict[int, str]:
@@ -136,8 +136,9 @@ def learners_of(peers: Mapping[int, str]) -> list[int]:
 
 
 def checked_peers(value: object) -> Peers | None:
-    """Returns `peers` as `Raft.build` takes them: None, a `Peers`, or a mapping of id to address.
-    Raises `InvalidConfig` for anything else."""
+    """Validates the `peers` argument of `Raft.build`: None, a `Peers`, or a mapping of ids to addresses. Raises
+    `InvalidConfig` for anything else.
+    """
     if value is None or isinstance(value, Peers):
         return value
     if not isinstance(value, Mapping):

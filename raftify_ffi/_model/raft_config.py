@@ -1,4 +1,4 @@
-"""`RaftConfig`: the options of raft itself, such as the timing of elections."""
+"""`RaftConfig`: options of the Raft protocol, such as election timing."""
 
 from __future__ import annotations
 
@@ -99,12 +99,11 @@ class RaftConfig:
         if self.read_only_option not in (ReadOnlyOption.SAFE, None):
             raise invalid("read_only_option", self.read_only_option, "can return stale data; use ReadOnlyOption.SAFE")
         if self.election_timeout is None and self.heartbeat_interval is None:
-            # Times in seconds can be checked only together with the length of a tick. `Config` does
-            # that.
+            # Times in seconds can only be validated together with the tick interval, so `Config` does that.
             NativeConfig(self.settings(tick_interval=0.1))
 
     def settings(self, tick_interval: float) -> dict[str, Any]:
-        """Returns the options that were given, under the names that the library has for them."""
+        """Returns the options that were given, under the engine's names for them."""
         given = {name: getattr(self, name) for name in _OPTIONS if getattr(self, name) is not None}
         for name, in_seconds in (("election_tick", self.election_timeout), ("heartbeat_tick", self.heartbeat_interval)):
             if in_seconds is not None:

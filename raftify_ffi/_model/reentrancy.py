@@ -1,8 +1,7 @@
-"""The guard against a deadlock: methods of the store, and the tasks that they start, may not wait
-for the library, because the library waits for them.
+"""A deadlock guard. Store methods, and the tasks that they start, must not wait for the engine, because the engine is
+waiting for them.
 
-The applier sets a context variable in its task. Every call that waits asks `refuse_inside_store`
-first.
+The applier sets a context variable in its task. Every call that waits checks it first with `refuse_inside_store`.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ def enter_store() -> None:
 
 
 async def as_store(method: Callable[[], Any]) -> Any:
-    """Calls a method of the store, plain or async, as inside the store, and returns its result."""
+    """Calls a sync or async store method with the guard set, and returns its result."""
     entered = _inside_store.set(True)
     try:
         answer = method()
@@ -39,8 +38,7 @@ inside_store: Final = _inside_store.get
 
 
 def refuse_inside_store(what: str) -> None:
-    """Raises `RaftError` at once if the caller is inside the store, where waiting would be a
-    deadlock."""
+    """Raises `RaftError` if the caller is inside the store, where waiting would deadlock."""
     if _inside_store.get():
         raise RaftError(
             f"{what} was called inside the store's own apply, snapshot, restore or applied_index (or a task they started): it would wait for "

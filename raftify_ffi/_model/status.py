@@ -1,4 +1,4 @@
-"""The status of a node (`raft.status`), and the facts of a snapshot (`raft.snapshot()`)."""
+"""The status of a node (`raft.status`), and the details of a snapshot (`raft.snapshot()`)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""The user's state machine ("store"): the methods that it must have, and the checks made of it
-before a node starts."""
+"""The user's state machine ("store"): the methods that it must have, and its validation before a node starts."""
 
 from __future__ import annotations
 
@@ -14,8 +13,8 @@ from .._util import introspect
 Buffer = bytes | bytearray | memoryview
 #: The values that `apply` may return.
 Answer = Buffer | Awaitable[Buffer | None] | None
-#: The values that `snapshot` may return. An iterable has to run over a copy of the state, because
-#: it is read after `snapshot` has returned.
+#: The values that `snapshot` may return. An iterable must iterate over a copy of the state, because it is consumed
+#: after `snapshot` returns.
 SnapshotData = Buffer | Iterable[Buffer] | AsyncIterable[Buffer]
 
 
@@ -58,7 +57,7 @@ class Applied(NamedTuple):
 
 
 class Replayed(Applied):
-    """The place of a command at an index that the log had reached before the node was started."""
+    """The position of a command at an index that the log had already reached at startup."""
 
     __slots__ = ()
 
@@ -140,19 +139,19 @@ class StoreMethods(NamedTuple):
     restore: Callable[[bytes], Any]
     restore_chunks: Callable[[Any], Any] | None
     applied_index: Callable[[], Any] | None
-    #: The versions that the store can apply, oldest first, each with a hash of what it means, or with
-    #: an empty text. None if it names no versions.
+    #: The versions that the store can apply, oldest first, each with a hash of its definition or an empty string. Empty
+    #: if the store declares no versions.
     versions: tuple[tuple[int, str], ...] = ()
-    #: Whether the next version comes into force as soon as every member knows it.
+    #: Whether the next version is activated as soon as every member supports it.
     activates: bool = False
-    #: Called when a version comes into force, with the version, the index and the library format.
+    #: Called when a version is activated, with the version, the index and the library format.
     upgrade: Callable[[int, int, int], Awaitable[None]] | None = None
-    #: Answers a query. None if the store answers none.
+    #: Answers a query. None if the store does not support queries.
     query: Callable[..., Any] | None = None
-    #: Whether `query` is called on a thread, while nothing is applied. Its second argument is a function, which
-    #: it calls once it needs the state no more.
+    #: Whether `query` runs on a thread while no commands are applied. Its second argument is then a callback, which it
+    #: calls once it no longer needs the state.
     query_on_thread: bool = False
-    #: The queries that callers watch. None if the store cannot say which of their answers a command changes.
+    #: The index of watched queries. None if the store cannot tell which results a command changes.
     watched: WatchIndex | None = None
     #: The newest library format that the store supports. It must support all older ones too.
     format: int = 1
@@ -163,14 +162,14 @@ class StoreMethods(NamedTuple):
     #: propose them. Empty if no commands are reserved.
     reserved_prefix: bytes = b""
 
-    # These are for stores of the library that keep their state on disk.
-    #: Applies a whole batch, given as pairs of a command and its `Applied`. Returns a function that is
-    #: called in place of `apply` then, and gives the outcomes in the same order.
+    # The remaining fields are for the library's own durable stores.
+    #: Applies a whole batch of (command, `Applied`) pairs. Returns a function that is then called instead of `apply`,
+    #: and returns the outcomes in the same order.
     apply_all: Callable[[Sequence[tuple[bytes, Applied]]], Any] | None = None
-    #: Told how far the store is, before a snapshot is taken and after one was restored. The last entries
-    #: need not have been commands.
+    #: Called with the index that the store has reached, before a snapshot is taken and after one is restored. The last
+    #: entries need not have been commands.
     reached: Callable[[int], None] | None = None
-    #: Called when the node has ended, or could not start.
+    #: Called when the node has stopped, or failed to start.
     closed: Callable[[], Awaitable[None]] | None = None
 
 
@@ -202,8 +201,9 @@ def _method(store: object, name: str, needed: bool = True) -> Callable[..., Any]
 
 
 def _query_of(store: object) -> Callable[..., Any] | None:
-    """Returns the method that answers queries. A method `query` with other parameters is the program's
-    own, and nobody else can call it."""
+    """Returns the store's query method. A `query` method with a different signature is assumed to be the application's
+    own, and is not exposed.
+    """
     method = getattr(store, "query", None)
     if not callable(method):
         return None
@@ -247,9 +247,9 @@ def takes_applied(apply: Callable[..., Any]) -> bool:
 
 
 def _check_call(store: object, name: str, method: Callable[..., Any] | None, arguments: tuple[str, ...]) -> None:
-    """Raises `InvalidConfig` if the method cannot be called with these arguments. This is checked
-    before the first command, because a command that no node can apply would stay in the log for
-    good."""
+    """Raises `InvalidConfig` if the method cannot be called with these arguments. This is checked before the first
+    command, because a command that no node can apply would stay in the log permanently.
+    """
     if method is None:
         return
     try:
@@ -268,7 +268,7 @@ def _check_call(store: object, name: str, method: Callable[..., Any] | None, arg
 
 
 def inspect_store(store: object) -> StoreMethods:
-    """Returns the methods of the store. Raises `InvalidConfig` if one is missing or cannot work."""
+    """Returns the store's methods. Raises `InvalidConfig` if one is missing or unusable."""
     if inspect.isclass(store):
         raise InvalidConfig(
             f"store: {store.__name__} is a class; give an object: {store.__name__}()", field="store", value=store
@@ -326,8 +326,7 @@ def contiguous_bytes(value: object) -> bytes | None:
 
 
 def command_bytes(value: object) -> bytes:
-    """Returns a command as the bytes that go into the log. Raises `InvalidArgument` if it is no
-    buffer."""
+    """Returns a command as bytes for the log. Raises `InvalidArgument` if it is not a contiguous buffer."""
     command = contiguous_bytes(value)
     if command is None:
         what = "one with gaps" if isinstance(value, memoryview) else type(value).__name__

@@ -1,8 +1,7 @@
-"""The library's requests to the store of a node: apply, snapshot and restore.
+"""The engine's requests to a node's store: apply, snapshot and restore.
 
-An apply request has a table of its entries, one `raftify_entry` for each, with the payloads behind
-it. The table is read in place, because a Python object for each entry would cost more than many an
-`apply`.
+An apply request holds a table with one `raftify_entry` per entry, followed by the payloads. The table is read in place,
+because creating a Python object for each entry would often cost more than `apply` itself.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ class ApplyRequest(NamedTuple):
     entries: int
     #: The table of the entries, followed by their payloads.
     data: bytes
-    #: The version of the store in which they are applied. 0 if the store names none. Without entries,
-    #: this version comes into force.
+    #: The store version that applies the entries, or 0 if the store declares none. A request without entries activates
+    #: this version.
     version: int = 0
     #: The index that the store has reached afterwards.
     at: int = 0
@@ -53,8 +52,9 @@ Request = ApplyRequest | SnapshotRequest | RestoreRequest
 def with_places(
     apply: Callable[..., Any], table: bytes, held_index: int, version: int, format: int
 ) -> Callable[[bytes], Any]:
-    """Returns a function that calls `apply` with a command and its `Applied`. It has to be called
-    for the entries of this table in their order. Entries up to `held_index` count as replayed."""
+    """Returns a function that calls `apply` with a command and its `Applied`. Call it once for each entry of the table,
+    in order. Entries up to `held_index` count as replayed.
+    """
     places = _places(table, held_index, version, format)
     return lambda command: apply(command, next(places))
 
@@ -67,7 +67,7 @@ def commands_of(table: bytes, data: bytes, held_index: int, version: int, format
 
 def _places(table: bytes, held_index: int, version: int, format: int) -> Iterator[Applied]:
     if _PLACE.unpack_from(table)[0] > held_index:
-        # `Applied(…)` does the same with one more call.
+        # Equivalent to `Applied(…)`, but saves one call.
         new, kind = tuple.__new__, placed(version, False, format)
         return (new(kind, (index, term, time_us / 1e6)) for index, term, time_us in _PLACE.iter_unpack(table))
     return (

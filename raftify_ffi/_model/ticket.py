@@ -84,7 +84,7 @@ class ClusterJoinTicket:
 
 
 def checked_tickets(given: object) -> list[ClusterJoinTicket]:
-    """Returns the given tickets as a list: one or several, as `join` takes them, or none for None."""
+    """Normalizes the argument of `join` (one ticket, several, or None) to a list."""
     tickets = [given] if isinstance(given, ClusterJoinTicket) else given
     if tickets is None:
         return []

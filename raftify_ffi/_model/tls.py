@@ -42,7 +42,7 @@ class TlsConfig:
             checked("tls.server_name", "text", self.server_name)
 
     def settings(self) -> dict[str, str]:
-        """Returns the settings under the names that the library has for them."""
+        """Returns the settings under the engine's names for them."""
         files = {f"tls_{name}": expand_path(f"tls.{name}", getattr(self, name)) for name in ("cert", "key", "ca")}
         return files if self.server_name is None else {**files, "tls_server_name": self.server_name}
 

@@ -1,9 +1,8 @@
-"""`watch`: the answers to one query, whenever they change. `query` and `call` ask the same questions
-once.
+"""`watch`: yields the result of a query whenever it changes. `query` and `call` run the same queries once.
 
-Whoever watches has an answer and asks for another one. The node replies when there is one, or after
-half a minute, and is asked again for as long as the program iterates. So nothing piles up for a
-program that is slow: it skips answers.
+A watch uses long polling. It sends the result that it already has, and the node replies when the result differs, or
+after 30 seconds. This repeats for as long as the application iterates. A slow consumer therefore skips results instead
+of building up a backlog.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from .._ffi.timeouts import Timeout
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-#: Asks a node, or a cluster: a query, the answer that is known already, and the timeout.
+#: Sends a query to a node or cluster. Takes the query, the last known result, and the timeout.
 Ask = Callable[[bytes, Answer | None, Timeout], Awaitable[Answer]]
 
-#: The seconds after which a node says that nothing has changed.
+#: The duration of one long poll in seconds, after which a node replies that nothing has changed.
 _SPAN: Final = 30.0
-#: The least and the most seconds between two tries.
+#: The minimum and maximum retry backoff, in seconds.
 _SOON: Final = 0.05
 _LATER: Final = 1.0
 
@@ -39,12 +38,11 @@ class Question(Protocol[T_co]):
     def read(self, answer: bytes) -> T_co: ...
 
     def asks_again(self, error: Refused) -> bool:
-        """Returns whether another question has to be written because of this refusal, or the same one
-        once more."""
+        """Returns whether to retry the query after this error, possibly with a new encoding."""
 
 
 class Plain:
-    """A query that is bytes."""
+    """A query given as raw bytes."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -60,7 +58,7 @@ class Plain:
 
 
 async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit: float | None) -> Answer:
-    """Asks until there is an answer, or until so many seconds have passed."""
+    """Retries a query until it has a result, or until `limit` seconds have passed."""
     begun = time.monotonic()
     while True:
         left = None if limit is None else max(0.0, begun + limit - time.monotonic())
@@ -70,7 +68,7 @@ async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit
             if not question.asks_again(error) or (left is not None and left <= _SOON):
                 raise
             if error.retryable:
-                await asyncio.sleep(_SOON)  # the cluster is just being founded
+                await asyncio.sleep(_SOON)  # the cluster is being bootstrapped
 
 
 class Watch(AsyncIterator[T], Generic[T]):

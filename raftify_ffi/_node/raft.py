@@ -747,7 +747,7 @@ class Raft(Generic[S]):
             if met and not (over and (leader or ready)):
                 return status
             if over:
-                await asyncio.sleep(0)  # lets other tasks run first, as in `_outbox`
+                await asyncio.sleep(0)  # let other tasks run before raising
                 raise Closed(f"{node.name} has ended{': ' + status.error if status.error else ''}")
             left = None if deadline is None else deadline - time.monotonic()
             if left is not None and left <= 0:

@@ -1,4 +1,4 @@
-"""`run`: a whole program that is one node, from its start to its end."""
+"""`run`: runs a process that consists of one node, from startup to shutdown."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .wait_reason import awaited
 
 S = TypeVar("S")
 
-#: The seconds between two looks at what the node waits for.
+#: The interval between checks of what the node is waiting for, in seconds.
 _LOOK: Final = 1.0
 
 
@@ -81,11 +81,11 @@ def _refuse_inside_loop() -> None:
 
 
 def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Config | None) -> tuple[Raft[S], Peers]:
-    """Returns the node, which does not run yet, and the addresses of all nodes."""
+    """Builds the node without starting it. Returns it with the addresses of all nodes."""
     try:
         members = checked_peers(nodes if nodes is not None else getattr(config, "initial_peers", None))
     except InvalidConfig as error:
-        # The addresses have another name in `Raft.build`.
+        # `Raft.build` calls this argument `peers`.
         raise InvalidConfig(error.message.replace("peers:", "nodes:", 1), field="nodes", value=nodes) from None
     if not members:
         raise InvalidConfig(
@@ -106,7 +106,7 @@ def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Conf
 
 
 def _last_words(node_id: int, what: str, error: RaftError) -> SystemExit:
-    """Returns the exception that ends the program with this text and the exit status 1."""
+    """Returns the `SystemExit` that prints this error and exits with status 1."""
     name = f"node {node_id}"
     return SystemExit(escape(f"{name} {what}: {str(error).removeprefix(f'{name}: ')}"))
 
@@ -119,8 +119,9 @@ def _tell(raft: Raft[Any], text: str, *, urgent: bool = False) -> None:
 async def _serve(
     raft: Raft[S], nodes: Peers, main: Callable[[Raft[S]], Awaitable[object]] | None, signals: EndSignals
 ) -> BaseException | None:
-    """Runs the node until a signal asks for its end, or until it ends by itself. Returns the
-    exception with which the program has to end, or None."""
+    """Runs the node until a signal arrives or the node stops on its own. Returns the exception that `run` must raise,
+    or None.
+    """
     loop = asyncio.get_running_loop()
     asked = asyncio.Event()
     stop = loop.create_task(asked.wait())
@@ -154,7 +155,7 @@ async def _serve_started(
     stop: asyncio.Task[Any],
     signals: EndSignals,
 ) -> BaseException | None:
-    #: The seconds that `main` has to come to its end.
+    #: How many seconds `main` has to finish.
     grace = raft.config.request_timeout
     ended = asyncio.ensure_future(raft.wait())
     beside = asyncio.ensure_future(_beside(raft, nodes, main))
@@ -165,10 +166,10 @@ async def _serve_started(
     if signals.first is not None:
         _tell_signal(raft, signals.first)
     elif ended.done() and ended.exception() is None:
-        # `main` has closed the node, and may have something left to do.
+        # `main` has closed the node, and may still have work to do.
         await asyncio.wait([stop, beside], timeout=grace, return_when=asyncio.FIRST_COMPLETED)
     if not beside.done():
-        # The node still serves, so that `main` can finish what it has begun.
+        # The node is still serving, so `main` can finish its work in progress.
         beside.cancel()
         await asyncio.wait([beside], timeout=grace)
     await raft.close()
@@ -176,7 +177,7 @@ async def _serve_started(
     failure = beside.result() if beside.done() and not beside.cancelled() else None
     error = ended.exception()
     if isinstance(error, RaftError) and (failure is None or isinstance(failure, RaftError)):
-        # A call of `main` that failed with the node says less than the node does.
+        # The node's own error is more informative than that of a call in `main` that failed with it.
         return _last_words(raft.node_id, "has ended", error)
     return failure
 
@@ -186,20 +187,20 @@ def _tell_signal(raft: Raft[Any], number: int) -> None:
 
 
 async def _tell_unknown_name(raft: Raft[Any]) -> None:
-    """Writes into the log if a start takes long because this machine does not know the node's own name. It may
-    be known soon, as that of a new container, so the start goes on trying for a while."""
+    """Logs a warning if startup is slow because the node's own host name does not resolve. It may resolve soon, as in a
+    new container, so startup keeps retrying for a while.
+    """
     await asyncio.sleep(_LOOK)
     host, _, port = (raft.config.listen_addr or raft.addr).rpartition(":")
     try:
         await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), int(port))
-    except (OSError, UnicodeError):  # the second is for a name that can be none
+    except (OSError, UnicodeError):  # UnicodeError means a malformed host name
         text = f"node {raft.node_id} waits until this machine knows an address for its own name, {host}; is it written right?"
         _tell(raft, text, urgent=True)
 
 
 async def _tell_removal(raft: Raft[Any]) -> None:
-    """Writes into the log that the node was removed while it ran. Returns then, or when the node has
-    ended."""
+    """Logs a warning if the node is removed while it runs. Returns then, or when the node stops."""
     try:
         async for event in raft.events():
             if isinstance(event, RoleChanged) and event.role is Role.REMOVED:
@@ -207,14 +208,15 @@ async def _tell_removal(raft: Raft[Any]) -> None:
                 _tell(raft, text, urgent=True)
                 return
     except RaftError:
-        pass  # `run` tells why the node has ended
+        pass  # `run` reports why the node stopped
 
 
 async def _beside(
     raft: Raft[S], nodes: Peers, main: Callable[[Raft[S]], Awaitable[object]] | None
 ) -> BaseException | None:
-    """Waits until the node serves, and runs `main`. Returns the exception that `main` raised: from a
-    task, `SystemExit` would end the event loop under the node."""
+    """Waits until the node is ready, and runs `main`. An exception from `main` is returned instead of raised, because a
+    `SystemExit` in a task would stop the event loop while the node is still running.
+    """
     try:
         await _ready(raft, nodes)
     except RaftError as error:
@@ -235,8 +237,9 @@ async def _beside(
 
 
 async def _ready(raft: Raft[Any], nodes: Peers) -> None:
-    """Returns once the node serves. Until then it writes into the log what the node waits for: once
-    that has been the same at two looks, and again when it has changed."""
+    """Returns once the node is ready. Until then, logs what the node is waiting for, whenever a new reason is seen in
+    two consecutive checks.
+    """
     seen = told = ""
     ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
     try:
@@ -249,13 +252,13 @@ async def _ready(raft: Raft[Any], nodes: Peers) -> None:
             elif raft.is_finished() or isinstance(error, Removed):
                 raise error
             else:
-                # A node with an older program than the cluster's, for example, stores and votes.
+                # For example, a node whose application is too old for the cluster still stores entries and votes.
                 reason = str(error)
                 await asyncio.sleep(_LOOK)
                 ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
             if reason == seen and reason != told:
                 told = reason
-                # The library has warned of a refusal already.
+                # The engine has already logged a warning about a rejected peer.
                 status = raft.status
                 logged = status.error is not None and any(
                     peer.refused == status.error for peer in status.peers.values()

@@ -1,4 +1,4 @@
-"""The signals that end a program which is a node: SIGINT (Ctrl-C) and SIGTERM."""
+"""Handles the signals that shut down a node's process: SIGINT (Ctrl-C) and SIGTERM."""
 
 from __future__ import annotations
 
@@ -14,19 +14,20 @@ _HANDLED: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 class EndSignals:
-    """A context in which the first of these signals, or of the `others`, asks for an end in order, and
-    a Ctrl-C after that ends the process at once.
+    """A context manager in which the first SIGINT, SIGTERM or one of `others` requests a graceful shutdown. A Ctrl-C
+    after that exits immediately.
 
-    Process 1 of a container gets only the signals that it handles, so this is what makes it end.
-    The handlers are set with `signal.signal` and not in the event loop: a web server that the
-    program runs may set its own for a while, and hands the signal on when it has ended itself.
+    PID 1 in a container only receives the signals that it handles, so it needs these handlers to stop at all.
 
-    Python takes handlers on the main thread alone. Elsewhere the context does nothing.
+    The handlers are installed with `signal.signal` rather than on the event loop, because a web server in the same
+    process may temporarily install its own, and forwards the signal once it has shut down.
+
+    Python only allows installing handlers on the main thread. On other threads, this does nothing.
     """
 
     def __init__(self, *others: int) -> None:
         self._handled = (*_HANDLED, *others)
-        #: The signal that came first, or None.
+        #: The first signal received, or None.
         self.first: int | None = None
         self._on_first: Callable[[], object] | None = None
         self._before: dict[int, Any] = {}
@@ -41,12 +42,13 @@ class EndSignals:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         for number, handler in self._before.items():
-            # A handler that was not set from Python cannot be set again from there.
+            # A handler that was not installed from Python cannot be restored from Python.
             signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
     def call_on_first(self, callback: Callable[[], object] | None) -> None:
-        """Calls `callback` when the first signal comes, or now if it has come already. None takes
-        the callback back."""
+        """Calls `callback` when the first signal arrives, or immediately if it already has. None removes the
+        callback.
+        """
         self._on_first = callback
         if callback is not None and self.first is not None:
             callback()
@@ -54,18 +56,18 @@ class EndSignals:
     def _handle(self, number: int, _: FrameType | None) -> None:
         if self.first is None:
             self.first = number
-            # A second Ctrl-C may come while the interpreter is ending. It would print a traceback.
+            # A second Ctrl-C during interpreter shutdown would print a traceback.
             atexit.register(signal.signal, signal.SIGINT, signal.SIG_DFL)
             if self._on_first is not None:
                 self._on_first()
         elif number == signal.SIGINT:
-            # Only Ctrl-C means a person who will not wait. Supervisors send SIGTERM again by
-            # themselves.
+            # Only a repeated Ctrl-C means that a person does not want to wait. Supervisors resend SIGTERM
+            # automatically.
             end_by(number)
 
 
 def end_by(number: int) -> NoReturn:
-    """Ends the process at once, so that its parent sees which signal has ended it."""
+    """Kills the process immediately, so that its parent sees which signal ended it."""
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
-    os._exit(128 + number)  # process 1 of a container is not ended by a signal
+    os._exit(128 + number)  # PID 1 in a container survives the signal

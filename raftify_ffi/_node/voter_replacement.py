@@ -1,19 +1,19 @@
-"""Puts learners in the place of lost voters, if the setting `replace_lost_voters` says so.
+"""Replaces lost voters with learners, if `replace_lost_voters` is set.
 
-Every node runs this task, and only the leader acts. A wrong replacement would cost a machine that
-works, so it waits whenever something is not clear:
+Every node runs this task, but only the leader acts. A wrong replacement would remove a working machine, so the task
+waits unless all of these conditions hold:
 
-- A voter is lost only if this node has led for the whole time and heard nothing of it. A new leader
-  begins to count anew, and so does a program that was paused.
-- All other voters are healthy, or lost as well. A voter that has been away for a shorter time may be
-  part of an outage that is still growing.
-- Each healthy voter is asked, and none of them is connected to the lost one. Otherwise the leader alone
-  does not reach it, and a replacement would not mend that.
-- A learner that is up to date is there. It gets the vote in the step that removes the lost voter, so
-  the number of voters stays the same, and a majority of the old ones has to agree.
+- This node has been the leader for the entire period, and has heard nothing from the voter. A new leader restarts the
+  count, and so does a process that was paused.
+- Every other voter is either healthy or also lost. One that has been unavailable for a shorter time may be part of an
+  outage that is still spreading.
+- Each healthy voter confirms that it is not connected to the lost one. Otherwise only the leader cannot reach it, and a
+  replacement would not fix that.
+- An up-to-date learner is available. It is promoted in the same step that removes the lost voter, so the number of
+  voters stays the same, and a majority of the old voters has to agree.
 
-One voter is replaced at a time. The next one has to wait until the new voter is healthy. If the lost
-node returns at that moment, it is refused, as after any removal.
+Voters are replaced one at a time; the next replacement waits until the new voter is healthy. If the lost node returns
+at that moment, it is rejected, as after any removal.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ if TYPE_CHECKING:
     from .lifecycle import RunningNode
     from .raft import Raft
 
-#: The seconds between two looks, and the part of the setting that they are at most.
+#: The longest poll interval in seconds, and the minimum number of polls within the configured period.
 _LOOK: Final = 1.0
 _LOOKS: Final = 10
-#: A member that was heard of within so many looks is healthy.
+#: A member is healthy if it was heard from within this many poll intervals.
 _HEALTHY: Final = 3
-#: The most entries that a learner may be behind.
+#: The maximum number of entries by which a learner may lag.
 _UP_TO_DATE: Final = 100
-#: The seconds that a healthy voter has to answer.
+#: How many seconds a healthy voter has to reply.
 _PATIENCE: Final = 2.0
-#: The seconds until the next try after one that came to nothing.
+#: The retry delay after a failed replacement, in seconds.
 _AGAIN: Final = 30.0
 
 
@@ -51,7 +51,7 @@ class Replacement(NamedTuple):
 
 
 class LostVoters:
-    """The time for which a leader has heard nothing of each voter."""
+    """Tracks how long the leader has heard nothing from each voter."""
 
     def __init__(self, limit: float) -> None:
         self._limit = limit
@@ -60,8 +60,8 @@ class LostVoters:
         self._silent: dict[int, float] = {}
 
     def look(self, status: Status, now: float) -> Replacement | None:
-        """Takes the status of the node at the time `now`, and returns what should be done."""
-        # After a pause of the program, everybody has been silent for as long. That counts as one look.
+        """Processes the node's status at time `now`, and returns the replacement to make, if any."""
+        # After the process was paused, every peer appears silent for that long. Count the pause as one poll.
         passed = min(now - self._last, 2 * self.look_every)
         self._last = now
         if status.role is not Role.LEADER:
@@ -87,7 +87,7 @@ class LostVoters:
 
 
 async def replace_lost_voters(raft: Raft[Any], node: RunningNode, limit: float) -> None:
-    """Does this work until the node has ended."""
+    """Replaces lost voters until the node stops."""
     lost = LostVoters(limit)
     ended = asyncio.ensure_future(node.ended.wait())
     try:
@@ -101,7 +101,7 @@ async def replace_lost_voters(raft: Raft[Any], node: RunningNode, limit: float) 
 
 
 async def _replace(raft: Raft[Any], node: RunningNode, found: Replacement, limit: float) -> bool:
-    """Returns whether the voter was replaced. The log has the reason in either case."""
+    """Tries the replacement, and returns whether it succeeded. The reason is logged either way."""
     status = node.status()
     extra = {"node_id": node.node_id, "term": status.term}
     voter, learner = (f"node {one} ({status.peers[one].addr})" for one in (found.voter, found.learner))
@@ -126,8 +126,7 @@ async def _replace(raft: Raft[Any], node: RunningNode, found: Replacement, limit
 
 
 async def _who_is_connected(raft: Raft[Any], status: Status, found: Replacement) -> int | None:
-    """Returns a healthy voter that is connected to the lost one, or None. Raises an error if one of them
-    does not answer."""
+    """Returns a healthy voter that is connected to the lost one, or None. Raises if a healthy voter does not reply."""
     from .._client.client import RaftServiceClient
 
     for witness in found.witnesses:

@@ -1,4 +1,4 @@
-"""The reason why a node does not serve yet, in words."""
+"""Explains why a node is not ready to serve yet."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from .._model.status import Role, Status
 
 
 def awaited(status: Status, nodes: Mapping[int, str]) -> str:
-    """Returns what the node waits for, with the next step if there is one. `nodes` are the addresses
-    that its program knows."""
+    """Describes what the node is waiting for, and what to do about it, if anything. `nodes` holds the addresses that
+    the application knows.
+    """
     name = f"node {status.node_id}"
     if status.error:
         return status.error if status.error.startswith(name) else f"{name}: {status.error}"
     if not status.voters and status.leader_id is not None:
-        # Leaders speak to members alone.
+        # A leader only contacts members, so this node is one.
         return (
             f"{name} waits for the data of its cluster, which node {status.leader_id} leads. If that stays so, it began with "
             f"other initial members: stop it, and let another node take its place: raftify_cli member replace --help"
