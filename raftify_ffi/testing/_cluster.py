@@ -199,7 +199,7 @@ class Cluster(Generic[S]):
             raise InvalidArgument("the cluster was not started; write: async with Cluster(…) as cluster:")
         return self._relays
 
-    # ---- start and end -----------------------------------------------------------------------------------------------
+    # ---- startup and shutdown ----------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Starts every stopped node, and waits for a leader."""
@@ -256,7 +256,7 @@ class Cluster(Generic[S]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    # ---- who is there ------------------------------------------------------------------------------------------------
+    # ---- nodes and leader --------------------------------------------------------------------------------------------
 
     @property
     def nodes(self) -> list[Node[S]]:

@@ -65,7 +65,7 @@ class Links:
         self._thread = threading.Thread(target=self._run, name="raftify-test-links", daemon=True)
         self._thread.start()
 
-    # ---- from the program --------------------------------------------------------------------------------------------
+    # ---- called from other threads -----------------------------------------------------------------------------------
 
     def add(self, node_id: int, listen_port: int) -> str:
         """Creates a relay for another node, and returns the address that the node should advertise."""
@@ -113,7 +113,7 @@ class Links:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
 
-    # ---- in the thread -----------------------------------------------------------------------------------------------
+    # ---- on the relay thread -----------------------------------------------------------------------------------------
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
