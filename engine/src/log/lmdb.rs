@@ -1,10 +1,10 @@
-//! Makes and opens LMDB logs, in the order that S5 (sync before believing) and S8 (LMDB pages are
-//! checked) demand.
+//! Creates and opens LMDB logs, in the order required by S5 (sync before believing) and S8 (LMDB pages are
+//! checked).
 //!
-//! To open a log means: sync everything, find the newest commit that is proven, check the whole
-//! file with pread, and compare that commit with the number of the newest durable one. Only then
-//! may LMDB map the file. Nothing is deleted or repaired on the way, except that an unfinished
-//! commit, which nobody believed, is replaced by an empty one.
+//! Opening a log syncs everything, finds the newest proven commit, validates the entire file with pread, and
+//! compares that commit with the newest one recorded as durable. Only then may LMDB map the file. Nothing is
+//! deleted or repaired, except that an unfinished commit, which was never acknowledged, is replaced by an empty
+//! one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ use super::traits::LogWriter;
 use crate::error::Result;
 use crate::log_state::{LogState, LogWrite};
 
-/// Makes a log of `records` in the empty directory `fresh`. The log is durable when this returns,
-/// but the names in the directory are not.
+/// Creates a log containing `records` in the empty directory `fresh`. On return the log's content is durable, but
+/// the directory entries are not.
 pub(crate) fn create(fresh: &Path, records: &[(Meta, Vec<u8>)], bounds: Bounds, hard_state: &HardState) -> Result<()> {
     files::prepare_lmdb_lock(fresh)?;
     let failed = |e| translate(fresh, "make the log", e);
@@ -47,7 +47,7 @@ pub(crate) fn create(fresh: &Path, records: &[(Meta, Vec<u8>)], bounds: Bounds, 
     Prover::new(pages, before).prove(bounds, hard_state)
 }
 
-/// Opens the log in `directory`, whose lock is held.
+/// Opens the log in `directory`. The caller must hold the directory lock.
 pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLock>) -> Result<EngineLog> {
     let log_dir = directory.join(files::LOG_DIR);
     let data_path = log_dir.join(files::DATA_FILE);
@@ -57,11 +57,10 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     newest.settle(&pages)?;
     let root = pages.roots()?.newest;
     files::prepare_lmdb_lock(&log_dir)?;
-    // The map is twice as large as the quota, because its size must never be what stops the log.
+    // Make the map twice as large as the quota, so that its size is never the limit that stops the log.
     let db = lmdb_env::open(&log_dir, options.disk_quota.unwrap_or(0).saturating_mul(2))?;
     let durable = NumberFile::open(NumberFile::durable(&log_dir))?;
-    // The file takes up its block on the disk from now on, so that a later write cannot fail for
-    // want of space.
+    // Writing now allocates the file's disk block, so later writes cannot fail for lack of space.
     durable.write(loaded.bounds.number)?;
     let pending = PendingState::new(&loaded);
     let bounds = RecentBounds::new(root.txn, loaded.bounds);
@@ -83,13 +82,13 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     })
 }
 
-/// Syncs the log (S5, sync before believing) and then checks it (S8, LMDB pages are checked).
-/// Returns the newest commit, the log, and whether it had been stopped in order.
+/// Syncs the log (S5, sync before believing) and then validates it (S8, LMDB pages are checked). Returns the newest
+/// commit, the log, and whether the last shutdown was clean.
 fn settle_and_check(directory: &Path, pages: &PageFile) -> Result<(Newest, Loaded, bool)> {
     let log_dir = directory.join(files::LOG_DIR);
     let data_path = pages.path();
-    // The clean mark is read before the sync. If its page never reached the disk, it must not vouch
-    // for the data.
+    // Read the clean-shutdown marker before the sync. If its page never reached the disk, it must not vouch for the
+    // data.
     let marker = NumberFile::read(&NumberFile::clean(&log_dir));
     files::settle(pages.file(), data_path, false)?;
     for path in [log_dir.as_path(), directory] {
@@ -107,7 +106,7 @@ fn settle_and_check(directory: &Path, pages: &PageFile) -> Result<(Newest, Loade
     Ok((newest, loaded, clean))
 }
 
-/// Fails if a later commit than `newest` was durable here (S8, LMDB pages are checked).
+/// Fails if a commit after `newest` is recorded as durable (S8, LMDB pages are checked).
 pub(crate) fn must_be_the_last(newest: &Newest, pages: &PageFile, durable: Option<u64>) -> Result<()> {
     let number = newest.bounds.number;
     let Some(durable) = durable.filter(|durable| *durable > number) else { return Ok(()) };
@@ -120,7 +119,7 @@ pub(crate) fn must_be_the_last(newest: &Newest, pages: &PageFile, durable: Optio
     Err(corrupt(pages.path(), what))
 }
 
-/// Checks everything that can be checked. The caller holds the directory's lock.
+/// Runs every available integrity check. The caller must hold the directory lock.
 pub(crate) fn check(log_dir: &Path) -> Result<LogState> {
     let pages = PageFile::open(&log_dir.join(files::DATA_FILE))?;
     let newest = Newest::find(&pages)?;

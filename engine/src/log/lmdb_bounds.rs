@@ -1,13 +1,12 @@
-//! Tells the reader which part of the log exists. The bounds are not in the tree that the reader
-//! sees, so the writer hands them over here.
+//! Passes the log's bounds from the writer to the reader. They are stored outside the tree, so a read transaction
+//! cannot see them.
 
 use std::sync::Mutex;
 
 use super::record::Bounds;
 use crate::sys::locks::lock;
 
-/// The bounds of the two newest commits, each with LMDB's number of the commit. A reader sees one
-/// of these two.
+/// The bounds of the two newest commits, each with its LMDB transaction id. A reader sees one of the two.
 pub(crate) struct RecentBounds(Mutex<[(u64, Bounds); 2]>);
 
 impl RecentBounds {
@@ -15,8 +14,8 @@ impl RecentBounds {
         RecentBounds(Mutex::new([(txn, bounds); 2]))
     }
 
-    /// Adds the bounds of a commit. The writer calls this before it commits, because whoever sees
-    /// the commit must find its bounds.
+    /// Adds the bounds of a commit. The writer calls this before committing, so that any reader that sees the
+    /// commit can find its bounds.
     pub(crate) fn add(&self, txn: u64, bounds: Bounds) {
         let mut recent = lock(&self.0);
         let [_, newest] = *recent;

@@ -1,14 +1,13 @@
-//! Finds the pages that one commit wrote, and computes one checksum over their content.
+//! Finds the pages that one commit wrote, and computes a single checksum over them.
 //!
-//! LMDB never changes a page in place. It writes the changed copy under another page number, so a
-//! page that two neighbouring commits both lead to is the same in both. The pages that a commit
-//! wrote are therefore those that its trees lead to and the trees of the commit before do not. To
-//! find them, only pages that differ are read, some from the root down to a leaf. The pages of the
-//! commit before still have their old content: LMDB reuses the pages of commit T in T + 3 at the
-//! earliest.
+//! LMDB is copy-on-write: a modified page gets a new page number. A page reachable from two consecutive commits is
+//! therefore identical in both, and the pages that a commit wrote are those reachable from its trees but not from
+//! the previous commit's. Finding them requires reading only the pages that differ, along a few root-to-leaf paths.
+//! The previous commit's pages are still intact, because LMDB reuses the pages of commit T no earlier than commit
+//! T + 3.
 //!
-//! Where a commit drops a great part of the tree, all pages below may count as written. These are
-//! more than were written, but the same pages every time.
+//! If a commit drops a large part of the tree, all pages below that level may be counted as written. This
+//! overestimates the set, but deterministically.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,32 +19,32 @@ use crate::log::lmdb_meta::{Root, Tree};
 use crate::log::lmdb_page::Links;
 use crate::log::record::{self, ENTRY_HEADER};
 
-/// The number of dropped pages of one height that are always read. More of them are read only if
-/// the new tree brings as many new pages; otherwise they are skipped.
+/// Dropped pages at one height are always read if there are at most this many. Beyond that, they are read only if
+/// the new tree has at least as many new pages, and are skipped otherwise.
 const GONE: usize = 1024;
-/// The most pages whose links are kept for the next commit.
+/// The maximum number of pages whose links are cached for the next commit.
 const KNOWN: usize = 256;
-/// Bytes that are read at once of a value that lies on pages of its own.
+/// The read size in bytes for a value on overflow pages.
 const PIECE: usize = 64 << 10;
 
-/// Finds the pages that each commit has written, one commit after the other.
+/// Finds the pages written by each successive commit.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// The links of the pages that the last commit wrote. The next commit replaces most of these
-    /// pages, and then they need not be read again.
+    /// The cached links of the pages that the last commit wrote. The next commit replaces most of these pages, and
+    /// the cache saves rereading them.
     known: HashMap<u64, Links>,
     page: Vec<u8>,
 }
 
 impl Changes {
-    /// Returns the checksum of a commit that has just been written. It covers the pages that `new`
-    /// leads to and `old`, the state before it, does not.
+    /// Returns the checksum of a commit that has just been written. It covers the pages reachable from `new` but
+    /// not from the previous state, `old`.
     pub(crate) fn checksum(&mut self, pages: &PageFile, old: &Root, new: &Root) -> Result<u32> {
         self.walk(pages, old, new, new.last_page.saturating_add(1), false)
     }
 
-    /// Returns the same checksum for a commit that was found in a file. The payloads that the
-    /// checksum does not cover are checked too; damage in them is `CorruptData`.
+    /// Computes the same checksum for an existing commit in a file. Also verifies the payloads that the checksum
+    /// does not cover, and fails with `CorruptData` if one is corrupt.
     pub(crate) fn check(pages: &PageFile, old: &Root, new: &Root) -> Result<u32> {
         Changes::default().walk(pages, old, new, pages.page_count()?, true)
     }
@@ -65,8 +64,7 @@ impl Changes {
 struct Walk<'a> {
     pages: &'a PageFile,
     crc: u32,
-    /// The number of pages that may still be met. There are no more than the file has, so a tree
-    /// that leads in circles is noticed.
+    /// How many more pages may be visited. Limiting this to the file's page count detects cycles.
     left: u64,
     /// Whether the payloads of entries are checked too.
     payloads: bool,
@@ -76,8 +74,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Compares two trees from their roots down, height by height. Leaves stand at height 1 in both
-    /// trees.
+    /// Compares two trees from the roots down, one height at a time. Leaves are at height 1 in both trees.
     fn tree(&mut self, old: &Tree, new: &Tree, numbers: bool) -> Result<()> {
         if old.depth.max(new.depth) > MAX_DEPTH {
             return Err(self.pages.fault(0, "the depth of a tree is damaged"));
@@ -98,8 +95,8 @@ impl Walk<'_> {
             if height <= new.depth && fresh.children.is_empty() && fresh.far.is_empty() {
                 return Ok(());
             }
-            // The dropped pages are read for the pages that they lead to. Above the root of the new
-            // tree there are only dropped pages.
+            // Read the dropped pages to find the pages that they link to. Above the root of the new tree, there are
+            // only dropped pages.
             if before.len() <= fresh.children.len().max(GONE) {
                 for number in before {
                     let links = match self.known.remove(&number) {
@@ -123,8 +120,8 @@ impl Walk<'_> {
         Ok(links)
     }
 
-    /// Adds a value on pages of its own to the checksum. For an entry its header is enough, because
-    /// that holds the checksum of the payload.
+    /// Adds a value on overflow pages to the checksum. For an entry, the header is enough, because it contains the
+    /// payload's checksum.
     fn far(&mut self, first: u64, numbers: bool) -> Result<()> {
         let mut head = [0; PAGE_HEADER + ENTRY_HEADER];
         self.pages.read_at(&mut head, first)?;

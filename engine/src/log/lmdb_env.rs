@@ -1,9 +1,9 @@
-//! Opens LMDB databases. This is the one place of the crate with `unsafe`, because a memory map
-//! cannot be safe by itself.
+//! Opens LMDB databases. This is the only `unsafe` code in the crate, because memory-mapping a file is inherently
+//! unsafe.
 //!
-//! LMDB's own syncs are switched off (NOSYNC), because this library syncs by itself: `lmdb_proof`
-//! makes the pages and the meta page durable with one sync, and says why that is enough. Without
-//! that proof the flag would corrupt acknowledged data, as WRITEMAP does.
+//! LMDB's own syncs are disabled (NOSYNC), because this library does the syncing. `lmdb_proof` makes the data pages
+//! and the meta page durable with one sync, and explains why that is enough. Without that proof, NOSYNC would
+//! corrupt acknowledged data, as WRITEMAP does.
 #![allow(unsafe_code)]
 
 use std::path::Path;
@@ -14,10 +14,9 @@ use heed::{Database, Env, EnvFlags, EnvOpenOptions, MdbError, WithoutTls};
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{corrupt, disk_space, outcome_unknown, too_new};
 
-/// Address space for the map, which LMDB fixes when it opens the file. The file itself grows only
-/// as it is filled.
+/// The address space reserved for the map. LMDB fixes this size at open, but the file only grows as it fills.
 const MAP_SIZE: usize = if size_of::<usize>() >= 8 { 64 << 30 } else { 1 << 30 };
-/// The smallest map that is tried. With less no log is worth opening.
+/// The smallest map to try. A log is not worth opening with less.
 const SMALLEST_MAP: usize = 64 << 20;
 
 pub(crate) type Records = Database<Bytes, Bytes>;
@@ -31,30 +30,28 @@ pub(crate) struct Opened {
     pub map_size: u64,
 }
 
-/// Opens the database in `log_dir`. The caller holds the directory's lock, and the file is new or
-/// has passed the check of `lmdb_pages` under that lock. At least `at_least` bytes must fit into
-/// the map.
+/// Opens the database in `log_dir`, with a map of at least `at_least` bytes. The caller must hold the directory
+/// lock, and the file must be new or have passed the `lmdb_pages` check under that lock.
 pub(crate) fn open(log_dir: &Path, at_least: u64) -> Result<Opened> {
     let wanted = usize::try_from(at_least).unwrap_or(usize::MAX).clamp(MAP_SIZE, isize::MAX as usize / 2);
-    // LMDB wants whole pages of the operating system, and none of those is larger than 64 KiB.
+    // LMDB requires a multiple of the OS page size, which is at most 64 KiB.
     let mut size = wanted & !0xFFFF;
     let env = loop {
         let mut options = EnvOpenOptions::new().read_txn_without_tls();
         options.map_size(size);
-        // SAFETY: LMDB never follows a commit that is not all on the disk. Such a commit is not
-        // proven, and the check before this has put an empty commit in its place.
+        // SAFETY: LMDB never follows a commit that is only partly on disk. Such a commit has no valid proof, so the
+        // preceding check has replaced it with an empty commit.
         unsafe { options.flags(EnvFlags::NO_SYNC) };
-        // SAFETY: the map is sound as long as nobody changes the file behind LMDB's back. The
-        // exclusive directory lock keeps other processes of this library away, and the list of
-        // locked directories keeps away other nodes of this process. Every page that LMDB will
-        // follow has just been checked to lie in the file and to fit together. Two things cannot be
-        // excluded: what foreign programs do to the file, and a read error of the disk under the
-        // map. The guarantees state this limit.
+        // SAFETY: the map is sound as long as the file is modified only through LMDB. The exclusive directory lock
+        // excludes other processes that use this library, and the list of locked directories excludes other nodes
+        // in this process. Every page that LMDB will follow has just been verified to be within the file and
+        // consistent. Two risks remain: other applications modifying the file, and a disk read error under the map.
+        // The guarantees document this limit.
         match unsafe { options.open(log_dir) } {
             Ok(env) => break env,
-            // The address space may be limited (`ulimit -v` or a container: ENOMEM; valgrind:
-            // EINVAL). Then a smaller map will do. An error with another cause comes back at every
-            // size, and is reported in the end.
+            // The address space may be limited (ENOMEM under `ulimit -v` or in a container, EINVAL under valgrind),
+            // so retry with a smaller map. An error with any other cause recurs at every size and is eventually
+            // reported.
             Err(heed::Error::Io(e)) if too_large(&e) && size / 2 >= SMALLEST_MAP => {
                 size = (size / 2) & !0xFFFF;
             }
@@ -63,7 +60,7 @@ pub(crate) fn open(log_dir: &Path, at_least: u64) -> Result<Opened> {
     };
     let mut txn = env.write_txn().map_err(|e| translate(log_dir, "open the log", e))?;
     let records = env.create_database(&mut txn, None).map_err(|e| translate(log_dir, "open the log", e))?;
-    // The transaction changed nothing, because the database without a name always exists.
+    // Nothing to commit, because the unnamed database always exists.
     txn.abort();
     Ok(Opened { env, records, map_size: size as u64 })
 }
@@ -72,7 +69,7 @@ fn too_large(map: &std::io::Error) -> bool {
     matches!(map.kind(), std::io::ErrorKind::OutOfMemory | std::io::ErrorKind::InvalidInput)
 }
 
-/// Turns an error of LMDB into one of this library.
+/// Converts an LMDB error into this library's error type.
 pub(crate) fn translate(path: &Path, attempted: &str, error: heed::Error) -> Error {
     let storage =
         |code, why: &dyn std::fmt::Display| Error::storage(code, path, format_args!("cannot {attempted}: {why}"));
@@ -108,8 +105,8 @@ pub(crate) fn translate(path: &Path, attempted: &str, error: heed::Error) -> Err
     }
 }
 
-/// Returns the error of a failed write. Its outcome is unknown: nobody can say which part of the
-/// write has reached the disk.
+/// Builds the error for a failed write. The outcome is unknown, because any part of the write may have reached the
+/// disk.
 pub(crate) fn write_error(path: &Path, attempted: &str, error: heed::Error) -> Error {
     outcome_unknown(translate(path, attempted, error))
 }

@@ -1,9 +1,8 @@
-//! Reads the data file of LMDB with pread. It is never read through a map, so no byte on the disk
-//! can cause a SIGBUS or an abort. Files of other programs are read the same way.
+//! Reads an LMDB data file with pread instead of a memory map, so that corrupt data cannot cause a SIGBUS or an
+//! abort. Files from other applications are read the same way.
 //!
-//! The only thing written here is this library's own part of each meta page: 320 bytes that LMDB
-//! leaves free (`lmdb_proof`). The one exception is the empty commit that replaces an unfinished
-//! one.
+//! This module writes only the proof area of each meta page: 320 bytes that LMDB leaves unused (`lmdb_proof`). The
+//! one exception is the empty commit that replaces an unfinished one.
 
 use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
@@ -17,13 +16,13 @@ use super::lmdb_format::{page_flags, u16_at, u32_at, word_at, PageKind, PAGE_HEA
 use super::lmdb_meta::{Root, Roots, META_SIZE, TXN_AT};
 use super::lmdb_page::{Links, Page, Value};
 
-/// Bytes that a disk writes as a whole. The first sector of a meta page holds everything that LMDB
-/// writes there, and from `PROOF_AT` on this library's own part.
+/// The number of bytes that a disk writes atomically. The first sector of a meta page holds everything that LMDB
+/// writes there, followed by the proof area at `PROOF_AT`.
 const SECTOR: usize = 512;
 const PROOF_AT: usize = 192;
 const _: () = assert!(PAGE_HEADER + META_SIZE <= PROOF_AT, "the proof would lie in what LMDB writes");
 
-/// The number of tries to read a part beside a writer. A try succeeds if it is faster than two
+/// How many times to attempt a read that races with the writer. An attempt succeeds if it takes less time than two
 /// commits.
 const TRIES: usize = 1000;
 
@@ -33,7 +32,7 @@ pub struct PageFile {
     file: File,
     path: PathBuf,
     page_size: usize,
-    /// The advice that ends every message about damage.
+    /// The advice appended to every corruption error.
     remedy: &'static str,
 }
 
@@ -43,13 +42,13 @@ impl PageFile {
         Self::open_as(path, OpenOptions::new().read(true), REMEDY)
     }
 
-    /// Opens another program's file for reading. `remedy` is what to do if it is damaged.
+    /// Opens another application's file for reading. `remedy` is the advice to give if it is corrupt.
     pub fn open_foreign(path: &Path, remedy: &'static str) -> Result<Self> {
         Self::open_as(path, OpenOptions::new().read(true), remedy)
     }
 
-    /// Opens the file also for writing this library's own part of the meta pages. The caller holds
-    /// the directory's lock.
+    /// Opens the file for reading, and for writing the proof area of the meta pages. The caller must hold the
+    /// directory lock.
     pub(crate) fn open_to_prove(path: &Path) -> Result<Self> {
         Self::open_as(path, OpenOptions::new().read(true).write(true), REMEDY)
     }
@@ -87,10 +86,10 @@ impl PageFile {
         corrupt(&self.path, format_args!("page {page}: {what}"), self.remedy)
     }
 
-    /// Fills the buffer with the bytes from the beginning of a page on.
+    /// Fills the buffer, starting at the beginning of `page`.
     pub(crate) fn read_at(&self, buffer: &mut [u8], page: u64) -> Result<()> {
-        // For an offset that no file can have, the system reports an invalid call and not the end
-        // of the file. So such an offset is refused here.
+        // Reject impossible offsets here, because the OS would report them as an invalid argument instead of as the
+        // end of the file.
         let possible =
             |offset: &u64| offset.checked_add(buffer.len() as u64).is_some_and(|end| i64::try_from(end).is_ok());
         let Some(offset) = page.checked_mul(self.page_size as u64).filter(possible) else {
@@ -106,8 +105,7 @@ impl PageFile {
         self.page_size
     }
 
-    /// Returns this library's own part of the meta page that belongs to `txn`; empty if nothing is
-    /// there.
+    /// Returns the proof stored in the meta page of `txn`, or an empty vector if there is none.
     pub(crate) fn proof(&self, txn: u64) -> Result<Vec<u8>> {
         let mut sector = [0; SECTOR];
         self.read_at(&mut sector, txn % 2)?;
@@ -116,7 +114,7 @@ impl PageFile {
         Ok(ours.get(2..).and_then(|ours| ours.get(..length)).unwrap_or_default().to_vec())
     }
 
-    /// Writes this library's own part of the meta page that belongs to `txn`, without a sync.
+    /// Writes the proof to the meta page of `txn`, without syncing.
     pub(crate) fn write_proof(&self, txn: u64, proof: &[u8]) -> Result<()> {
         let mut sector = [0; SECTOR];
         self.put_proof(&mut sector, proof)?;
@@ -124,9 +122,8 @@ impl PageFile {
         self.write_at(sector.get(PROOF_AT..).unwrap_or_default(), place)
     }
 
-    /// Replaces the commit after `root` by one that changes nothing. Its meta page describes the
-    /// same trees as `root`, with `proof` beside it. This is a single sector, so it is written as a
-    /// whole or not at all. It is not synced.
+    /// Replaces the commit after `root` with an empty one, whose meta page has the same trees as `root` and carries
+    /// `proof`. The write covers a single sector, so it is atomic. It is not synced.
     pub(crate) fn write_empty_commit(&self, root: &Root, proof: &[u8]) -> Result<()> {
         let txn = root.txn.saturating_add(1);
         let mut sector = [0; SECTOR];
@@ -163,15 +160,15 @@ impl PageFile {
         Root::parse(&bytes).ok_or_else(|| self.fault(slot, "not a meta page of LMDB"))
     }
 
-    /// Returns the two newest committed states, as LMDB orders them. Both meta pages must be whole
-    /// and belong together.
+    /// Returns the two newest committed states, in LMDB's order. Fails unless both meta pages are intact and
+    /// consistent with each other.
     pub(crate) fn roots(&self) -> Result<Roots> {
         let (even, odd) = (self.read_root(0)?, self.read_root(1)?);
         if even.free.pad != odd.free.pad || even.free.pad as usize != self.page_size {
             return Err(self.fault(1, "the meta pages name different page sizes"));
         }
-        // Transaction N writes meta page N % 2, so the two numbers are neighbours. Both are 0 only
-        // in a file without any commit.
+        // Transaction N writes meta page N % 2, so the two ids are consecutive. They are both 0 only in a file with
+        // no commits.
         let fresh = even.txn == 0 && odd.txn == 0;
         if !fresh && (even.txn % 2 != 0 || odd.txn % 2 != 1 || even.txn.abs_diff(odd.txn) != 1) {
             return Err(self.fault(0, format_args!("meta pages of transactions {} and {}", even.txn, odd.txn)));
@@ -179,10 +176,10 @@ impl PageFile {
         Ok(if even.txn < odd.txn { Roots { newest: odd, older: even } } else { Roots { newest: even, older: odd } })
     }
 
-    /// Reads a part of the file while its writer may be at work. `read` gets the newest commit, and
-    /// returns the number of the commit that it has read. It is repeated until no later commit can
-    /// have changed the pages meanwhile: LMDB reuses the pages of commit T in commit T + 3 at the
-    /// earliest. Returns `None` if the writer was too fast every time.
+    /// Reads part of the file while it may be written concurrently. `read` receives the newest commit, and returns
+    /// the id of the commit that it actually read. It is retried until no later commit can have overwritten the
+    /// pages during the read; LMDB reuses the pages of commit T no earlier than commit T + 3. Returns `None` if the
+    /// writer outran every attempt.
     pub fn consistent<T>(&self, mut read: impl FnMut(&Root) -> Result<(u64, T)>) -> Result<Option<T>> {
         let mut last = None;
         for _ in 0..TRIES {
@@ -195,8 +192,8 @@ impl PageFile {
             };
             match (read(&before.newest), self.roots()) {
                 (Ok((txn, part)), Ok(now)) if now.newest.txn <= txn.saturating_add(1) => return Ok(Some(part)),
-                // If nobody writes, the damage is real. Otherwise the page may just have been used
-                // again.
+                // If there was no concurrent commit, the corruption is real. Otherwise the page may simply have
+                // been reused.
                 (Err(error), Ok(now)) if now == before => return Err(error),
                 (Err(error), _) | (_, Err(error)) => last = Some(error),
                 _ => {}
@@ -205,8 +202,8 @@ impl PageFile {
         last.map_or(Ok(None), Err)
     }
 
-    /// Returns the pages that the tree page in `bytes`, read from page `number`, leads to. Only
-    /// what keeps the reading within the page is checked.
+    /// Returns the links of the tree page in `bytes`, which was read from page `number`. Performs only bounds
+    /// checks.
     pub(crate) fn links(&self, number: u64, bytes: &[u8]) -> Result<Links> {
         let branch = match page_flags(bytes) {
             Some(1) => true,
@@ -242,8 +239,8 @@ impl PageFile {
         Page::parse(kind, bytes).ok_or_else(|| self.fault(number, "its nodes do not fit together"))
     }
 
-    /// Reads the first page of a value that lies on pages of its own, and checks that there are
-    /// enough pages for it. Returns their number and the first page.
+    /// Reads the first overflow page of a value, and checks that the value has enough pages. Returns the page count
+    /// and the first page.
     pub(crate) fn overflow_page(&self, number: u64, size: u64) -> Result<(u64, Vec<u8>)> {
         let mut bytes = vec![0; self.page_size];
         self.read_at(&mut bytes, number)?;
@@ -257,7 +254,7 @@ impl PageFile {
         Ok((pages, bytes))
     }
 
-    /// Returns the whole of a value.
+    /// Returns the complete value, reading its overflow pages if necessary.
     pub fn whole<'v>(&self, value: Value<'v>) -> Result<Cow<'v, [u8]>> {
         Ok(match value {
             Value::Here(bytes) => bytes.into(),
@@ -265,7 +262,7 @@ impl PageFile {
         })
     }
 
-    /// Returns the whole of a value that `overflow_page` has accepted.
+    /// Reads a complete value that `overflow_page` has validated.
     pub(crate) fn far_value(&self, number: u64, size: u64) -> Result<Vec<u8>> {
         let length = usize::try_from(size.saturating_add(PAGE_HEADER as u64)).unwrap_or(usize::MAX);
         if size > self.page_count()?.saturating_mul(self.page_size as u64) {

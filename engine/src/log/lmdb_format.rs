@@ -1,14 +1,13 @@
-//! The basics of LMDB's file format: the width of its numbers, and single fields of a page.
+//! Primitives of LMDB's file format: integer widths, and accessors for individual page fields.
 //!
-//! The layout is that of LMDB 0.9/1.0, data version 1: native byte order, page numbers and sizes as
-//! wide as a pointer. Meta pages are read in `lmdb_meta`, pages of a tree in `lmdb_page`, the file
-//! in `lmdb_file`.
+//! The layout is that of LMDB 0.9/1.0, data version 1: native byte order, with pointer-sized page numbers and
+//! sizes. See `lmdb_meta` for meta pages, `lmdb_page` for tree pages, and `lmdb_file` for the file.
 
 use std::cmp::Ordering;
 
 /// Width of page numbers, sizes and transaction numbers in the file.
 pub(crate) const WORD: usize = size_of::<usize>();
-/// Bytes before the content of a page.
+/// The size of a page header in bytes.
 pub(crate) const PAGE_HEADER: usize = WORD + 8;
 
 /// LMDB's own limit on the depth of a tree.

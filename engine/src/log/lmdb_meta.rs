@@ -9,9 +9,9 @@ const DATA_VERSION: u32 = 1;
 /// The only flag of the free tree: integer keys. The main tree has none.
 const FREE_TREE_FLAGS: u16 = 0x08;
 const TREE_SIZE: usize = 8 + 5 * WORD;
-/// Bytes of a meta page behind its header.
+/// The size in bytes of a meta page's content, after its header.
 pub(super) const META_SIZE: usize = 8 + 2 * WORD + 2 * TREE_SIZE + 2 * WORD;
-/// The place of the transaction's number in a meta page.
+/// The offset of the transaction id in a meta page.
 pub(super) const TXN_AT: usize = PAGE_HEADER + META_SIZE - WORD;
 
 /// One B+tree as a meta page describes it.
@@ -53,7 +53,7 @@ pub struct Root {
     pub last_page: u64,
     pub free: Tree,
     pub main: Tree,
-    /// CRC32C of everything that LMDB writes into the meta page behind its header.
+    /// The CRC32C of everything that LMDB writes to the meta page after its header.
     pub crc: u32,
 }
 

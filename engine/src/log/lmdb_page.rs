@@ -1,21 +1,21 @@
-//! Reads a page of one of LMDB's trees, and checks each of its nodes by itself. The tree as a whole
-//! is checked in `lmdb_pages`.
+//! Parses one page of an LMDB tree and validates its nodes individually. `lmdb_pages` validates the tree as a
+//! whole.
 
 use std::ops::Range;
 
 use super::lmdb_format::{u16_at, u32_at, word_at, PageKind, PAGE_HEADER, WORD};
 
 const NODE_HEADER: usize = 8;
-/// The flag of a value that lies on pages of its own.
+/// The flag of a value stored on overflow pages.
 const BIG_DATA: u16 = 0x01;
 /// The flag of a value that describes the tree of a named database.
 const SUB_TREE: u16 = 0x02;
 
-/// The pages that a tree page leads to.
+/// The pages that a tree page links to.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     pub children: Vec<u64>,
-    /// The first page of each value that lies on pages of its own.
+    /// The first page of each overflow value.
     pub far: Vec<u64>,
 }
 
@@ -25,8 +25,7 @@ impl Links {
         self.far.extend_from_slice(&more.far);
     }
 
-    /// Reads the links of the page in `bytes`. Only what keeps the reading within the page is
-    /// checked.
+    /// Reads the links of the page in `bytes`. Performs only bounds checks.
     pub(super) fn of(bytes: &[u8], branch: bool) -> Option<Links> {
         let count = usize::from(u16_at(bytes, WORD + 4)?).checked_sub(PAGE_HEADER)? / 2;
         let mut links = Links::default();
@@ -44,13 +43,14 @@ impl Links {
     }
 }
 
-/// Returns the child page of a branch node. Its number lies where a leaf node has size and flags.
+/// Returns the child page number of a branch node. It is stored in the fields that a leaf node uses for size and
+/// flags.
 fn child_page(low: u32, flags: u16) -> u64 {
     let top = if WORD == 8 { u64::from(flags) << 32 } else { 0 };
     u64::from(low) | top
 }
 
-/// The places of a node's parts in its page.
+/// The locations of a node's parts within its page.
 #[derive(Clone, Debug)]
 struct Node {
     key: Range<usize>,
@@ -65,8 +65,7 @@ struct Node {
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'p> {
     Here(&'p [u8]),
-    /// The value lies on overflow pages of its own. `first` is the part of it that the first of
-    /// these pages holds.
+    /// A value stored on overflow pages. `first` is the portion on the first of these pages.
     Far {
         page: u64,
         size: u64,
@@ -83,7 +82,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Returns `None` if the nodes of the page do not fit together.
+    /// Returns `None` if the page's node layout is invalid.
     pub(super) fn parse(kind: PageKind, bytes: Vec<u8>) -> Option<Self> {
         let mut page = Page { kind, bytes, nodes: Vec::new() };
         page.parse_nodes()?;
@@ -110,7 +109,7 @@ impl Page {
                     (Node { key, data: end..end, flags: 0, number: child_page(size, flags) }, end)
                 }
                 _ => {
-                    // Duplicate keys, which have more flags, are not read here.
+                    // Duplicate keys, which use other flags, are not supported.
                     let length = match flags {
                         BIG_DATA => WORD,
                         0 | SUB_TREE => size as usize,
@@ -138,7 +137,7 @@ impl Page {
         self.bytes.get(self.nodes.get(n)?.key.clone())
     }
 
-    /// Returns the page that branch node `n` leads to.
+    /// Returns the child page of branch node `n`.
     pub(crate) fn child(&self, n: usize) -> Option<u64> {
         self.nodes.get(n).map(|node| node.number)
     }
@@ -148,8 +147,8 @@ impl Page {
         self.nodes.get(n).is_some_and(|node| node.flags == SUB_TREE)
     }
 
-    /// Returns the value in leaf node `n`, or the first page and the size of a value that lies on
-    /// pages of its own.
+    /// Returns the value in leaf node `n`. For a value on overflow pages, returns `Err` with its first page and
+    /// size.
     pub(crate) fn value(&self, n: usize) -> Option<Result<&[u8], (u64, u64)>> {
         let node = self.nodes.get(n)?;
         let data = self.bytes.get(node.data.clone())?;

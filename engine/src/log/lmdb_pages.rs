@@ -1,11 +1,12 @@
-//! Checks all pages of an LMDB file before LMDB may map it (S8, LMDB pages are checked).
+//! Validates all pages of an LMDB file before LMDB maps it (S8, LMDB pages are checked).
 //!
-//! LMDB believes every byte of its meta and tree pages. A flipped bit there can bring back an old
-//! tree, hand out a page twice, or end in an abort; a truncated file ends in a SIGBUS. So all pages
-//! that LMDB would follow are read with pread first, and both trees are checked as a whole. Each
-//! page is in bounds and of the right kind and depth. Its keys are in order and between the
-//! separators above it. No page is used twice, or both used and free. A page that is neither used
-//! nor free is only lost space.
+//! LMDB trusts every byte of its meta and tree pages. A flipped bit there can resurrect an old tree, allocate a
+//! page twice, or cause an abort, and a truncated file causes a SIGBUS. So every page that LMDB would follow is
+//! first read with pread, and both trees are validated in full:
+//!
+//! - Each page is in bounds, and has the right kind and depth.
+//! - Its keys are sorted, and fall between the separator keys of its ancestors.
+//! - No page is used twice, or is both used and free. A page that is neither used nor free only wastes space.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -19,14 +20,13 @@ use crate::log::lmdb_page::Value;
 /// The function that is called for each key of a tree, in order.
 pub type Visit<'v> = dyn FnMut(&[u8], Value<'_>) -> Result<ControlFlow<()>> + 'v;
 
-/// Checks the whole file at its newest commit, and shows every record of the main tree to `visit`.
+/// Validates the entire file at its newest commit, and calls `visit` for every record in the main tree.
 pub(crate) fn check(pages: &PageFile, root: &Root, visit: &mut Visit<'_>) -> Result<()> {
     let file_pages = pages.page_count()?;
     let mut walker = Walker::new(pages, Keys::Records)?;
     walker.seen = Some(Seen::new(file_pages, root.last_page));
     walker.tree(&root.main, None, &mut |key, value| {
-        // The answer of `visit` is ignored: a check that ends early would check nothing behind that
-        // point.
+        // Ignore a break from `visit`, because stopping early would leave the rest unchecked.
         let _ = visit(key, value)?;
         Ok(ControlFlow::Continue(()))
     })?;
@@ -50,14 +50,14 @@ pub(crate) fn check(pages: &PageFile, root: &Root, visit: &mut Visit<'_>) -> Res
     Ok(())
 }
 
-/// Shows the records of a tree to `visit`, from key `from` on, until `visit` breaks off. Checks the
-/// pages that it reads.
+/// Calls `visit` for each record of a tree, starting at key `from`, until `visit` breaks. Validates the pages that
+/// it reads.
 pub fn scan(pages: &PageFile, tree: &Tree, from: &[u8], visit: &mut Visit<'_>) -> Result<()> {
     Walker::new(pages, Keys::Records)?.tree(tree, Some(from), visit)
 }
 
-/// Returns the tree of the named database `name`, in a file of another program. `None`: there is no
-/// such database, or its keys and values are not plain ones.
+/// Returns the tree of the named database `name` in another application's file. Returns `None` if there is no such
+/// database, or if it does not use plain keys and values.
 pub fn database(pages: &PageFile, root: &Root, name: &str) -> Result<Option<Tree>> {
     let mut found = None;
     Walker::new(pages, Keys::Databases)?.tree(&root.main, Some(name.as_bytes()), &mut |key, value| {
@@ -78,13 +78,13 @@ struct Counts {
     entries: u64,
 }
 
-/// The pages met so far.
+/// The set of pages visited so far.
 struct Seen {
     bits: Vec<u64>,
     file_pages: u64,
-    /// The last page that the newest commit knows.
+    /// The last page number according to the newest commit.
     last_page: u64,
-    /// Free pages behind the end of the file.
+    /// Free pages past the end of the file.
     beyond: HashSet<u64>,
 }
 
@@ -93,8 +93,8 @@ impl Seen {
         Seen { bits: vec![0; (file_pages / 64) as usize + 1], file_pages, last_page, beyond: HashSet::new() }
     }
 
-    /// Marks pages as met. Returns `None` if one of them is a meta page, lies beyond the file, or
-    /// was met before.
+    /// Marks pages as visited. Returns `None` if one of them is a meta page, is out of bounds, or was already
+    /// visited.
     fn mark(&mut self, first: u64, count: u64) -> Option<()> {
         let end = first.checked_add(count)?;
         if first < 2 || end > self.file_pages || end > self.last_page.checked_add(1)? {
@@ -111,7 +111,8 @@ impl Seen {
         Some(())
     }
 
-    /// Marks the pages in one list of the free tree: a count, then page numbers in falling order.
+    /// Marks the pages in one list of the free tree. A list is a count followed by page numbers in descending
+    /// order.
     fn mark_free(&mut self, list: &[u8]) -> Option<()> {
         let count = usize::try_from(word_at(list, 0)?).ok()?;
         let mut above = self.last_page.checked_add(1)?;
@@ -131,30 +132,30 @@ impl Seen {
     }
 }
 
-/// The limits that the pages above set to the keys of a page.
+/// The key range that a page's ancestors allow for it.
 #[derive(Clone, Copy)]
 struct Between<'k> {
     low: Option<&'k [u8]>,
     high: Option<&'k [u8]>,
 }
 
-/// The keys that a tree has.
+/// The kind of keys in a tree.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keys {
     /// The keys of records.
     Records,
     /// Numbers, as in the free tree.
     Numbers,
-    /// The names of databases, each with the description of its tree. Other keys are passed over.
+    /// Database names, each with the description of its tree. Other keys are skipped.
     Databases,
 }
 
 struct Walker<'a> {
     pages: &'a PageFile,
-    /// The pages met so far, if the whole file is checked.
+    /// The pages visited so far. Tracked only when the entire file is validated.
     seen: Option<Seen>,
-    /// The number of pages that may still be met. There are no more than the file has, so a damaged
-    /// tree that leads in circles comes to an end.
+    /// How many more pages may be visited. Limiting this to the file's page count ends the walk if a corrupt tree
+    /// has a cycle.
     left: u64,
     keys: Keys,
     counts: Counts,

@@ -1,9 +1,9 @@
-//! Makes each commit of an LMDB log durable with a single sync, and proves after a crash whether
-//! all of the newest commit reached the disk.
+//! Makes each LMDB commit durable with a single sync, and determines after a crash whether the newest commit fully
+//! reached the disk.
 //!
-//! By itself LMDB needs two syncs: one for the pages of a commit, and one for the meta page that
-//! makes it the newest. Here both are written to the page cache, with a checksum of the pages
-//! beside the meta page (`lmdb_changes`). Then one sync takes them all.
+//! LMDB normally needs two syncs: one for a commit's pages, and one for the meta page that publishes it. Here, both
+//! are written to the page cache, along with a *proof* next to the meta page that contains a checksum of the pages
+//! (`lmdb_changes`). One sync then covers everything.
 //!
 //! ```text
 //!  commit N:   pages ─► meta page N % 2 ─► proof beside it ─► fdatasync ─► believed
@@ -12,15 +12,16 @@
 //!                               │   the one that the proof names
 //!                               └── else: nobody believed N ────────────► N - 1, and N becomes a commit that changes nothing
 //! ```
-//! This is enough for the following reason. Commit N begins after the sync of N - 1. It does not
-//! touch the pages that N - 1 and N - 2 lead to, nor the meta page of N - 1 (LMDB reuses the pages
-//! of commit T in T + 3 at the earliest). So after a power loss N - 1 is whole, whatever part of N
-//! is on the disk. N counts only if every page has the content that N wrote. Damage to the newest
-//! commit looks the same as an unfinished commit. The number of the newest durable commit, in a
-//! file beside the log, tells the two apart (S8, LMDB pages are checked).
+//! One sync is enough because commit N starts only after N - 1 is synced. It touches neither the pages reachable
+//! from N - 1 and N - 2, nor the meta page of N - 1 (LMDB reuses the pages of commit T no earlier than T + 3). So
+//! after a power loss, N - 1 is intact regardless of how much of N is on disk. N is accepted only if every page has
+//! the content that N wrote.
 //!
-//! The proof also holds the bounds and the hard state. They change with every commit, and as
-//! records of the tree they would cost pages of their own.
+//! Corruption of the newest commit looks the same as an unfinished commit. The two are distinguished by the newest
+//! durable commit number, which is kept in a file next to the log (S8, LMDB pages are checked).
+//!
+//! The proof also holds the bounds and the hard state. They change with every commit, so storing them in the tree
+//! would cost extra page writes.
 
 use raft::eraftpb::HardState;
 
@@ -32,18 +33,18 @@ use super::record::{self, Bounds, Fault, Proof};
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::log_syncs;
 
-/// The newest commit in a file that may be believed.
+/// The newest commit in a file that can be trusted.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Newest {
     pub root: Root,
     pub bounds: Bounds,
     pub hard_state: HardState,
-    /// Whether a later commit was begun that is not all there.
+    /// Whether a later commit was started but did not fully reach the disk.
     pub unfinished: bool,
 }
 
 impl Newest {
-    /// Finds the newest commit that may be believed. Changes nothing.
+    /// Finds the newest commit that can be trusted, without modifying the file.
     pub(crate) fn find(pages: &PageFile) -> Result<Self> {
         let Roots { newest, older } = pages.roots()?;
         let of = |root: Root, proof: Proof, unfinished| Newest {
@@ -54,13 +55,13 @@ impl Newest {
         };
         if let Some(proof) = proof_of(pages, &newest)? {
             if proof.before != older.crc {
-                // A later commit was tried, so this one was durable. The write of the later meta
-                // page failed: LMDB then puts the old numbers back there, but not the old trees.
+                // A later commit was attempted, so this one was durable. Writing the later meta page failed, and in
+                // that case LMDB restores the old numbers but not the old trees.
                 return Ok(of(newest, proof, false));
             }
             match Changes::check(pages, &older, &newest) {
                 Ok(checksum) if checksum == proof.pages => return Ok(of(newest, proof, false)),
-                // Not all pages of the newest commit are there.
+                // Some pages of the newest commit are missing.
                 Ok(_) => {}
                 Err(error) if error.code == ErrorCode::CorruptData => {}
                 Err(error) => return Err(error),
@@ -77,8 +78,8 @@ impl Newest {
         }
     }
 
-    /// Durably replaces the unfinished commit by one that changes nothing, because LMDB would
-    /// follow the newest meta page.
+    /// Durably replaces an unfinished commit with an empty one. Otherwise LMDB would follow the unfinished commit's
+    /// meta page.
     pub(crate) fn settle(&self, pages: &PageFile) -> Result<()> {
         if !self.unfinished {
             return Ok(());
@@ -95,8 +96,7 @@ impl Newest {
     }
 }
 
-/// Returns the proof of a commit. `None`: there is no proof, or it is of another commit, or it is
-/// damaged.
+/// Returns the proof of a commit, or `None` if it is missing, corrupt, or belongs to another commit.
 fn proof_of(pages: &PageFile, root: &Root) -> Result<Option<Proof>> {
     match record::decode_proof(&pages.proof(root.txn)?) {
         Ok(proof) => Ok(Some(proof).filter(|proof| proof.txn == root.txn)),
@@ -118,8 +118,7 @@ impl Prover {
         Prover { pages, last, changes: Changes::default() }
     }
 
-    /// Makes the commit that LMDB has just written durable. After an error nobody knows whether it
-    /// is durable.
+    /// Makes the commit that LMDB has just written durable. After an error, its durability is unknown.
     pub(crate) fn prove(&mut self, bounds: Bounds, hard_state: &HardState) -> Result<()> {
         let txn = self.last.txn.saturating_add(1);
         let root = self.pages.read_root(txn % 2)?;

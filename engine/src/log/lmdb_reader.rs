@@ -1,5 +1,5 @@
-//! The reading half of the LMDB log. Each call has one short read transaction, because an open one
-//! keeps LMDB from reusing old pages.
+//! The reader of the LMDB log. Each call uses one short read transaction, because an open transaction prevents LMDB
+//! from reusing old pages.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ impl LogReader for LmdbReader {
         let records = &self.shared.db.records;
         let (txn, bounds) = loop {
             let txn = self.shared.db.env.read_txn().map_err(failed)?;
-            // The bounds are gone if two commits came between these lines. Then there is a newer
-            // state to read.
+            // The bounds are gone if two commits happened since the transaction began. In that case, retry with the
+            // newer state.
             if let Some(bounds) = self.shared.bounds.of(txn.id() as u64) {
                 break (txn, bounds);
             }

@@ -7,8 +7,8 @@ use crate::log::lmdb_bounds::RecentBounds;
 use crate::log::lmdb_env;
 use crate::log::lock::DirectoryLock;
 
-/// The database and its directory. The fields are dropped in order: the database is closed before
-/// the directory is given up.
+/// The database and its directory. Field order matters: the database is closed before the directory lock is
+/// released.
 pub(crate) struct LmdbShared {
     pub db: lmdb_env::Opened,
     pub data_path: PathBuf,

@@ -1,8 +1,7 @@
-//! Reads an LMDB log while its writer may be at work, with pread only.
+//! Reads an LMDB log that may be written concurrently, using only pread.
 //!
-//! The answers are consistent without LMDB's reader table ([`PageFile::consistent`]). The log must
-//! reach the commit that the number files named before the reading began (S8, LMDB pages are
-//! checked).
+//! Results are consistent without using LMDB's reader table ([`PageFile::consistent`]). The log must reach the
+//! commit that the number files recorded before the read began (S8, LMDB pages are checked).
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -36,13 +35,13 @@ impl LmdbView {
         Ok(LmdbView { log_dir: log_dir.to_path_buf(), pages })
     }
 
-    /// Reads a part of the newest proven commit. This is repeated until no later commit can have
-    /// changed the pages meanwhile.
+    /// Reads from the newest proven commit, retrying until no later commit can have overwritten the pages during
+    /// the read.
     fn consistent<T>(&self, mut read: impl FnMut(&PageFile, &Newest) -> Result<T>) -> Result<(Newest, T)> {
         let pages = &self.pages;
         let found = pages.consistent(|_| {
-            // The number is read before the newest commit is looked for. The writer notes a commit
-            // there only when all of it can be read, and the number only grows.
+            // Read the number before finding the newest commit. It only increases, and the writer records a commit
+            // only once it is fully readable.
             let durable = NumberFile::newest(&self.log_dir);
             let newest = Newest::find(pages)?;
             lmdb::must_be_the_last(&newest, pages, durable)?;
@@ -90,7 +89,7 @@ fn small_records(pages: &PageFile, newest: &Newest) -> Result<Records> {
     Ok(records)
 }
 
-/// Returns the entries `low..high`; none if they have been compacted meanwhile.
+/// Returns the entries `low..high`, or none if they have since been compacted.
 fn some_entries(pages: &PageFile, newest: &Newest, low: u64, high: u64) -> Result<Vec<Entry>> {
     let mut entries = Entries::default();
     let mut expected = low;
@@ -104,8 +103,7 @@ fn some_entries(pages: &PageFile, newest: &Newest, low: u64, high: u64) -> Resul
         expected = expected.saturating_add(1);
         Ok(ControlFlow::Continue(()))
     })?;
-    // A log holds all entries from the first to the last. So a missing one was not compacted, but
-    // is damage.
+    // The log contains every entry within its bounds, so a missing one means corruption, not compaction.
     if low >= newest.bounds.first && expected < high.min(newest.bounds.last.saturating_add(1)) {
         return Err(corrupt(pages.path(), format_args!("entry {expected} is missing")).with_index(expected));
     }

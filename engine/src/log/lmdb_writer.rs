@@ -1,10 +1,8 @@
-//! The writing half of the LMDB log. A batch of writes becomes one transaction with one commit and
-//! one sync.
+//! The writer of the LMDB log. Each batch becomes one transaction, with one commit and one sync.
 //!
-//! Invariants: either all of a batch is written or nothing of it. The stored commit index is never
-//! below an index that is compacted, named by a snapshot, or applied to the cluster record (S7,
-//! commit at start). A write that contradicts the log is the caller's fault and stops the log too,
-//! because it would break a promise.
+//! Invariants: a batch is written atomically. The stored commit index is never below an index that is compacted,
+//! covered by a snapshot, or applied to the cluster record (S7, commit at start). A write that contradicts the log
+//! is a bug in the caller. It stops the log like any other failure, because storing it would violate a guarantee.
 
 use std::sync::Arc;
 
@@ -20,19 +18,19 @@ use super::record::{self, Meta};
 use crate::error::{Error, ErrorCode, Result};
 use crate::log_state::LogWrite;
 
-/// The number of compacted entries that a commit deletes, if there are so many. A commit that
-/// appends more than half this number deletes up to twice as many as it appends. A thousand
-/// deletions take about a millisecond, and the entries of the same commit wait for them.
+/// How many compacted entries a commit normally deletes, if available. A commit that appends more than half this
+/// number deletes up to twice as many as it appends. A thousand deletions take about a millisecond, which delays
+/// the entries in the same commit.
 const DELETIONS: u64 = 256;
-/// The number of compacted entries that one commit may delete if it only makes room.
+/// How many compacted entries a commit may delete when its only purpose is to free space.
 const DELETIONS_FOR_ROOM: u64 = 4096;
-/// The bytes of a quota, or of the disk, that only compaction may use. Compaction needs room
-/// because LMDB copies pages in order to delete.
+/// The bytes of the quota or disk that are reserved for compaction. LMDB is copy-on-write, so even deleting needs
+/// space.
 const RESERVE: u64 = 8 << 20;
-/// Bytes of the pages that one commit copies beside the data itself, estimated generously.
+/// A generous estimate of the bytes that one commit copies, in addition to the data itself.
 const COPIED: u64 = 256 << 10;
-/// The most bytes that are written before the free room is looked up again. It is never more than a
-/// quarter of that room, because others may use the disk.
+/// The most bytes written before free space is checked again. The budget is also capped at a quarter of the free
+/// space, because the disk may be shared.
 const UNLOOKED: u64 = 16 << 20;
 
 pub(crate) struct LmdbWriter {
@@ -42,7 +40,7 @@ pub(crate) struct LmdbWriter {
     prover: Prover,
     durable: NumberFile,
     quota: Option<u64>,
-    /// Bytes that may be written before the free room is looked up again.
+    /// The bytes that may still be written before free space is checked again.
     room: u64,
     buffer: Vec<u8>,
 }
@@ -85,8 +83,8 @@ impl LmdbWriter {
         pending.bounds.number = pending.bounds.number.saturating_add(1);
         self.put_changed(&mut txn, &pending)?;
         if !changes {
-            // LMDB skips a commit without changes. A new vote is no change to LMDB, because it is
-            // stored outside of the tree, so one record is written again.
+            // LMDB skips a commit with no changes. A new vote is stored outside the tree, so LMDB does not see it
+            // as a change. Rewrite one record to force the commit.
             self.put(&mut txn, Meta::Identity, &record::encode_identity(&pending.identity))?;
         }
         self.shared.bounds.add(txn.id() as u64, pending.bounds);
@@ -95,8 +93,8 @@ impl LmdbWriter {
         self.buffer = buffer;
         pending.all_stored();
         self.state = pending;
-        // The number is written after the commit, and not synced: the commit that it names is
-        // durable already (S8, LMDB pages are checked).
+        // Record the number after the commit. It needs no sync of its own, because the commit that it refers to is
+        // already durable (S8, LMDB pages are checked).
         self.durable.write(self.state.bounds.number).map_err(files::outcome_unknown)
     }
 
@@ -108,8 +106,8 @@ impl LmdbWriter {
                 for entry in write.entries.iter().flat_map(|entries| entries.iter()) {
                     record::encode_entry(entry, buffer).map_err(|fault| self.contradiction(format!("{fault:?}")))?;
                     let key = record::entry_key(entry.index);
-                    // APPEND puts the entry behind all keys. That fills pages to the end, and fails
-                    // if anything lies there already.
+                    // APPEND inserts after all existing keys. It fills pages completely, and fails if an equal or
+                    // greater key exists.
                     let put = self.shared.db.records.put_with_flags(txn, PutFlags::APPEND, &key, buffer);
                     put.map_err(|e| self.failed("append to the log", e).with_index(entry.index))?;
                 }
@@ -161,9 +159,9 @@ impl LmdbWriter {
         )
     }
 
-    /// Refuses an append for which there may be no room, before LMDB tries it. So nothing is
-    /// written and the log goes on, and a write that compacts still works, on the reserve.
-    /// `Ok(Some)` is the refusal; an error is a failure like any other.
+    /// Rejects an append that might not fit, before LMDB attempts it. The batch is not written and the log stays
+    /// usable, so a compaction can still run using the reserve. A rejection is returned as `Ok(Some(_))`; `Err` is
+    /// an ordinary failure.
     fn check_room(&mut self, writes: &[LogWrite]) -> Result<Option<Error>> {
         let data: u64 = writes.iter().filter_map(|w| w.entries.as_ref()).flat_map(|e| e.iter()).map(entry_room).sum();
         if data == 0 {
@@ -179,7 +177,7 @@ impl LmdbWriter {
             if refusal.is_none() || self.state.bounds.floor >= self.state.bounds.first {
                 return Ok(refusal);
             }
-            // Entries that are compacted already can be deleted now.
+            // Free space by deleting entries that are already compacted.
             self.transact(&[], DELETIONS_FOR_ROOM)?;
         }
     }
@@ -221,8 +219,8 @@ impl LmdbWriter {
     }
 }
 
-/// Returns the bytes of pages that an entry may take: its own pages if it is large, else its share
-/// of a leaf.
+/// Estimates the page space that an entry needs: its overflow pages if it is large, or its share of a leaf
+/// otherwise.
 fn entry_room(entry: &crate::entry::Entry) -> u64 {
     let size = (entry.data.len() as u64).saturating_add(entry.context.len() as u64).saturating_add(80);
     if size > 1900 {

@@ -1,5 +1,5 @@
-//! Says whether a node's directory or a backup is whole, and what it holds. Nothing is written and
-//! no lock is taken, so the node may be running.
+//! Verifies and describes a node's directory or a backup. Writes nothing and takes no lock, so the node may be
+//! running.
 
 use std::io::{ErrorKind, Read};
 use std::path::Path;
@@ -13,23 +13,26 @@ use crate::log::files::{engine_of, without_remedy};
 use crate::log::{find, open_view, outcome_files, Small, SnapshotMeta, View};
 use crate::snapshots::{begins_as_snapshot, open_backup, SnapshotDir, SnapshotReader};
 
-/// How often a directory is looked at anew because its node has gone on meanwhile.
+/// How many times to check a directory whose running node keeps changing it.
 const TRIES: usize = 10;
-/// Number of entries read as one part.
+/// The number of entries read per batch.
 const PART: u64 = 64;
-/// The most bytes of the beginning of a state that are shown.
+/// The maximum size in bytes of the reported `head` of a state.
 const HEAD: u32 = 1 << 20;
 
-/// Reads all of a node's directory, or of a backup, and returns what it is as JSON. `path` may also
-/// be a `log_dir` that holds exactly one node.
+/// Reads a node's directory or a backup in full, and describes it as JSON. `path` may also be a `log_dir` that
+/// contains exactly one node.
 ///
-/// Always there: `kind` ("directory" or "backup"), `whole`, `problems` (texts). The rest as far as it
-/// can be read. Of both: `index`, `term` (of the last entry), `time_us`, `cluster_id`, `incarnation`,
-/// `voters`, `learners`, `members {id: addr}`, `version`, `format`. Of a backup: `size`, `sessions` (bytes),
-/// `head` (the first value of a state that begins as one of MessagePack, in hex, or null). Of a
-/// directory: `node_id`, `commit`, `snapshot {index, size}` or null, `notes` (texts).
+/// The result always has `kind` ("directory" or "backup"), `whole` and `problems` (strings). The other keys are
+/// present if they can be read:
 ///
-/// Errors: `WrongDirectory` (it is something else), `FormatTooNew`, `Storage`.
+/// - For both kinds: `index` and `term` (of the last entry), `time_us`, `cluster_id`, `incarnation`, `voters`,
+///   `learners`, `members {id: addr}`, `version` and `format`.
+/// - For a backup: `size` and `sessions` (in bytes), and `head`, which is the state's leading MessagePack value in
+///   hex, or null if there is none.
+/// - For a directory: `node_id`, `commit`, `snapshot {index, size}` or null, and `notes` (strings).
+///
+/// Fails with `WrongDirectory` if `path` is neither kind, or with `FormatTooNew` or `Storage`.
 pub fn check(path: &Path) -> Result<Json> {
     let about = std::fs::metadata(path).map_err(|e| Error::io(path, "look at it", &e))?;
     match about.is_dir() {
@@ -63,7 +66,7 @@ fn found(kind: &str, problems: &[String], more: Map<String, Json>) -> Json {
 
 // ---- a backup
 
-/// Refuses a file that is no backup, whole or not.
+/// Rejects a file that is not a backup at all. A corrupt backup passes.
 pub(super) fn must_be_backup(path: &Path) -> Result<()> {
     let mut begins = [0; 8];
     let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut begins));
@@ -99,8 +102,8 @@ fn backup(path: &Path) -> Result<Json> {
     }
 }
 
-/// Returns the first value of the state, in hex, if that is a `bin 32` of MessagePack: the states of
-/// Python's classes begin with one that describes them.
+/// Returns the first value of the state in hex, if it is a MessagePack `bin 32`. The state of a Python class starts
+/// with such a value, which describes the class.
 fn head(reader: &mut SnapshotReader) -> Option<String> {
     let mut start = [0; 5];
     fill(reader, &mut start)?;
@@ -128,7 +131,7 @@ fn directory(path: &Path) -> Result<Json> {
     let node = log_dir.parent().unwrap_or(path);
     let mut seen = look(node, &log_dir)?;
     for _ in 1..TRIES {
-        // A running node may have removed the snapshot that its log named a moment ago.
+        // A running node may have just removed the snapshot that its log referenced.
         let Some(before) = seen.missed.take() else { break };
         seen = look(node, &log_dir)?;
         if seen.missed == Some(before) {
@@ -141,7 +144,7 @@ fn directory(path: &Path) -> Result<Json> {
 struct Seen {
     facts: Map<String, Json>,
     problems: Vec<String>,
-    /// Index of the named snapshot, if that is damaged or missing.
+    /// The index of the referenced snapshot, if it is corrupt or missing.
     missed: Option<u64>,
 }
 
@@ -150,7 +153,8 @@ fn look(node: &Path, log_dir: &Path) -> Result<Seen> {
     let read = open_view(log_dir).and_then(|mut view| {
         let small = view.small()?;
         let term = last_term(&mut *view, &small)?;
-        // Each frame of a segment log was checked as a whole. In an LMDB log, large entries lie apart.
+        // Opening a segment log verifies every frame in full. An LMDB log stores large entries on overflow pages,
+        // so they have to be read separately.
         if engine_of(log_dir)? == LogEngine::Lmdb {
             let mut next = small.first;
             while next <= small.last {
@@ -202,8 +206,8 @@ fn look(node: &Path, log_dir: &Path) -> Result<Seen> {
     Ok(seen)
 }
 
-/// Returns the newest older snapshot that is whole and from which the log goes on (S6, snapshot before
-/// log).
+/// Returns the newest older snapshot that is intact and from which the log continues without a gap (S6, snapshot
+/// before log).
 pub(super) fn spare(node: &Path, small: &Small, named: &SnapshotMeta) -> Result<Option<SnapshotMeta>> {
     let goes_on = |older: &SnapshotMeta| {
         older.index < named.index
@@ -214,7 +218,8 @@ pub(super) fn spare(node: &Path, small: &Small, named: &SnapshotMeta) -> Result<
     Ok(listed.into_iter().find(|older| goes_on(older) && damage(node, older).is_none()))
 }
 
-/// Returns the damage in a snapshot's file, or the reason why it cannot be read.
+/// Verifies a snapshot file. Returns `None` if it is intact, `Some(Ok(_))` if it is corrupt, and `Some(Err(_))` if
+/// it cannot be read.
 pub(super) fn damage(node: &Path, meta: &SnapshotMeta) -> Option<Result<Error>> {
     match SnapshotDir::beside(node).verify(meta).map_err(without_remedy) {
         Ok(()) => None,
@@ -223,7 +228,7 @@ pub(super) fn damage(node: &Path, meta: &SnapshotMeta) -> Option<Result<Error>> 
     }
 }
 
-/// Returns the term of the last entry, or of the snapshot if there is none behind it.
+/// Returns the term of the last entry, or of the snapshot if no entries follow it.
 pub(super) fn last_term(view: &mut dyn View, small: &Small) -> Result<u64> {
     let entries = view.entries(small.last, small.last.saturating_add(1))?;
     let named = small.snapshot.as_ref().map_or(0, |snapshot| snapshot.term);

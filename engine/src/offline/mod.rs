@@ -1,10 +1,10 @@
-//! Work on directories and backups without a node: to say whether they are whole, and to make the
-//! directories of a new cluster from them.
+//! Offline operations on directories and backups: verifying them, and building the directories of a new cluster
+//! from them.
 //!
 //! Invariants:
 //!
-//! - What is there already is only read. New files lie under a name of their own.
-//! - New directories are there whole, or not at all.
+//! - Existing data is only read. New files are written under a separate name.
+//! - New directories appear atomically: they are either complete or absent.
 
 mod check;
 mod numbering;

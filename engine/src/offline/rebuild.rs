@@ -1,10 +1,9 @@
-//! Makes the directories of a new cluster from a backup, or from what is left of a lost cluster (S23,
+//! Builds the directories of a new cluster from a backup, or from a surviving directory of a lost cluster (S23,
 //! rebuilt clusters).
 //!
-//! All directories hold the same state, the same log and the same members. The cluster is founded already:
-//! its number and the number of each directory follow from a random token, from the data and from the
-//! members. So a node is refused that was not made together with the others, and none of them leads
-//! without a majority.
+//! All directories get the same state, log and members. The cluster is already bootstrapped: its incarnation and
+//! each directory's id are derived from a random token, the data and the members. So a node that was not built
+//! together with the others is rejected, and no node can lead without a majority.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,36 +23,36 @@ use crate::log::files::{make_directory, sync_directory, sync_parent, SNAPSHOTS_D
 use crate::log::{self, ClusterRecord, DirectoryLock, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta};
 use crate::snapshots::SnapshotDir;
 
-/// The end of the new directories' name while they are being made.
+/// The name suffix of the output directory while it is being built.
 const UNFINISHED: &str = ".part";
-/// Bytes of the state that are copied at once.
+/// The buffer size in bytes for copying the state.
 const PIECE: usize = 256 << 10;
 
-/// The cluster to make.
+/// Describes the cluster to build.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RebuildOptions {
     /// Id and address of every member. All of them are voters.
     pub members: BTreeMap<NodeId, String>,
-    /// The member whose directory is made. `None`: those of all members.
+    /// The member whose directory to build, or `None` to build all of them.
     pub only: Option<NodeId>,
-    /// The token that an earlier call returned, for another directory of the same cluster. Empty: a new
-    /// cluster.
+    /// The token returned by an earlier call, to build another directory of the same cluster. Leave it empty for a
+    /// new cluster.
     pub token: String,
-    /// The index of a command of the directory that the new cluster does not have: one at which every
-    /// node stops, again at each start. `None`: all count.
+    /// The index of a command to omit from the new cluster, because it stops every node on every start. Applies
+    /// only to a source directory. `None` keeps all commands.
     pub skip: Option<u64>,
 }
 
-/// Makes `into/node-<id>` for the members of a new cluster, from the backup or the node's directory
-/// `from`. That is only read, and its node must not be running. Blocks for reading, writing and checking.
+/// Builds `into/node-<id>` for the members of a new cluster. `from` is a backup or a node's directory; it is only
+/// read, and its node must not be running. Blocks until the result is written and verified.
 ///
-/// Returns `directories`, `token`, `incarnation`, `snapshot_index`, `last_index`, `last_term`,
-/// `resume_index` (new entries come after it), `clock_behind` (see `numbering`) and
-/// `unconfirmed`: the entries of which the old log did not know that they were committed. They are now.
+/// Returns JSON with `directories`, `token`, `incarnation`, `snapshot_index`, `last_index`, `last_term`,
+/// `resume_index` (new entries come after it), `clock_behind` (see `numbering`) and `unconfirmed`. The last is the
+/// number of entries that the old log did not know to be committed; they are committed in the new cluster.
 ///
-/// Errors: `InvalidConfig`, `WrongDirectory` (`from` is something else, or `into` is taken),
-/// `DirectoryInUse`, `CorruptData`, `FormatTooNew`, `StateDiverged`, `DiskFull`, `Storage`. After an
-/// error nothing is left of the new directories.
+/// Fails with `InvalidConfig`, `WrongDirectory` (`from` is not a valid source, or `into` is in use),
+/// `DirectoryInUse`, `CorruptData`, `FormatTooNew`, `StateDiverged`, `DiskFull` or `Storage`. On error, the new
+/// directories are removed.
 pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Json> {
     check_members(options)?;
     let Token { text: token, created_us } = Token::new(&options.token)?;
@@ -73,7 +72,7 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
         cluster.note_lost_cluster(lost);
     }
     if !source.cluster_id.is_empty() {
-        // So a node that was started for another cluster is recognised (S11, who founds).
+        // The digest detects a node that was started for a different cluster (S11, who founds).
         cluster.founding_digest = founding_digest(&source.cluster_id, &ClusterState::founding(&options.members));
     }
     let building = Building::begin(into)?;
@@ -122,7 +121,7 @@ fn check_members(options: &RebuildOptions) -> Result<()> {
     }
 }
 
-/// Returns the number of the new cluster.
+/// Derives the incarnation of the new cluster.
 fn number(token: &str, source: &Source, members: &BTreeMap<NodeId, String>) -> Uid {
     let SnapshotMeta { index, term, size, crc, cluster, .. } = &source.snapshot;
     let data = [*index, *term, *size, u64::from(*crc), source.last, source.last_term].map(u64::to_le_bytes);
@@ -133,15 +132,15 @@ fn number(token: &str, source: &Source, members: &BTreeMap<NodeId, String>) -> U
     Uid::of_parts(data.chain(texts))
 }
 
-/// The folder in which the directories are made. If it is dropped before [`finish`](Self::finish),
-/// nothing of it stays.
+/// The staging directory in which the node directories are built. Dropping it before [`finish`](Self::finish)
+/// deletes it.
 struct Building {
     path: PathBuf,
     lock: Option<DirectoryLock>,
 }
 
 impl Building {
-    /// Begins with an empty folder, whatever an earlier call has left there.
+    /// Creates the staging directory, clearing any leftovers from an earlier call.
     fn begin(into: &Path) -> Result<Self> {
         let name = into.file_name().ok_or_else(|| {
             let what = "this cannot be the name of a new directory; name another one";
@@ -168,7 +167,7 @@ impl Building {
         Ok(())
     }
 
-    /// Gives the folder its name. An empty directory of that name is replaced.
+    /// Renames the staging directory to `into`, replacing an empty directory of that name.
     fn finish(mut self, into: &Path) -> Result<()> {
         let unlocked = self.lock.take().map_or(Ok(()), |lock| std::fs::remove_file(lock.path()));
         let placed = unlocked
@@ -190,7 +189,7 @@ impl Drop for Building {
     }
 }
 
-/// Refuses a place where there is something.
+/// Fails unless `place` is missing or an empty directory.
 fn refuse_taken(place: &Path) -> Result<()> {
     match std::fs::read_dir(place).map(Iterator::count) {
         Ok(0) => Ok(()),
@@ -203,8 +202,8 @@ fn refuse_taken(place: &Path) -> Result<()> {
     }
 }
 
-/// Writes and checks the directory of one member. `first` is the snapshot of a directory that was made
-/// before: its file is the same.
+/// Writes and verifies the directory of one member. `first` is the snapshot of a previously built directory, whose
+/// file is reused.
 fn build(
     directory: &Path,
     id: NodeId,
@@ -217,7 +216,7 @@ fn build(
         let identity = Identity {
             node_id: id,
             directory: number.of_member(id),
-            // The node is a member like one that joined later. It founds nothing.
+            // The node is treated like a member that joined later. It does not bootstrap a cluster.
             digest: 0,
             cluster_id: source.cluster_id.clone(),
             incarnation: Some(number),
@@ -242,7 +241,7 @@ fn build(
     };
     let hard_state = |commit| Some(HardState { term: source.start.term, vote: 0, commit });
     let named = meta.has_file || meta.index != FOUNDING_INDEX;
-    // S6 (snapshot before log): the snapshot is durable, and now the log may name it.
+    // S6 (snapshot before log): the snapshot is durable, so the log may now reference it.
     writer.write(&[LogWrite {
         number: 1,
         snapshot: named.then(|| Arc::new(meta.clone())),
@@ -301,7 +300,7 @@ fn copy_state(snapshots: &SnapshotDir, source: &mut Source, cluster: &ClusterSta
     }
 }
 
-/// Gives the file a second name. Where that cannot be, the file is copied.
+/// Hard-links `file` to `name`, falling back to a copy.
 fn link(file: &Path, name: &Path) -> Result<()> {
     let copied = std::fs::hard_link(file, name).or_else(|_| {
         std::fs::copy(file, name)?;

@@ -1,5 +1,4 @@
-//! The data from which a new cluster is made: a backup, or the directory of a node whose cluster is
-//! lost.
+//! The source data for a new cluster: a backup, or the directory of a node whose cluster is lost.
 
 use std::path::Path;
 
@@ -13,31 +12,31 @@ use crate::log::files::without_remedy;
 use crate::log::{find, open_view, outcome_files, DirectoryLock, SnapshotMeta, View};
 use crate::snapshots::{open_backup, SnapshotDir, SnapshotReader};
 
-/// Number of entries read as one part.
+/// The number of entries read per batch.
 const PART: u64 = 64;
 
 pub(super) struct Source {
-    /// The snapshot behind which the new log begins, with its index and term there.
+    /// The snapshot that the new log starts after, with the index and term that it has in the new log.
     pub snapshot: SnapshotMeta,
     pub state: Option<SnapshotReader>,
-    /// The newest state that is known of the old cluster.
+    /// The latest known state of the old cluster.
     pub known: ClusterState,
     pub cluster_id: String,
-    /// The cluster whose members are to end when they come back. `None` for a backup: its cluster may
-    /// still be wanted.
+    /// The incarnation of the lost cluster, whose members must stop if they come back. `None` for a backup, because
+    /// its cluster may still be in use.
     pub lost: Option<Uid>,
-    /// Index and term of the last entry, and how far the log was known to be committed.
+    /// The index and term of the last entry, and the last known commit index.
     pub last: u64,
     pub last_term: u64,
     pub commit: u64,
     /// How far the state machine is known to have applied the log.
     applied: u64,
-    /// The command that the new log does not have.
+    /// The index of the command to omit from the new log.
     pub left_out: Option<u64>,
     /// The index and term at which the new cluster starts.
     pub start: Numbering,
     log: Option<Box<dyn View>>,
-    /// Keeps the node from being started meanwhile.
+    /// Prevents the node from starting while its directory is read.
     _lock: Option<DirectoryLock>,
 }
 
@@ -57,7 +56,7 @@ impl Source {
         if meta.cluster.members().is_empty() {
             return Err(Error::storage(ErrorCode::CorruptData, path, "the backup names no members"));
         }
-        // A durable state machine is behind this index, so it is replaced by the backup.
+        // Any durable state machine lags behind this index, so the backup replaces its state.
         let start = Numbering::new(now_us, meta.index, meta.term)?;
         let Numbering { index, term, .. } = start;
         Ok(Source {
@@ -124,7 +123,7 @@ impl Source {
         })
     }
 
-    /// Leaves out the command at this index, which no state machine could apply.
+    /// Omits the command at `index`, which no state machine was able to apply.
     pub fn leave_out(&mut self, index: u64) -> Result<()> {
         let applied = self.applied;
         if index <= applied {
@@ -149,7 +148,7 @@ impl Source {
         self.last.saturating_add(u64::from(self.log.is_some()))
     }
 
-    /// Returns the new log's entries from this index on, or a part of them. None are left at the end.
+    /// Returns the next batch of the new log's entries, starting at `from`. Returns an empty batch at the end.
     pub fn entries(&mut self, from: u64) -> Result<Vec<Entry>> {
         let new_last = self.new_last();
         let Some(log) = self.log.as_mut().filter(|_| from <= new_last) else { return Ok(Vec::new()) };
@@ -165,9 +164,8 @@ impl Source {
     }
 }
 
-/// Returns the entry for the new log. Commands, sessions, state machine versions and library formats
-/// stay, but for the command that is left out. What the old cluster noted about its members does not
-/// count in the new one. Empty entries take the place of both.
+/// Converts an entry for the new log. Commands, sessions, state machine versions and library formats are kept. The
+/// omitted command, and the old cluster's records about its members, are replaced by empty entries.
 fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
     if is_too_new(&entry) {
         let what =

@@ -1,15 +1,15 @@
-//! The token that the directories of one new cluster have in common, if they are made one by one.
+//! The token shared by the directories of a new cluster when they are built one at a time.
 //!
-//! The number of the cluster follows from the token, the data and the members. So directories that were
-//! made from different files, or for different members, are of different clusters, and refuse each
-//! other. The token also carries the time from which the cluster's first index and term are derived.
+//! The cluster's incarnation is derived from the token, the data and the members. Directories built from different
+//! files, or for different members, therefore belong to different clusters and reject each other. The token also
+//! carries the time from which the cluster's first index and term are derived.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::{Error, ErrorCode, Result};
 
-/// How long a token can be used. A cluster made with it may run by then, and its nodes must not be taken
-/// for those of another one.
+/// How long a token is valid. After that, a cluster built with it may already be running, and its nodes must not be
+/// mistaken for those of another cluster.
 const VALID_FOR_US: u64 = 24 * 3600 * 1_000_000;
 
 pub(super) struct Token {

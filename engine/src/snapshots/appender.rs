@@ -1,4 +1,4 @@
-//! Appends bytes to a snapshot file and gives them to the disk in pieces.
+//! A buffered appender that writes a snapshot file to disk in fixed-size pieces.
 
 use std::fs::File;
 use std::io::Result;
@@ -7,8 +7,7 @@ use std::path::Path;
 
 use crate::sys::direct_file::{write_back, DirectFile, IoThrottle, Piece, PAGE, PIECE};
 
-/// Holds less than one piece in memory. When it is dropped it writes the buffered bytes, so that
-/// received bytes are kept.
+/// Buffers less than one piece. Dropping it flushes the buffer, so that received bytes are not lost.
 #[derive(Debug)]
 pub(super) struct Appender {
     direct: DirectFile,
@@ -20,8 +19,8 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    /// Continues the file at `path` at the offset `end`. The file must be readable if `end` is not
-    /// a multiple of the page size.
+    /// Resumes writing the file at `path` from offset `end`. The file must be readable unless `end` is
+    /// page-aligned.
     pub(super) fn new(file: File, path: &Path, end: u64) -> Result<Self> {
         let into = end % PAGE as u64;
         let at = end.saturating_sub(into);
@@ -32,7 +31,8 @@ impl Appender {
         Ok(Appender { direct: DirectFile::new(file, path), piece, at, filled, through_cache: false })
     }
 
-    /// From now on `append` does not wait for the disk. `sync` then waits for everything.
+    /// Switches to writing through the page cache, so that `append` no longer waits for the disk. `sync` then waits
+    /// for all of the data.
     pub(super) fn through_cache(&mut self) {
         self.through_cache = true;
     }
@@ -88,7 +88,7 @@ impl Appender {
 
 impl Drop for Appender {
     fn drop(&mut self) {
-        // A failure does not matter: missing bytes are requested again.
+        // Errors can be ignored, because missing bytes are requested again.
         let _ = self.flush();
     }
 }

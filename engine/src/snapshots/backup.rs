@@ -1,8 +1,7 @@
-//! Backups: snapshot files outside of any node's directory. A backup is the file of a snapshot as it
-//! is, so the two have one format.
+//! Backups: snapshot files stored outside any node's directory. A backup is a verbatim copy of a snapshot file, so
+//! the format is the same.
 //!
-//! Invariant: a file under the name of a backup is whole, checked and synced. Until then it has
-//! another name.
+//! Invariant: a backup gets its final name only once it is complete, verified and synced.
 
 use std::fs::File;
 use std::io;
@@ -22,11 +21,10 @@ use crate::log::files::{disk_space, sync_parent, without_remedy};
 use crate::log::SnapshotMeta;
 use crate::sys::private;
 
-/// The end of a backup's name while it is being written.
+/// The file name suffix of a backup that is still being written.
 const UNFINISHED: &str = ".part";
 
-/// Opens the snapshot in a file, wherever that lies. Only its beginning and its end are checked so
-/// far.
+/// Opens a snapshot file at any path. Validates only its header and footer.
 pub(crate) fn open_backup(path: &Path) -> Result<(SnapshotMeta, SnapshotReader)> {
     let opened = read_meta(path).and_then(|meta| {
         let reader = SnapshotReader::open(path, &meta, &Readers::default())?;
@@ -35,13 +33,12 @@ pub(crate) fn open_backup(path: &Path) -> Result<(SnapshotMeta, SnapshotReader)>
     opened.map_err(without_remedy)
 }
 
-/// Whether a file that begins with these bytes is meant as a snapshot.
+/// Whether these bytes are the magic number of a snapshot file.
 pub(crate) fn begins_as_snapshot(bytes: &[u8; 8]) -> bool {
     *bytes == MAGIC
 }
 
-/// A backup that is being written. If it is dropped before [`finish`](Self::finish), nothing of it
-/// stays.
+/// A backup in progress. Dropping it before [`finish`](Self::finish) deletes the partial file.
 #[derive(Debug)]
 pub struct BackupFile {
     path: PathBuf,
@@ -52,29 +49,30 @@ pub struct BackupFile {
 }
 
 impl BackupFile {
-    /// Begins a backup that is to have this name. No file may have it yet: the only other backup
-    /// could be lost for one of the wrong cluster.
+    /// Starts a backup at `path`, which must not exist. Overwriting could replace the user's only other backup with
+    /// one from the wrong cluster.
     pub fn begin(path: &Path) -> Result<Self> {
         refuse_taken(path)?;
         let mut unfinished = path.as_os_str().to_owned();
         unfinished.push(UNFINISHED);
         let unfinished = PathBuf::from(unfinished);
         let file = take(&unfinished)?;
-        // The file may be left from an earlier release. Some file systems have no permissions to set.
+        // The file may be left over from an earlier release. Ignore errors, since some file systems do not support
+        // permissions.
         let _ = file.set_permissions(std::fs::Permissions::from_mode(0o600));
         let begun = file.set_len(0).and_then(|()| Appender::new(file, &unfinished, 0));
         let out = begun.map_err(|e| unwritten(&unfinished, &e))?;
         Ok(BackupFile { path: path.to_path_buf(), unfinished, out, crc: 0, finished: false })
     }
 
-    /// Takes the next bytes of the snapshot's file. Must not be called again after an error.
+    /// Appends the next bytes of the snapshot file. Must not be called again after an error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.crc = checksum::crc32c_append(self.crc, bytes);
         self.out.append(bytes).map_err(|e| unwritten(&self.unfinished, &e))
     }
 
-    /// Gives the backup its name, once it is on the disk and every byte of it was read back and
-    /// checked. `crc` is the checksum of all bytes where they came from.
+    /// Syncs the backup, reads it back to verify every byte, and renames it to its final name. `crc` is the
+    /// checksum of all bytes as computed by the sender.
     pub fn finish(mut self, crc: u32) -> Result<SnapshotMeta> {
         if crc != self.crc {
             let what = "what has arrived does not match its checksum; nothing of it was kept; try again";
@@ -111,8 +109,8 @@ fn refuse_taken(path: &Path) -> Result<()> {
     }
 }
 
-/// Opens the file of an unfinished backup, and locks it for this one. A process that was killed may
-/// have left the file, and has left no lock.
+/// Opens and locks the temporary file of a backup. A killed process may have left the file behind, but not its
+/// lock.
 fn take(path: &Path) -> Result<File> {
     loop {
         let opened = private::file().read(true).write(true).create(true).truncate(false).open(path);
@@ -121,7 +119,7 @@ fn take(path: &Path) -> Result<File> {
             let what = "another backup is being written there; wait for its end, or name another file";
             return Err(Error::storage(ErrorCode::DirectoryInUse, path, what));
         }
-        // Until the lock was free, the file may have got its final name, or may have been removed.
+        // The file may have been renamed or removed before we acquired the lock.
         let about = file.metadata().map_err(|e| unwritten(path, &e))?;
         if std::fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (about.dev(), about.ino())) {
             return Ok(file);
@@ -140,18 +138,17 @@ fn unwritten(path: &Path, error: &io::Error) -> Error {
     }
 }
 
-/// The bytes of a snapshot's file, as they are on the disk. The file stays readable after newer
-/// snapshots have taken its place.
+/// Reads the raw bytes of a snapshot file. The file stays readable even after newer snapshots replace it.
 #[derive(Debug)]
 pub struct SnapshotBytes {
     file: File,
     path: PathBuf,
-    /// The last field, so it is dropped after the file has been closed.
+    /// Declared last, so that it is dropped after the file is closed.
     _reading: Reading,
 }
 
 impl SnapshotDir {
-    /// Opens the file of one of these snapshots. Returns `None` if it has been removed.
+    /// Opens a snapshot file in this directory. Returns `None` if it has been removed.
     pub(crate) fn bytes_of(&self, path: &Path) -> Result<Option<SnapshotBytes>> {
         if path.parent() != Some(self.path.as_path()) {
             return Ok(None);
@@ -166,8 +163,8 @@ impl SnapshotDir {
 }
 
 impl SnapshotBytes {
-    /// Reads bytes from `offset` on. Returns 0 at the end. Fails once the file is in the way: it has
-    /// lost its name, and the disk has no room for another one of its size.
+    /// Reads bytes starting at `offset`, and returns 0 at the end of the file. Fails if the file has been unlinked
+    /// and the disk has no room for another of its size, since keeping it open would tie up that space.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let about = self.file.metadata()?;
         let full = || self.path.parent().and_then(disk_space).is_some_and(|(free, _)| free < about.len());

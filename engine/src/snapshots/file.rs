@@ -1,4 +1,4 @@
-//! The format of a snapshot file, and the code that writes one.
+//! The snapshot file format, and the code that writes it.
 //!
 //! ```text
 //! header  magic (8)  format u32  body length u32  body (index, term, cluster)
@@ -9,9 +9,9 @@
 //!         how many of them are the table of client sessions u64  CRC32C of all u32
 //!         CRC32C u32 over the footer before it
 //! ```
-//! The chunks hold the state, followed by the table of client sessions. Format 1 had no sessions:
-//! its footer lacks their size. Numbers are little-endian. Chunks have a fixed size, so the
-//! position of any byte of the state is known.
+//! The chunks contain the state, followed by the client session table. Format 1 has no sessions, so its footer
+//! omits their size. Integers are little-endian. Chunks have a fixed size, so the file offset of any byte of the
+//! state can be computed.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -30,10 +30,10 @@ pub(super) const CHUNK: usize = 256 << 10;
 /// The size of the header of a chunk.
 pub(super) const CHUNK_HEADER: usize = 8;
 const FORMAT: u32 = 2;
-/// The format of a snapshot from a cluster whose state machine has had several versions (S22,
-/// versions). An older release would leave them out, so it has to refuse the file.
+/// The snapshot format for a cluster whose state machine has had more than one version (S22, versions). The higher
+/// number makes older releases reject the file instead of dropping the versions.
 const WITH_VERSIONS: u32 = 3;
-/// The same for a cluster whose library format is above 1 (S24, library format).
+/// Like `WITH_VERSIONS`, for a cluster whose library format is above 1 (S24, library format).
 const WITH_FORMATS: u32 = 4;
 pub(super) const MAGIC: [u8; 8] = *b"RFYSNAP1";
 const END_MAGIC: [u8; 8] = *b"RFYSEND2";
@@ -41,11 +41,9 @@ const END_MAGIC_1: [u8; 8] = *b"RFYSEND1";
 const HEADER_START: usize = 16;
 const FOOTER: usize = 32;
 const FOOTER_1: usize = 24;
-/// A header larger than this is damage: the cluster record of a hundred thousand members is
-/// smaller.
+/// A larger header is treated as corrupt. Even the cluster record for 100,000 members is smaller than this.
 const MAX_BODY: usize = 64 << 20;
-/// A table of client sessions larger than this is damage: the limits on sessions keep it far
-/// smaller.
+/// A larger client session table is treated as corrupt. The session limits keep it far below this size.
 pub(super) const MAX_SESSIONS: u64 = 256 << 20;
 
 /// The body of the header.
@@ -112,8 +110,8 @@ fn header_as(format: u32, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The footer's fields: the size of all chunks' content, the size of the table of client sessions
-/// in it, and the CRC of the content.
+/// The footer: the total size of the chunk contents, how much of that is the client session table, and the CRC of
+/// the contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Footer {
     pub size: u64,
@@ -131,7 +129,7 @@ impl Footer {
         bytes
     }
 
-    /// Returns `None` if the bytes are no footer or are damaged.
+    /// Returns `None` if the bytes are not a valid footer.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (covered, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
         if checksum::crc32c(covered) != u32_at(crc, 0) {
@@ -222,7 +220,7 @@ pub(super) fn read_chunk(
     Ok(())
 }
 
-/// Writes chunks one after the other. Holds less than one chunk in memory.
+/// Writes chunks sequentially, buffering less than one chunk.
 #[derive(Debug)]
 pub(super) struct ChunkWriter {
     out: Appender,
@@ -239,15 +237,15 @@ fn unwritten(path: &Path, error: &std::io::Error) -> Error {
 }
 
 impl ChunkWriter {
-    /// Begins a file that has just been created.
+    /// Starts writing a newly created file.
     pub(super) fn begin(file: File, path: PathBuf, body: &HeaderBody) -> Result<Self> {
         let mut writer = Self::at(file, path, 0, 0, 0)?;
         writer.put(&body.encode_header())?;
         Ok(writer)
     }
 
-    /// Continues a file at `end`, behind `size` bytes of state, a multiple of `CHUNK`. The file
-    /// must be readable.
+    /// Resumes writing a file at offset `end`, after `size` bytes of state. `size` must be a multiple of `CHUNK`,
+    /// and the file must be readable.
     pub(super) fn at(file: File, path: PathBuf, end: u64, size: u64, crc: u32) -> Result<Self> {
         let out = Appender::new(file, &path, end).map_err(|e| unwritten(&path, &e))?;
         Ok(ChunkWriter { out, path, buffer: vec![0; CHUNK_HEADER], size, crc, failed: None })
@@ -266,7 +264,7 @@ impl ChunkWriter {
         self.size
     }
 
-    /// Returns the CRC of all bytes taken so far.
+    /// Returns the CRC of all bytes written so far.
     pub(super) fn crc(&self) -> u32 {
         self.crc
     }
@@ -313,8 +311,7 @@ impl ChunkWriter {
         })
     }
 
-    /// Ends the file, whose last `sessions` bytes are the table of client sessions, and makes it
-    /// durable.
+    /// Writes the footer and syncs the file. The last `sessions` bytes written are the client session table.
     pub(super) fn finish(&mut self, sessions: u64) -> Result<Footer> {
         if let Some(error) = &self.failed {
             return Err(error.clone());

@@ -1,4 +1,4 @@
-//! Checks what the decoders promise for strange snapshots ([`crate::fuzzing`]).
+//! The fuzz target for malformed snapshots. See [`crate::fuzzing`] for the properties that it checks.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 use arbitrary::{Result, Unstructured};
@@ -12,11 +12,10 @@ use crate::fuzzing::{bounded, PER_BYTE};
 use crate::snapshots::readers::Readers;
 use crate::wire::SnapshotHeader;
 
-/// The memory that reading and writing may take whatever the file says: a few chunks, and pieces on
-/// their way to the disk.
+/// The fixed memory cost of reading and writing any file: a few chunks, plus the write buffers.
 const PIECES: usize = 8 << 20;
 
-/// Treats the bytes as a snapshot's file, and as a peer's announcement of a snapshot.
+/// Treats the bytes both as a snapshot file and as a snapshot header from a peer.
 pub fn snapshot_files(bytes: &[u8]) {
     look_at(bytes);
     if let Ok(file) = file_of(Unstructured::new(bytes)) {
@@ -28,8 +27,7 @@ pub fn snapshot_files(bytes: &[u8]) {
     }
 }
 
-/// Makes a file with correct checksums. The input gives the content of its header and the sizes in
-/// its footer.
+/// Builds a file with valid checksums. The input supplies the header's content and the sizes in the footer.
 fn file_of(mut input: Unstructured<'_>) -> Result<Vec<u8>> {
     let (claimed, sessions, whole) = (input.arbitrary::<u64>()?, input.arbitrary::<u16>()?, input.ratio(7, 8u8)?);
     let mut file = header_of(input.arbitrary()?);

@@ -1,5 +1,4 @@
-//! A snapshot that is being received from a peer. The received bytes survive a broken stream and a
-//! restart.
+//! Receives a snapshot from a peer. A partial transfer can be resumed after a broken stream or a restart.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -15,10 +14,11 @@ use crate::sys::locks::lock;
 use crate::sys::private;
 use crate::wire::SnapshotHeader;
 
-/// Takes the bytes of a peer's snapshot in order. If it is dropped before [`finish`](Self::finish),
-/// a `.part` file stays, and the next [`SnapshotDir::receive`] of the same snapshot continues it.
-/// Once another transfer has begun, or the file has been removed as too old, this one writes
-/// nothing any more.
+/// Receives the bytes of a peer's snapshot in order.
+///
+/// Dropping it before [`finish`](Self::finish) leaves a `.part` file, which the next [`SnapshotDir::receive`] of
+/// the same snapshot resumes. It stops writing once another transfer starts, or once its file is pruned as
+/// obsolete.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     dir: SnapshotDir,
@@ -26,12 +26,12 @@ pub struct IncomingSnapshot {
     path: PathBuf,
     /// The number of this transfer; see `SnapshotDir::transfer`.
     number: u64,
-    /// `None`: no bytes have to be received.
+    /// `None` if there is nothing to receive.
     chunks: Option<ChunkWriter>,
 }
 
-/// Refuses a snapshot that is too large for the free disk space, before any of it is sent. The peer
-/// tries again by itself.
+/// Rejects a snapshot that does not fit in the free disk space, before any of it is sent. The peer retries
+/// automatically.
 fn check_room(dir: &SnapshotDir, part: &Path, meta: &SnapshotMeta) -> Result<()> {
     let arrived = std::fs::metadata(part).map_or(0, |file| file.len());
     let needed = meta.size.saturating_sub(arrived);
@@ -61,7 +61,7 @@ impl IncomingSnapshot {
             result_digest: header.result_digest,
         };
         let path = dir.part_path(header);
-        // A larger table of client sessions would be refused when it is read.
+        // A larger client session table would be rejected on read.
         if meta.sessions > meta.size.min(MAX_SESSIONS) {
             let text = format_args!(
                 "the peer announced {} bytes of sessions in {} of its snapshot: refused",
@@ -78,8 +78,7 @@ impl IncomingSnapshot {
             }
         }
         check_room(&dir, &path, &meta)?;
-        // The snapshot may have arrived completely before a crash, when the log did not name it
-        // yet.
+        // The snapshot may already be complete, if the node crashed before the log referenced it.
         let chunks = match header.has_file && dir.verify(&meta).is_err() {
             true => Some(open_part(&path, &meta).inspect_err(|_| drop(remove(&path)))?),
             false => None,
@@ -87,14 +86,15 @@ impl IncomingSnapshot {
         Ok(IncomingSnapshot { dir, meta, path, number: *newest, chunks })
     }
 
-    /// Returns how many bytes have arrived. The sender continues there.
+    /// Returns the number of bytes received so far. The sender resumes from this offset.
     pub fn offset(&self) -> u64 {
         self.chunks.as_ref().map_or(self.meta.size, ChunkWriter::size)
     }
 
-    /// Takes bytes that begin at `offset`. Bytes that have arrived already are skipped. A gap, or
-    /// more bytes than announced, is refused with `SnapshotFailed` and changes nothing. The same
-    /// error follows once another transfer has begun or the file has been removed.
+    /// Writes bytes starting at `offset`, skipping any that were already received.
+    ///
+    /// Fails with `SnapshotFailed` and changes nothing if the write would leave a gap or exceed the announced size,
+    /// if another transfer has started, or if the file has been removed.
     pub fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         let transfer = Arc::clone(&self.dir.transfer);
         let newest = lock(&transfer);
@@ -113,9 +113,8 @@ impl IncomingSnapshot {
         written.inspect_err(|_| drop(self.throw_away()))
     }
 
-    /// Makes the snapshot durable under its final name (S6, snapshot before log) if all of it has
-    /// arrived as announced. Otherwise the error is `SnapshotFailed`. A snapshot that arrived
-    /// damaged is removed.
+    /// Makes the snapshot durable under its final name (S6, snapshot before log). Fails with `SnapshotFailed` if it
+    /// is incomplete or does not match its header. A corrupt snapshot is removed.
     pub fn finish(mut self) -> Result<SnapshotMeta> {
         self.complete()?;
         Ok(self.meta.clone())
@@ -148,8 +147,8 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Removes the received file. After a failed write or sync the page cache may hold bytes that
-    /// the disk does not have (S5, sync before believing), so the next attempt begins anew.
+    /// Removes the partial file, so that the next attempt starts from scratch. After a failed write or sync, the
+    /// page cache may hold bytes that are not on disk (S5, sync before believing).
     fn throw_away(&mut self) -> Result<()> {
         if let Some(chunks) = &mut self.chunks {
             chunks.forget();
@@ -157,8 +156,8 @@ impl IncomingSnapshot {
         remove(&self.path)
     }
 
-    /// Checks that this transfer may still use its file. It may not once another transfer has begun
-    /// or the file has been removed.
+    /// Fails if this transfer no longer owns its file, because another transfer has started or the file has been
+    /// removed.
     fn check_turn(&self, newest: u64) -> Result<()> {
         match newest == self.number {
             true => Ok(()),
@@ -175,22 +174,20 @@ impl IncomingSnapshot {
 
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
-        // `try_lock`, because this may run on the runtime's thread while another thread holds the
-        // lock during a disk access. Bytes that are not written here are requested again.
+        // Use `try_lock`, because this may run on the runtime's thread while another thread holds the lock during
+        // disk I/O. Any bytes that are not flushed here are requested again.
         let transfer = Arc::clone(&self.dir.transfer);
         let newest = transfer.try_lock();
         let ours = newest.as_ref().is_ok_and(|newest| **newest == self.number);
         if let Some(chunks) = self.chunks.as_mut().filter(|_| !ours) {
             chunks.forget();
         }
-        // The buffered bytes are written before the lock is released, and so before another
-        // transfer looks at how much has arrived.
+        // Flush the buffer while holding the lock, before another transfer can check how much has been received.
         self.chunks = None;
     }
 }
 
-/// Continues the existing file, up to its first chunk that is cut off or damaged, or begins a new
-/// one.
+/// Resumes an existing partial file at its first truncated or corrupt chunk, or creates a new file.
 fn open_part(path: &Path, meta: &SnapshotMeta) -> Result<ChunkWriter> {
     let body = HeaderBody { index: meta.index, term: meta.term, cluster: Some(meta.cluster.clone()) };
     let failed = |e: &std::io::Error| Error::io(path, "receive the snapshot", e);
@@ -206,8 +203,8 @@ fn open_part(path: &Path, meta: &SnapshotMeta) -> Result<ChunkWriter> {
     ChunkWriter::begin(file, path.to_path_buf(), &body)
 }
 
-/// Returns the number of bytes in the complete chunks of a part file, their CRC, and the header's
-/// length. `None`: the file is of no use.
+/// Returns the number of bytes in the complete chunks of a partial file, their CRC, and the header's length.
+/// Returns `None` if the file is unusable.
 fn arrived(file: &File, path: &Path, body: &HeaderBody, size: u64) -> Option<(u64, u32, u64)> {
     let (found, header_len) = HeaderBody::read(file, path).ok()?;
     if found != *body {
@@ -215,7 +212,7 @@ fn arrived(file: &File, path: &Path, body: &HeaderBody, size: u64) -> Option<(u6
     }
     let (mut arrived, mut crc) = (0u64, 0);
     let mut chunk = Vec::new();
-    // The last, shorter chunk is requested again: before the end only full chunks are written.
+    // A short final chunk is requested again, because only full chunks are written before the transfer ends.
     while size.saturating_sub(arrived) >= CHUNK as u64 {
         let number = arrived / CHUNK as u64;
         if read_chunk(file, path, header_len, number, CHUNK, &mut chunk).is_err() {

@@ -1,19 +1,18 @@
-//! Snapshot files: writing, checking, sending, receiving and removing them. They lie in the folder
-//! `snapshots/` of the node's directory.
+//! Writes, verifies, sends, receives and removes snapshot files. They are stored in `snapshots/` in the node's
+//! directory.
 //!
-//! Lives here: the files and their format. May not live here: when to take or send a snapshot, and
-//! which one the log names.
+//! This module handles the files and their format. It does not decide when to take or send a snapshot, or which one
+//! the log references.
 //!
 //! Invariants:
 //!
-//! - A file under its final name is whole and synced, and the name is durable (S6, snapshot before
-//!   log).
-//! - The name holds size and checksum, so a second snapshot of the same index never replaces the
-//!   one that the log names.
-//! - Every byte that is read has been checked.
-//! - Only a few chunks are in memory, never a whole state.
-//! - The file that the log names is never removed.
-//! - Only one transfer at a time writes: the one that began last.
+//! - A file with its final name is complete and synced, and so is its directory entry (S6, snapshot before log).
+//! - The name includes the size and checksum, so another snapshot at the same index never replaces the one that the
+//!   log references.
+//! - Every byte is verified when it is read.
+//! - Only a few chunks are in memory at a time, never the entire state.
+//! - The file that the log references is never removed.
+//! - Only the most recently started transfer may write.
 
 mod appender;
 mod backup;
@@ -48,9 +47,9 @@ use crate::wire::SnapshotHeader;
 
 /// The file extension of a complete snapshot.
 const WHOLE: &str = "snapshot";
-/// The extension of a snapshot that this node is writing. It is worthless after a crash.
+/// The extension of a snapshot that this node is writing. It is discarded after a crash.
 const UNFINISHED: &str = "new";
-/// The extension of a snapshot that is being received. A later transfer continues it.
+/// The extension of a snapshot that is being received. A later transfer can resume it.
 const PART: &str = "part";
 
 /// Returns the header that is sent to a peer ahead of a snapshot's bytes.
@@ -67,33 +66,32 @@ pub fn wire_header(meta: &SnapshotMeta) -> SnapshotHeader {
     }
 }
 
-/// The snapshots of one node. Clones are cheap, and several threads may use them. If several
-/// transfers are received, only the one that began last can finish.
+/// The snapshot directory of one node. It is cheap to clone and can be shared between threads. If several incoming
+/// transfers overlap, only the most recently started one can finish.
 #[derive(Clone, Debug)]
 pub struct SnapshotDir {
     path: PathBuf,
     readers: Readers,
-    /// The number of the transfer that began last. It is raised once more when that transfer's file
-    /// is removed, which ends the transfer. Any code that touches a file being received holds this
-    /// lock, so no other transfer comes between.
+    /// The number of the most recent transfer. Removing that transfer's file increments it again, which cancels the
+    /// transfer. All code that touches a partial file holds this lock, so transfers cannot interleave.
     transfer: Arc<Mutex<u64>>,
 }
 
 impl SnapshotDir {
-    /// Opens or makes `snapshots/` in a node's directory, whose lock the caller holds. Snapshots
-    /// that were being written at a crash are removed; those that were being received stay.
+    /// Opens or creates `snapshots/` in a node's directory. The caller must hold the directory lock. Local
+    /// snapshots left unfinished by a crash are removed, and partially received ones are kept.
     pub fn open(node_directory: &Path) -> Result<Self> {
         let dir = Self::beside(node_directory);
         make_directory(&dir.path)?;
         for (path, _) in dir.files(UNFINISHED)? {
             remove(&path)?;
         }
-        // S5 (sync before believing): all names that are read from now on are durable.
+        // S5 (sync before believing): make the directory entries durable before reading them.
         dir.sync()?;
         Ok(dir)
     }
 
-    /// Returns the snapshots in a node's directory, for reading alone: the node may be running.
+    /// Returns a node's snapshot directory for read-only use. The node may be running.
     pub(crate) fn beside(node_directory: &Path) -> Self {
         SnapshotDir { path: node_directory.join(SNAPSHOTS_DIR), readers: Readers::default(), transfer: Arc::default() }
     }
@@ -106,14 +104,14 @@ impl SnapshotDir {
         sync_directory(&self.path)
     }
 
-    /// Begins a snapshot of the state at exactly `index`, with the cluster as of that index (S13,
-    /// members at their index).
+    /// Starts writing a snapshot of the state at exactly `index`. `cluster` must be the cluster state at that index
+    /// (S13, members at their index).
     pub fn create(&self, index: u64, term: u64, cluster: &ClusterState) -> Result<SnapshotWriter> {
         SnapshotWriter::begin(self.clone(), index, term, cluster)
     }
 
-    /// Opens a snapshot for reading. The error is `CorruptData` if the file is missing, is damaged,
-    /// or holds another snapshot.
+    /// Opens a snapshot for reading. Fails with `CorruptData` if the file is missing, is corrupt, or contains a
+    /// different snapshot.
     pub fn open_reader(&self, meta: &SnapshotMeta) -> Result<SnapshotReader> {
         SnapshotReader::open(&self.path(meta), meta, &self.readers)
     }
@@ -127,9 +125,8 @@ impl SnapshotDir {
         self.open_reader(meta)?.sessions()
     }
 
-    /// Syncs a snapshot's file, so that everything read from it later is on the disk, even if the
-    /// file was copied there by hand (S5, sync before believing). A missing file is no error here:
-    /// reading it will report that.
+    /// Syncs a snapshot file, so that later reads return only durable data, even if the file was copied there by
+    /// hand (S5, sync before believing). A missing file is not an error here; it is reported on read.
     pub fn settle(&self, meta: &SnapshotMeta) -> Result<()> {
         let path = self.path(meta);
         #[cfg(test)]
@@ -143,7 +140,7 @@ impl SnapshotDir {
         }
     }
 
-    /// Reads and checks every byte of a snapshot. A snapshot without a file counts as whole.
+    /// Reads and verifies every byte of a snapshot. A snapshot without a file always passes.
     pub fn verify(&self, meta: &SnapshotMeta) -> Result<()> {
         if meta.has_file {
             self.open_reader(meta)?.verify()?;
@@ -151,14 +148,14 @@ impl SnapshotDir {
         Ok(())
     }
 
-    /// Begins to receive a snapshot, or continues an earlier transfer of exactly this snapshot.
-    /// Partly received files of other snapshots are removed. A transfer that is still running fails
-    /// from now on: its sender may be dead and must not hold up one that is alive.
+    /// Starts receiving a snapshot, or resumes an earlier transfer of the same one. Partial files of other
+    /// snapshots are removed. Any transfer still in progress is cancelled, because its sender may be dead and must
+    /// not block a live one.
     pub fn receive(&self, header: &SnapshotHeader) -> Result<IncomingSnapshot> {
         IncomingSnapshot::begin(self.clone(), header)
     }
 
-    /// Returns all complete snapshots whose header and footer are right, newest first.
+    /// Returns all complete snapshots with a valid header and footer, newest first.
     pub fn list(&self) -> Result<Vec<SnapshotMeta>> {
         let mut found: Vec<_> =
             self.files(WHOLE)?.iter().filter_map(|(path, _)| reader::read_meta(path).ok()).collect();
@@ -166,12 +163,14 @@ impl SnapshotDir {
         Ok(found)
     }
 
-    /// Removes the snapshots older than `keep`, except for the newest one from which a log that
-    /// begins at `first_index` continues without a gap: it can replace a damaged `keep` (S6,
-    /// snapshot before log). Newer snapshots stay, because the log may be about to name one. A file
-    /// that is being read here can still be read to its end. The space of the other files is not
-    /// freed yet: the returned value frees it. Partly received snapshots are removed too, unless
-    /// they are newer than `keep`.
+    /// Removes the snapshots older than `keep`, and partially received ones that are not newer than `keep`.
+    ///
+    /// One older snapshot is kept as a fallback in case `keep` is corrupt: the newest one from which a log starting
+    /// at `first_index` continues without a gap (S6, snapshot before log). Newer snapshots are kept too, because
+    /// the log may be about to reference one.
+    ///
+    /// A file that this process is reading remains readable to its end. The disk space of the other files is freed
+    /// later, through the returned value.
     pub fn prune(&self, keep: &SnapshotMeta, first_index: u64) -> Result<Removed> {
         let kept = self.path(keep);
         let mut older: Vec<_> =
@@ -195,13 +194,13 @@ impl SnapshotDir {
     fn prune_received(&self, index: u64, removed: &mut Removed) -> Result<()> {
         let useless = || Ok(self.files(PART)?.into_iter().filter(move |(_, of)| *of <= index));
         if useless()?.next().is_none() {
-            // There is nothing to remove, so this does not wait for the lock of a running transfer.
+            // Nothing to remove, so avoid waiting for the lock of a running transfer.
             return Ok(());
         }
         let mut newest = lock(&self.transfer);
         for (path, _) in useless()? {
-            // The only partly received file is that of the last transfer. If that transfer is still
-            // running, it must not write to the file any more.
+            // The only partial file belongs to the latest transfer. Cancel that transfer in case it is still
+            // running.
             *newest = newest.saturating_add(1);
             removed.take(&path).map_err(|e| not_removed(&path, &e))?;
         }
@@ -239,7 +238,7 @@ fn not_removed(path: &Path, error: &std::io::Error) -> Error {
     Error::io(path, "remove the file", error)
 }
 
-/// Removes a file that nobody reads.
+/// Removes a file that has no readers.
 fn remove(path: &Path) -> Result<()> {
     let mut removed = Removed::default();
     removed.take(path).map_err(|e| not_removed(path, &e))?;

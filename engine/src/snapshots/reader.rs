@@ -1,4 +1,4 @@
-//! Reading a snapshot, for the state machine or for a peer.
+//! Reads a snapshot for the state machine or for a peer.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub struct SnapshotReader {
     number: Option<u64>,
     chunk: Vec<u8>,
     position: u64,
-    /// The last field, so it is dropped after the file has been closed.
+    /// Declared last, so that it is dropped after the file is closed.
     _reading: Reading,
 }
 
@@ -34,7 +34,7 @@ fn open_file(path: &Path) -> Result<File> {
     })
 }
 
-/// Reads a snapshot's description from the header and footer of its file.
+/// Reads a snapshot's metadata from the header and footer of its file.
 pub(super) fn read_meta(path: &Path) -> Result<SnapshotMeta> {
     let file = open_file(path)?;
     let (body, header_len) = HeaderBody::read(&file, path)?;
@@ -93,7 +93,7 @@ impl SnapshotReader {
         &self.path
     }
 
-    /// Reads the table of client sessions behind the state.
+    /// Reads the client session table that follows the state.
     pub fn sessions(&mut self) -> Result<Vec<u8>> {
         let mut table = vec![0; usize::try_from(self.footer.sessions).unwrap_or(0)];
         let mut filled = 0usize;
@@ -107,8 +107,8 @@ impl SnapshotReader {
         Ok(table)
     }
 
-    /// Reads the state from `offset` on, at most to the end of a chunk. Returns 0 at or behind the
-    /// state's end.
+    /// Reads the state starting at `offset`, stopping at the next chunk boundary. Returns 0 at or past the end of
+    /// the state.
     pub fn read_state_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
         let rest = usize::try_from(self.state_size().saturating_sub(offset)).unwrap_or(usize::MAX).min(buffer.len());
         self.read_at(offset, buffer.get_mut(..rest).unwrap_or_default())
@@ -121,8 +121,8 @@ impl SnapshotReader {
         Ok(count)
     }
 
-    /// Reads state and session table from `offset` on, as they are sent to a peer, at most to the
-    /// end of a chunk. Returns 0 at or behind the end.
+    /// Reads the content as it is sent to a peer: the state, then the session table. Starts at `offset` and stops
+    /// at the next chunk boundary. Returns 0 at or past the end.
     pub fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
         if offset >= self.footer.size || buffer.is_empty() {
             return Ok(0);
@@ -146,7 +146,7 @@ impl SnapshotReader {
         self.verify_while(|| true)
     }
 
-    /// The same, as long as `goes_on` says so, which is asked before each piece.
+    /// Like `verify`, but calls `goes_on` before each chunk, and returns `Ok` early if it returns false.
     pub(crate) fn verify_while(&mut self, mut goes_on: impl FnMut() -> bool) -> Result<()> {
         let (mut offset, mut crc) = (0, 0);
         let mut buffer = vec![0; CHUNK];

@@ -1,8 +1,8 @@
-//! The list of snapshot files that this process is reading. A peer may still be receiving one that
-//! is older than the log needs.
+//! Tracks the snapshot files that this process is reading. A peer may still be receiving a snapshot that the log no
+//! longer needs.
 //!
-//! Invariant: a file is listed here before it is opened. So a file that is removed while it is not
-//! listed has no reader in this process.
+//! Invariant: a file is registered before it is opened, so an unregistered file has no readers in this process when
+//! it is removed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::sys::locks::lock;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Readers(Arc<Mutex<BTreeMap<PathBuf, usize>>>);
 
-/// Keeps a file on the list as long as it lives.
+/// A guard that keeps a file registered until it is dropped.
 #[derive(Debug)]
 pub(super) struct Reading {
     readers: Readers,
@@ -28,8 +28,7 @@ impl Readers {
         Reading { readers: self.clone(), path: path.to_path_buf() }
     }
 
-    /// Calls `do_it` while no new reader can begin. Its argument says whether the file has a reader
-    /// already.
+    /// Calls `do_it` while blocking new readers. Its argument says whether the file already has a reader.
     pub(super) fn while_none_begins<T>(&self, path: &Path, do_it: impl FnOnce(bool) -> T) -> T {
         let count = lock(&self.0);
         do_it(count.contains_key(path))

@@ -10,11 +10,10 @@ use crate::error::{Error, Result};
 use crate::log::SnapshotMeta;
 use crate::sys::private;
 
-/// Numbers the temporary files of this process, so that no two have the same name.
+/// A counter that gives this process's temporary files unique names.
 static NUMBER: AtomicU64 = AtomicU64::new(0);
 
-/// Takes the state's bytes in order. If it is dropped before [`finish`](Self::finish), it leaves no
-/// file behind.
+/// Writes the bytes of the state in order. Dropping it before [`finish`](Self::finish) deletes the partial file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     dir: SnapshotDir,
@@ -44,24 +43,24 @@ impl SnapshotWriter {
         }
     }
 
-    /// Returns the number of state bytes taken so far.
+    /// Returns the number of state bytes written so far.
     pub fn size(&self) -> u64 {
         self.chunks.size()
     }
 
-    /// From now on [`write`](Self::write) does not wait for the disk, because its caller keeps
-    /// others waiting. [`finish`](Self::finish) then waits for everything.
+    /// Makes [`write`](Self::write) use the page cache instead of waiting for the disk. Use this when the caller is
+    /// blocking other work. [`finish`](Self::finish) then waits for all of the data.
     pub fn through_cache(&mut self) {
         self.chunks.through_cache();
     }
 
-    /// Takes the next bytes of the state. After an error every call fails the same way.
+    /// Appends the next bytes of the state. After an error, every call fails with the same error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.chunks.write(bytes)
     }
 
-    /// Appends the table of client sessions to the state and makes the file durable under its final
-    /// name (S6, snapshot before log). The log may then name the returned snapshot.
+    /// Appends the client session table and makes the file durable under its final name (S6, snapshot before log).
+    /// The log may then reference the returned snapshot.
     pub fn finish(mut self, sessions: &[u8]) -> Result<SnapshotMeta> {
         self.chunks.write(sessions)?;
         let footer = self.chunks.finish(sessions.len() as u64)?;

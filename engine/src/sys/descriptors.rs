@@ -1,15 +1,13 @@
-//! File descriptors: waiting while none is free, and the list of those that a forked child inherits
-//! and has to close. Close-on-exec does not help a child that never execs. A descriptor that the
-//! child keeps open lives on after the parent has closed it: a port stays taken, and a peer's
-//! stream does not end.
+//! File descriptor helpers: retrying when descriptors run out, and tracking the ones that a forked child must
+//! close.
 //!
-//! Lives here: the list of inherited descriptors, and how long a lack of descriptors is waited out.
-//! May not live here: closing the inherited ones, which uses raw system calls and is for the forked
-//! child only.
+//! Close-on-exec does not help if the child never execs. A descriptor that stays open in the child outlives the
+//! parent's close, so a port stays bound and a peer never sees its stream end. This module only keeps the list. The
+//! closing is done elsewhere, with raw system calls, and only in the forked child.
 //!
-//! Invariants: the list uses no lock, because a thread that held it at the fork would not exist in
-//! the child to release it. A number is taken off the list before its descriptor is closed, so that
-//! it is not closed again once it stands for another file.
+//! Invariants: the list is lock-free, because a thread holding a lock during the fork would not exist in the child
+//! to release it. A descriptor is unregistered before it is closed, so that the child never closes a number that
+//! has been reused for another file.
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -19,12 +17,12 @@ use rustix::io::Errno;
 
 const NONE: RawFd = -1;
 
-/// The list of open descriptors. One that finds no free slot is not closed in children, and nothing
-/// else goes wrong.
+/// The registered descriptors. If the list is full, the only consequence is that additional descriptors stay open
+/// in children.
 static OPEN: [AtomicI32; 4096] = [const { AtomicI32::new(NONE) }; 4096];
 
-/// Keeps a descriptor on the list as long as this lives. In a struct it must be declared before its
-/// descriptor, so that it is dropped first.
+/// A guard that keeps a descriptor registered until it is dropped. In a struct, declare it before the descriptor so
+/// that it is dropped first.
 #[derive(Debug)]
 pub struct Inherited(RawFd);
 
@@ -50,19 +48,18 @@ impl Drop for Inherited {
     }
 }
 
-/// Takes all descriptors off the list and returns them, for a forked child, which closes them with
-/// raw system calls.
+/// Drains the list. A forked child calls this and closes the descriptors with raw system calls.
 pub fn take_inherited() -> impl Iterator<Item = RawFd> {
     OPEN.iter().map(|slot| slot.swap(NONE, Ordering::AcqRel)).filter(|descriptor| *descriptor != NONE)
 }
 
-/// The pause between two tries, and the number of tries.
+/// The delay between retries, and the number of retries.
 const PAUSE: Duration = Duration::from_millis(50);
 const TRIES: u32 = 200;
 
-/// Repeats `open` for up to ten seconds while the process or the system has no free descriptor.
-/// That is safe: nothing was done yet, others close theirs meanwhile, and to the log it looks like
-/// a slow disk. Blocks.
+/// Retries `open`, blocking for up to ten seconds, while the process or the system is out of descriptors. This is
+/// safe because the failed call had no effect. Other descriptors get closed in the meantime, and to the log the
+/// delay looks like a slow disk.
 pub(crate) fn retry_while_out_of_descriptors<T>(open: impl FnMut() -> std::io::Result<T>) -> std::io::Result<T> {
     retry(open, PAUSE)
 }

@@ -1,13 +1,12 @@
-//! Reading and writing large files without holding up the log's syncs on the same disk.
+//! Reads and writes large files without delaying log syncs on the same disk.
 //!
-//! Large files are written past the page cache where system and file system support it. Filling
-//! pages takes CPU time from the threads that answer requests (measured: 3 ms per MiB of fresh
-//! pages), and a single sync of all pages holds up the log's syncs (20 ms and more). Written past
-//! the cache, a file reaches the disk piece by piece, with pauses between the pieces. For the same
-//! reason only the requested bytes are read: megabytes read ahead at once hold up a sync for 10 ms.
+//! Large files are written with direct I/O where the OS and file system support it. Filling the page cache takes
+//! CPU time from the threads that serve requests (measured: 3 ms per MiB of fresh pages), and syncing all of the
+//! pages in one go delays log syncs by 20 ms or more. With direct I/O, a file reaches the disk in pieces, with
+//! pauses in between. Readahead is disabled for the same reason: reading several megabytes ahead delays a sync by
+//! 10 ms.
 //!
-//! Lives here: how large files are read and written. May not live here: what they hold. A write
-//! promises nothing; only the sync after it does.
+//! This module knows nothing about the files' contents. A write guarantees nothing until the file is synced.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -22,13 +21,13 @@ use super::log_syncs;
 pub(crate) const PAGE: usize = 4096;
 /// The number of bytes written at once.
 pub(crate) const PIECE: usize = 256 << 10;
-/// The longest pause while no log syncs: on a slow disk the pieces are far enough apart anyway.
+/// The longest pause when no log is syncing. On a slow disk, the pieces are far enough apart anyway.
 const LONGEST_ALONE: Duration = Duration::from_millis(1);
-/// The longest pause of all. 256 KiB at this interval are 25 MB/s: a snapshot of many gigabytes has
-/// to finish too.
+/// The upper limit on any pause. Writing 256 KiB at this interval gives 25 MB/s, so even a snapshot of many
+/// gigabytes finishes.
 const LONGEST_REST: Duration = Duration::from_millis(10);
 
-/// A buffer of `PIECE` bytes, zeros at first, aligned for direct writes.
+/// A zero-initialized buffer of `PIECE` bytes, aligned for direct I/O.
 #[derive(Debug)]
 pub(crate) struct Piece {
     room: Vec<u8>,
@@ -51,11 +50,11 @@ impl Piece {
     }
 }
 
-/// The urgency of a file's write. It only ever rises.
+/// Throttles a file's I/O according to its urgency, which can only increase.
 #[derive(Debug, Default)]
 pub(crate) struct IoThrottle(AtomicU8);
 
-/// Nobody waits for the file, so there are pauses between the pieces.
+/// No caller is waiting for the file, so writes pause between pieces.
 const AT_LEISURE: u8 = 0;
 /// A caller waits for the whole file, so there are no pauses.
 const HURRIED: u8 = 1;
@@ -63,12 +62,12 @@ const HURRIED: u8 = 1;
 const CUT_SHORT: u8 = 2;
 
 impl IoThrottle {
-    /// Returns the urgency of a file that a caller waits for from the beginning.
+    /// Returns a throttle that never pauses, for a file that a caller is already waiting for.
     pub(crate) fn hurried() -> Self {
         IoThrottle(AtomicU8::new(HURRIED))
     }
 
-    /// Returns the urgency of a file for which only the necessary work is done from the beginning.
+    /// Returns a throttle that never pauses and skips optional work.
     pub(crate) fn least() -> Self {
         IoThrottle(AtomicU8::new(CUT_SHORT))
     }
@@ -91,9 +90,9 @@ impl IoThrottle {
         self.0.load(Ordering::Relaxed) == CUT_SHORT
     }
 
-    /// Pauses after a piece whose write took `took`. On a fast disk the pause is twice that time,
-    /// which leaves the disk to others. It is twice the time of the log's latest sync if that is
-    /// longer: the busier the disk is, the less is asked of it.
+    /// Pauses after a piece that took `took` to write, leaving the disk free for other I/O. On a fast disk the
+    /// pause is twice `took`, or twice the duration of the latest log sync if that is longer. So the busier the
+    /// disk is, the more the writer backs off.
     pub(crate) fn rest(&self, took: Duration) {
         self.pause(rest_after(took, log_syncs::newest()));
     }
@@ -110,9 +109,9 @@ fn rest_after(took: Duration, sync: Duration) -> Duration {
     took.saturating_mul(2).min(LONGEST_ALONE).max(sync.saturating_mul(2).min(LONGEST_REST))
 }
 
-/// Reserves `len` bytes for an empty file; they read as zeros. Returns `false` if that is not
-/// possible here; if anything else is wrong with the file, writing it will show that. Returns an
-/// error if there is no space for the bytes.
+/// Preallocates `len` bytes for an empty file; they read as zeros. Fails only if there is not enough space. Returns
+/// `false` if preallocation is unsupported or fails for another reason, in which case any real problem surfaces on
+/// write.
 pub(crate) fn allocate(file: &File, len: u64) -> std::io::Result<bool> {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     {
@@ -131,16 +130,16 @@ pub(crate) fn allocate(file: &File, len: u64) -> std::io::Result<bool> {
     }
 }
 
-/// A file that is written from its beginning to its end.
+/// A file that is written sequentially, with direct I/O where possible.
 #[derive(Debug)]
 pub(crate) struct DirectFile {
     file: File,
-    /// The same file, opened to bypass the page cache. `None`: not supported here.
+    /// A second handle to the file that bypasses the page cache, or `None` if that is unsupported.
     past_cache: Option<File>,
 }
 
 impl DirectFile {
-    /// Makes the `DirectFile` of `file`, which is the open file at `path`.
+    /// Wraps `file`, which must be the open file at `path`.
     pub(crate) fn new(file: File, path: &Path) -> Self {
         DirectFile { file, past_cache: open_past_cache(path) }
     }
@@ -167,8 +166,7 @@ impl DirectFile {
         let written = self.past_cache.as_ref().filter(|_| fits).map(|file| file.write_all_at(bytes, at));
         match written {
             Some(Ok(())) => {}
-            // Some file systems allow a file to be opened for direct writes and then refuse the
-            // writes.
+            // Some file systems allow opening a file for direct I/O, but then reject the writes.
             Some(Err(e)) if e.kind() == std::io::ErrorKind::InvalidInput => {
                 self.past_cache = None;
                 self.file.write_all_at(bytes, at)?;
@@ -181,7 +179,7 @@ impl DirectFile {
     }
 }
 
-/// The size of the parts in which the page cache is written to the disk.
+/// The number of bytes written back from the page cache at a time.
 const PART: u64 = 1 << 20;
 /// The pause after each part. All pauses of a file together take no longer than `PAUSES`.
 const PAUSE: Duration = Duration::from_millis(4);
@@ -191,9 +189,8 @@ fn pause(parts: u64) -> Duration {
     PAUSES.checked_div(u32::try_from(parts).unwrap_or(u32::MAX)).unwrap_or(PAUSE).min(PAUSE)
 }
 
-/// Starts writing the first `len` bytes of a file from the page cache to the disk, part by part:
-/// all at once, they would delay the log's syncs. Promises nothing, and does nothing where the
-/// system does not support it.
+/// Starts writeback of the first `len` bytes of a file, one part at a time so that log syncs are not delayed. This
+/// gives no durability guarantee, and does nothing on unsupported platforms.
 pub(crate) fn write_back(file: &File, len: u64) {
     let parts = len / PART;
     for part in 0..parts {
@@ -204,8 +201,8 @@ pub(crate) fn write_back(file: &File, len: u64) {
     }
 }
 
-/// Turns off read-ahead for a file: the disk reads only the requested bytes. Code that reads on
-/// anyway requests enough at a time.
+/// Disables readahead for a file, so that the disk reads only the requested bytes. Sequential readers compensate by
+/// making large requests.
 pub(crate) fn read_no_further(file: &File) {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::Random);

@@ -1,4 +1,4 @@
-//! Failures that a test injects. Each happens once, on the thread of the test.
+//! Fault injection for tests. Each fault fires once, on the test's own thread.
 
 use std::cell::Cell;
 use std::io;
@@ -7,11 +7,11 @@ use std::io;
 pub(crate) enum Fault {
     /// A thread cannot be started.
     Thread,
-    /// Bytes of a snapshot are not written.
+    /// Writing to a snapshot file fails.
     Write,
-    /// A snapshot's file is not synced.
+    /// Syncing a snapshot file fails.
     Sync,
-    /// The directory of the snapshots is not synced.
+    /// Syncing the snapshot directory fails.
     SyncDirectory,
 }
 

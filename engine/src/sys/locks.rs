@@ -1,5 +1,4 @@
-//! Locks for data that no panic can leave half changed. So a lock that a panic has poisoned still
-//! guards good data.
+//! Locking that ignores poisoning, for data that a panic cannot leave in an inconsistent state.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,12 +1,11 @@
-//! Measures how long the logs' syncs take at the moment, which is the only reliable sign of how
-//! busy the disk is.
+//! Tracks the current latency of log syncs, which is the only reliable measure of how busy the disk is.
 //!
-//! The time of a write past the page cache does not show it. In a virtual machine, or behind a
-//! controller with a cache, such a write finishes at the speed of memory, and the next sync pays
-//! for it (measured: .3 ms for each piece, and syncs of 20 ms instead of .2).
+//! The latency of a direct write is not a reliable measure. In a virtual machine, or behind a caching controller,
+//! the write completes at memory speed and the next sync pays for it (measured: 0.3 ms per piece, while syncs take
+//! 20 ms instead of 0.2 ms).
 //!
-//! There is one value for the process: its nodes mostly share a disk, and only the pace of
-//! background work depends on it.
+//! There is one value per process. Its nodes usually share a disk, and the value only affects the pace of
+//! background work.
 
 use std::fs::File;
 use std::io;
@@ -14,11 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-/// The age up to which a measurement counts.
+/// Measurements older than this are ignored.
 const RECENT: Duration = Duration::from_secs(1);
 
-/// The duration of the last sync in microseconds, and its time since `ORIGIN`. The two are written
-/// one after the other: a reader in between is off by one sync.
+/// The duration of the last sync, and when it finished relative to `ORIGIN`, in microseconds. The pair is not
+/// updated atomically, so a reader may be off by one sync.
 static TOOK: AtomicU64 = AtomicU64::new(0);
 static AT: AtomicU64 = AtomicU64::new(0);
 static ORIGIN: OnceLock<Instant> = OnceLock::new();

@@ -1,16 +1,14 @@
-//! Removing large files without holding up the disk.
+//! Removes large files without stalling the disk.
 //!
-//! A removed file's space returns to the file system with the next commit of its journal. If the
-//! file system then tells the disk which blocks are free (`discard`), every sync waits for that.
-//! 200 MB removed at once held up the log's syncs for 15 to 50 ms; removed piece by piece, for 4
-//! ms.
+//! The file system reclaims a removed file's space at its next journal commit. If it then tells the disk which
+//! blocks are free (`discard`), every sync has to wait. Removing 200 MB in one step delays log syncs by 15 to 50
+//! ms, compared with 4 ms when the file is truncated gradually.
 //!
-//! Lives here: how files are removed. May not live here: which files.
+//! This module decides how files are removed, not which ones.
 //!
-//! Invariants: the name is removed first, so a file exists whole or not at all, even after a crash.
-//! A file that has another name keeps its content. Another reader that has the file open would see
-//! it shrink, so callers first make sure that this process does not read it (`SnapshotDir`,
-//! `Pool`).
+//! Invariants: the file is unlinked before it is truncated, so it is either intact or gone, even after a crash. A
+//! file with another hard link keeps its content. A reader that has the file open would see it shrink, so callers
+//! (`SnapshotDir`, `Pool`) first make sure that this process is not reading it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -21,17 +19,15 @@ use std::time::Duration;
 use super::direct_file::IoThrottle;
 use super::threads;
 
-/// The number of bytes that are freed at once, and the time for which that counts at least when the
-/// pause after it is chosen.
+/// The number of bytes freed per step, and the duration assumed for a step when choosing the pause after it.
 const PIECE: u64 = 1 << 20;
 const COUNTS: Duration = Duration::from_micros(500);
-/// The most pieces of one file. The pieces of a very large file are larger, so that it is gone
-/// after some seconds.
+/// The maximum number of steps per file. A very large file uses larger steps, so that it is gone within seconds.
 const MOST_PIECES: u64 = 4096;
-/// The size up to which a thread of its own is not worth it.
+/// Up to this size, a background thread is not worth starting.
 const SMALL: u64 = 4 * PIECE;
 
-/// Frees the space of a file piece by piece. Its name must have been removed.
+/// Frees a file's space by truncating it gradually. The file must already be unlinked.
 pub(crate) fn give_back(file: &File, throttle: &IoThrottle) {
     let Ok(about) = file.metadata() else { return };
     if about.nlink() != 0 {
@@ -41,7 +37,7 @@ pub(crate) fn give_back(file: &File, throttle: &IoThrottle) {
     let piece = PIECE.max(left / MOST_PIECES);
     while left > 0 {
         left = left.saturating_sub(piece);
-        // If the file cannot be cut, its space is freed when it is closed.
+        // If truncation fails, the space is freed when the file is closed.
         if file.set_len(left).is_err() {
             return;
         }
@@ -49,8 +45,7 @@ pub(crate) fn give_back(file: &File, throttle: &IoThrottle) {
     }
 }
 
-/// Files whose names are removed and whose space is not freed yet. When this is dropped, all of it
-/// is freed at once.
+/// Unlinked files whose space has not been freed yet. Dropping this frees all of it immediately.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct Removed {
@@ -59,10 +54,9 @@ pub struct Removed {
 }
 
 impl Removed {
-    /// Removes the name of a file that no other part of this process reads. A missing file is no
-    /// error.
+    /// Unlinks a file that nothing else in this process is reading. A missing file is not an error.
     pub(crate) fn take(&mut self, path: &Path) -> io::Result<()> {
-        // The name is removed even if the file cannot be opened.
+        // Unlink the file even if it cannot be opened.
         let file = OpenOptions::new().write(true).open(path);
         remove_name(path)?;
         if let Ok(file) = file {
@@ -78,17 +72,17 @@ impl Removed {
         }
     }
 
-    /// Frees the space on a thread of its own. That thread uses no file names, so the directory may
-    /// belong to another node by then.
+    /// Frees the space on a background thread. The thread uses no paths, so it is safe even if another node takes
+    /// over the directory in the meantime.
     pub(crate) fn give_back_aside(self) {
         if self.bytes > SMALL {
-            // If no thread can be started, the files are dropped, which frees the space at once.
+            // If the thread cannot be started, the files are dropped, which frees the space immediately.
             let _ = threads::spawn("raftify-remove", move || self.give_back(&IoThrottle::default()));
         }
     }
 }
 
-/// Removes a file's name. A missing file is no error.
+/// Unlinks a file. A missing file is not an error.
 pub(crate) fn remove_name(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),

@@ -1,5 +1,5 @@
-//! The single-threaded runtime. It runs the drivers and the network of all nodes and clients that
-//! share it (rule F1, one driver).
+//! The single-threaded runtime. It runs the drivers and networking of all nodes and clients that share it (rule F1,
+//! one driver).
 //!
 //! ```text
 //!   raftify-net ── runs tasks ──┬──────────────► runs tasks
@@ -10,10 +10,9 @@
 //!                                 which takes the runtime; the first one ends with its job
 //! ```
 //!
-//! A node may have the runtime's thread sync its log. To wake another thread for the sync, and to
-//! be woken by it afterwards, costs more than the sync's system calls. If the disk takes longer,
-//! that holds up nobody: another thread takes over the runtime's tasks. One thread at a time runs
-//! them, but not always the same one.
+//! A node may sync its log directly on the runtime's thread, because handing the sync to another thread and back
+//! costs more than the system calls themselves. A slow disk does not block other tasks, since a new thread takes
+//! over the runtime. So only one thread runs tasks at a time, but it is not always the same thread.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,12 +27,12 @@ use super::locks::lock;
 use super::threads;
 use crate::error::{Error, ErrorCode, Result};
 
-/// How long a job may keep the runtime from its tasks before the watch starts another thread.
+/// How long a job may block the runtime before the watchdog starts another thread.
 const PATIENCE: Duration = Duration::from_millis(5);
 
 pub(crate) type Job = Box<dyn FnOnce() + Send>;
 
-/// Set once the thread has left its loop. Waiting for this flag can have a deadline, unlike a join.
+/// Set once the thread has left its loop. Unlike a join, waiting for this flag can time out.
 #[derive(Default)]
 struct Ended {
     flag: Mutex<bool>,
@@ -48,7 +47,7 @@ struct Reactor {
 }
 
 impl Reactor {
-    /// Runs tasks until there is a job, and returns it. `None`: the runtime was stopped.
+    /// Runs tasks until a job arrives, and returns the job. Returns `None` if the runtime was stopped.
     fn drive(&mut self) -> Option<Job> {
         let Reactor { runtime, jobs, stopped } = self;
         runtime.block_on(async move {
@@ -57,8 +56,8 @@ impl Reactor {
                 _ = stopped.wait_for(|stop| *stop) => None,
                 job = jobs.recv() => job,
             };
-            // Other tasks that are ready run before the job: they send the messages that the driver
-            // produced in the same turn.
+            // Let other ready tasks run before the job. They send the messages that the driver produced in the same
+            // turn.
             tokio::task::yield_now().await;
             job
         })
@@ -69,7 +68,7 @@ impl Reactor {
 struct RuntimeShared {
     reactor: Handoff<Reactor>,
     ended: Ended,
-    /// The thread that runs the tasks at present, and the watch.
+    /// The thread currently running the tasks, and the watchdog thread.
     threads: Mutex<[Option<JoinHandle<()>>; 2]>,
 }
 
@@ -91,8 +90,7 @@ impl RuntimeShared {
         }
     }
 
-    /// Starts a thread that runs the tasks. If another thread already does, the new one ends at
-    /// once.
+    /// Starts a thread that runs the tasks. It exits immediately if another thread is already running them.
     fn spawn_driver(self: &Arc<Self>) -> std::io::Result<()> {
         let shared = Arc::clone(self);
         let thread = threads::spawn("raftify-net", move || shared.drive())?;
@@ -104,8 +102,8 @@ impl RuntimeShared {
     fn watch(self: &Arc<Self>) -> std::io::Result<()> {
         let shared = Arc::clone(self);
         let watch = move || {
-            // If no thread can be started, the present one continues after its job, or the watch
-            // tries again.
+            // If the thread cannot be started, either the current one resumes after its job or the watchdog
+            // retries.
             shared.reactor.watch(PATIENCE, || drop(shared.spawn_driver()));
         };
         let thread = threads::spawn("raftify-watch", watch)?;
@@ -128,14 +126,14 @@ struct Inner {
 #[derive(Clone)]
 pub struct Runtime(Arc<Inner>);
 
-/// A node's permission to run jobs that block the runtime's thread.
+/// A node's handle for running blocking jobs on the runtime's thread.
 pub(crate) struct BlockingJobs {
     jobs: mpsc::UnboundedSender<Job>,
     nodes: Arc<AtomicUsize>,
 }
 
 impl BlockingJobs {
-    /// Whether another node shares the runtime. It would then have to wait for this node's disk.
+    /// Whether another node shares the runtime, and would have to wait for this node's disk I/O.
     pub(crate) fn shared(&self) -> bool {
         self.nodes.load(Ordering::Relaxed) > 1
     }
@@ -157,8 +155,8 @@ impl Runtime {
     pub fn new() -> Result<Self> {
         let failed =
             |e: std::io::Error| Error::not_done(ErrorCode::Internal, format!("cannot start the network thread: {e}"));
-        // The threads that tokio starts beside this one read and write snapshots, and look up host
-        // names.
+        // tokio's additional threads only read and write snapshots and resolve host names, so they run at low
+        // priority.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .on_thread_start(threads::lower_priority)
@@ -190,11 +188,11 @@ impl Runtime {
         BlockingJobs { jobs: self.0.jobs.clone(), nodes: Arc::clone(&self.0.nodes) }
     }
 
-    /// Ends the runtime's threads. Every task is dropped where it stands. Waits no longer than
-    /// `timeout` and returns whether the threads have ended. A job that blocks is not waited for.
+    /// Stops the runtime's threads, dropping every task at its current await point. Waits up to `timeout`, and
+    /// returns whether the threads have exited. Does not wait for a blocking job.
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.0.stop.send_replace(true);
-        // A deadline too far away to be represented counts as none.
+        // If the deadline overflows, wait without one.
         let deadline = Instant::now().checked_add(timeout);
         let shared = &self.0.shared;
         let mut ended = lock(&shared.ended.flag);
@@ -209,8 +207,8 @@ impl Runtime {
         let threads = std::mem::take(&mut *lock(&shared.threads));
         for thread in threads.into_iter().flatten() {
             if thread.thread().id() != std::thread::current().id() {
-                // The thread has left its loop, so the join is immediate. A panic in it has been
-                // reported by its tasks.
+                // The thread has left its loop, so the join returns immediately. Its tasks have already reported
+                // any panic.
                 let _ = thread.join();
             }
         }

@@ -1,18 +1,17 @@
-//! Starts the library's own threads. All of them are started here, except for a state machine's
-//! thread, which counts as the program's.
+//! Spawns all of the library's threads, except for state machine threads, which count as the application's.
 //!
-//! Signals belong to the program. So none of its signal handlers runs on the library's threads, and
-//! none of the library's actions ends the program by a signal's default. For example, writing to a
-//! peer that has gone raises `SIGPIPE` in the writing thread, which by default ends a program in C.
-//! Where that signal is blocked, the write returns an ordinary error instead.
+//! Signals belong to the application. Its signal handlers never run on the library's threads, and the library never
+//! terminates the process through a signal's default action. For example, writing to a disconnected peer raises
+//! `SIGPIPE` in the writing thread, which kills a C program by default. With the signal blocked, the write returns
+//! an ordinary error instead.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 
-/// The signals that are not blocked: those that a fault of the thread itself raises, since the
-/// process would end without a message if they were blocked, and the one that profilers use.
+/// The signals that stay unblocked: the one that profilers use, and those raised by a fault in the thread itself.
+/// Blocking the latter would make the process die without a message.
 const NOT_BLOCKED: [Signal; 8] = [
     Signal::SIGABRT,
     Signal::SIGBUS,
@@ -24,23 +23,22 @@ const NOT_BLOCKED: [Signal; 8] = [
     Signal::SIGTRAP,
 ];
 
-/// Lowers this thread's priority for the rest of its life. It is for bulk work that no quorum waits
-/// for: where CPU time is short, threads that answer requests come first. The thread still gets a
-/// tenth of the share of a normal one. Only on Linux: elsewhere this would lower the priority of
-/// the whole process.
+/// Permanently lowers this thread's priority. Use it for bulk work that no quorum waits for, so that threads
+/// serving requests come first when CPU time is scarce. The thread still gets a tenth of a normal thread's share.
+/// Does nothing outside Linux, where it would affect the entire process.
 pub(crate) fn lower_priority() {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(10);
 }
 
-/// Blocks all signals except [`NOT_BLOCKED`] on this thread, as long as this value lives.
+/// A guard that blocks all signals except [`NOT_BLOCKED`] on this thread until it is dropped.
 struct BlockedSignals(Option<SigSet>);
 
 impl BlockedSignals {
     fn begin() -> Self {
         let mut blocked = SigSet::all();
         NOT_BLOCKED.into_iter().for_each(|signal| blocked.remove(signal));
-        // This call fails only for a wrong argument.
+        // This call can only fail on an invalid argument.
         BlockedSignals(blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK).ok())
     }
 }
@@ -53,16 +51,15 @@ impl Drop for BlockedSignals {
     }
 }
 
-/// Starts a thread. Threads that it starts itself have the same signals blocked, including those of
-/// tokio.
+/// Spawns a thread with signals blocked. Any threads that it spawns, including tokio's, inherit the same mask.
 pub(crate) fn spawn<T: Send + 'static>(
     name: impl Into<String>,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
     #[cfg(test)]
     super::faults::due(super::faults::Fault::Thread)?;
-    // A new thread inherits the blocked signals of the thread that starts it. If it blocked them
-    // itself, that would be too late for a signal that arrives first.
+    // Block signals here so that the new thread inherits the mask. If it blocked them itself, a signal could arrive
+    // first.
     let _held_back = BlockedSignals::begin();
     Builder::new().name(name.into()).spawn(body)
 }
