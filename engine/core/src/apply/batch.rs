@@ -1,4 +1,4 @@
-//! Batches for the state machine, made of the log's entries in their order.
+//! Builds batches for the state machine from log entries, in order.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::types::machine::{ApplyBatch, ApplyEntry, EntryLocation};
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::Token;
 
-/// A batch, and notes on its entries that are kept until the batch is applied.
+/// A batch, with the bookkeeping for its entries that is kept until it is applied.
 #[derive(Default)]
 pub(crate) struct BatchResult {
     pub batch: ApplyBatch,
@@ -25,14 +25,14 @@ pub(crate) struct BatchResult {
     pub decided: Vec<DecidedRequest>,
     /// (index, term) of the last entry that was taken.
     pub last: Option<(u64, u64)>,
-    /// The index of the first entry that only a newer version can apply.
+    /// The index of the first entry that only a newer release can apply.
     pub too_new: Option<u64>,
-    /// Whether the batch brings a version of the state machine into force. It has no commands then.
+    /// Whether the batch activates a state machine version. If so, it has no commands.
     pub sets_version: bool,
 }
 
-/// A request of this node that the table of client sessions answers, and not the machine. Its entry
-/// is at this index.
+/// A local request that is answered by the session table rather than the state machine, with the index of its
+/// entry.
 pub(crate) struct DecidedRequest {
     pub request: u64,
     pub index: u64,
@@ -48,26 +48,24 @@ pub(crate) enum SessionDecision {
 }
 
 pub(crate) struct BatchBuilder<'a> {
-    /// The origin of this node's own proposals, as (node, start). It tells them from those of
-    /// others.
+    /// The origin of this node's own proposals, as (node, start), used to recognise them.
     pub proposer: (u64, u64),
-    /// The most entries and bytes of one batch. Only a single entry may be larger.
+    /// The maximum entries and bytes per batch. A single entry may exceed the byte limit.
     pub max_entries: u64,
     pub max_bytes: u64,
     pub verify_results_after: u64,
     pub sessions: &'a mut Sessions,
-    /// The session of this node's own program.
+    /// The session of this node's own application.
     pub own_session: Option<u64>,
-    /// The index up to which the machine has every command.
+    /// The index up to which the state machine has already applied every command.
     pub applied_before: u64,
-    /// The cluster after everything that may be in the batch.
+    /// The cluster state after all entries that the batch may contain.
     pub cluster: &'a ClusterState,
     pub result: BatchResult,
 }
 
 impl BatchBuilder<'_> {
-    /// Takes one entry. Returns false when the entry belongs into the next batch, or is of a newer
-    /// version.
+    /// Adds one entry. Returns false if it belongs in the next batch, or is from a newer release.
     pub fn add(&mut self, chunk: &Arc<Vec<Entry>>, at: usize, token_of: impl Fn(u64) -> Option<Token>) -> bool {
         let Some(entry) = chunk.get(at) else { return false };
         let context = (entry.entry_type == EntryType::EntryNormal as i32).then(|| Context::of(entry)).flatten();
@@ -94,15 +92,15 @@ impl BatchBuilder<'_> {
                     term: entry.term,
                     time_us: context.time_us,
                     wanted: token.is_some() || verified || kept,
-                    // A result that is compared (S17 divergence), or kept for a session, has to
-                    // come to the core.
+                    // The result must go through the core if it is compared (S17 divergence) or cached for a
+                    // session.
                     token: token.filter(|_| !kept && !verified).unwrap_or(0),
                     location: EntryLocation::default(),
                 };
                 self.result.batch.push(chunk, at, command);
             }
         } else if let Some(context) = context.filter(|context| self.sets_version(entry, context)) {
-            // The machine is told of the change by itself, so that one version holds for a batch.
+            // A version change gets its own batch, so that each batch has a single version.
             self.result.sets_version = self.result.batch.entries.is_empty();
             if self.result.sets_version {
                 self.result.last = Some((entry.index, entry.term));
@@ -123,8 +121,8 @@ impl BatchBuilder<'_> {
         true
     }
 
-    /// Whether the entry sets the version that is in force after it, and the machine has not heard
-    /// of that. An entry that came too late sets none.
+    /// Whether the entry sets the version that is active after it, and the state machine has not seen it yet.
+    /// A superseded entry sets no version.
     fn sets_version(&self, entry: &Entry, context: &Context) -> bool {
         let is = |version: MachineVersion| {
             version.number == self.cluster.machine_version_at(entry.index.saturating_add(1)).number
@@ -134,9 +132,8 @@ impl BatchBuilder<'_> {
             && MachineVersion::decode(entry.data.as_ref()).is_ok_and(is)
     }
 
-    /// Asks the table of sessions whether the entry is to be applied. Returns whether its outcome is
-    /// then kept, and `None` if it is not applied. `waits` says that a request on this node waits
-    /// for the entry.
+    /// Asks the session table whether to apply the entry. Returns `None` to skip it, and otherwise whether
+    /// its outcome is cached. `waits` means that a local request is waiting for the entry.
     fn decide(&mut self, entry: &Entry, context: &Context, waits: bool) -> Option<bool> {
         let (index, term) = (entry.index, entry.term);
         let how = match context.kind {
@@ -151,14 +148,13 @@ impl BatchBuilder<'_> {
                 SessionDecision::Closed
             }
             _ => {
-                // A command whose place in its session cannot be read is passed over, by every node
-                // alike.
+                // Every node skips a command whose session fields are malformed.
                 let place = in_session(entry)?;
                 match self.sessions.decide(index, term, place) {
                     SessionVerdict::Apply => {
                         let name = (place.session, place.sequence);
-                        // The outcome of a session's command is kept on every node but the one whose
-                        // program it is: that gets the outcome of this very entry.
+                        // Every node caches the outcome of a session's command, except the node that owns the
+                        // session: its application gets the outcome directly from this entry.
                         let kept = self.own_session != Some(place.session);
                         match kept && index > self.applied_before {
                             true => self.result.named.push((index, term, name)),
@@ -177,8 +173,8 @@ impl BatchBuilder<'_> {
     }
 }
 
-/// Returns a test of whether the result of the command at an index is compared. Results are
-/// compared after the entry at `since`, which says so. If `since` is 0, none are.
+/// Returns a predicate for whether the result at an index is compared. Comparison starts after the entry at
+/// `since`, which enables it. If `since` is 0, it is disabled.
 pub(crate) fn verified_after(since: u64) -> impl Fn(u64) -> bool {
     move |index| since != 0 && index > since
 }

@@ -1,7 +1,6 @@
-//! The core's own part in applying committed entries, in order. Membership changes and the
-//! library's own entries take effect here; commands go on to the state machine. Raft's applied
-//! cursor follows at once, because a slow state machine must not hold up elections (S14 two applied
-//! cursors).
+//! The core's share of applying committed entries, in order. Membership changes and internal entries take
+//! effect here; commands are passed on to the state machine. Raft's applied cursor advances immediately,
+//! because a slow state machine must not delay elections (S14 two applied cursors).
 
 use prost::Message as _;
 
@@ -65,8 +64,8 @@ impl Core {
         self.check_goals();
     }
 
-    /// Stops this node at an entry that only a newer version can apply. Nothing from that entry on
-    /// counts as applied here, so the node takes it up from there once it is updated.
+    /// Stops this node at an entry that only a newer release can apply. Nothing from that entry on counts as
+    /// applied, so the node resumes there after an upgrade.
     pub(crate) fn stop_at_newer(&mut self, index: u64) {
         let message = format!(
             "the entry at index {index} is of a newer version of raftify, which this one cannot apply; update this node and start it again"
@@ -74,8 +73,8 @@ impl Core {
         self.fail(Error::unknown(ErrorCode::FormatTooNew, message).with_index(index));
     }
 
-    /// Settles the requests whose entries were appended at indexes up to `upto`. At each index
-    /// either the request's own entry is committed now, or another leader's.
+    /// Resolves the requests whose entries were appended at or below `upto`. At each index, either the
+    /// request's entry or another leader's is now committed.
     fn settle_appended(&mut self, upto: u64) {
         while let Some(first) = self.requests.appended.first_entry().filter(|first| *first.key() <= upto) {
             let (index, request) = first.remove_entry();
@@ -83,18 +82,17 @@ impl Core {
             let Some(pending) = self.requests.pending.get_mut(request) else { continue };
             if let RequestState::Appended { index: at, term, committed } = &mut pending.state {
                 if *at != index {
-                    // The request was sent again since, and has another entry.
+                    // The request has since been retried, and has a different entry.
                     continue;
                 }
                 if here == Some(*term) {
-                    // A session's command may be committed and still not be applied. This is known
-                    // only when the table of sessions has come to it.
+                    // A session's command can be committed without being applied. That is known only once the
+                    // session table reaches it.
                     *committed = !pending.operation.is_in_session();
                     continue;
                 }
                 if here.is_none() {
-                    // A received snapshot covers the index, and this node cannot say which entry
-                    // stood there.
+                    // A received snapshot covers the index, so this node cannot tell which entry was there.
                     self.result_lost(request, index);
                     continue;
                 }
@@ -160,8 +158,7 @@ impl Core {
     }
 
     fn apply_membership(&mut self, entry: &Entry, request: Option<u64>) {
-        // Changes are checked before they enter the log. One that cannot be read changes nothing,
-        // on every node alike.
+        // Changes are validated before they enter the log. A malformed one is ignored by every node.
         let Some(change) = conf_change_of(entry) else { return };
         match self.raw.apply_conf_change(&change) {
             Ok(conf) => {
@@ -233,7 +230,7 @@ mod tests {
     use crate::types::request::Request;
     use crate::{CoreOptions, IncomingMessage};
 
-    /// Returns a command at this index, of a kind that only a later version may know.
+    /// Returns a command at this index, of a kind that only a later release could know.
     fn newer(index: u64) -> Entry {
         let mut entry = command(index);
         let context: Vec<u8> =
@@ -242,8 +239,8 @@ mod tests {
         entry
     }
 
-    /// The only voter leads on when its disk hangs (S4 hung disk). Once there is another voter, its
-    /// disk may answer instead.
+    /// A sole voter remains the leader when its disk hangs (S4 hung disk). That changes once there is another
+    /// voter, whose disk may work.
     #[test]
     fn who_leads_with_a_hung_disk_makes_way_once_another_votes() {
         let mut core = lone_leader();
@@ -276,8 +273,8 @@ mod tests {
         assert_eq!((stop.code, stop.index, core.core_applied), (ErrorCode::FormatTooNew, Some(11), 9));
     }
 
-    /// The members are stored as of an index behind the newer version's entry, and the machine
-    /// begins before that entry.
+    /// The membership is stored as of an index after the newer release's entry, and the state machine starts
+    /// before that entry.
     #[test]
     fn nor_does_an_older_version_replay_what_a_newer_one_had_applied() {
         let cluster = ClusterState::founding(&crate::test_cores::founders());

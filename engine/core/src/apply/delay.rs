@@ -1,9 +1,9 @@
-//! The delay of committed entries that nobody on a follower waits for. They go to its state machine
-//! together with those that follow.
+//! On a follower, briefly delays committed entries that no caller is waiting for, so that they reach the
+//! state machine in larger batches.
 //!
-//! A follower hears of commits in every round. Handed on one by one, the entries would wake the
-//! state machine's thread each time, and the machine's answer would wake the driver again. This
-//! would happen just when the node should write the next entries, for which the leader waits.
+//! A follower learns of commits in every round. Passing entries on one by one would wake the state machine's
+//! thread each time, and its response would wake the driver again, just when the node should be writing the
+//! next entries that the leader is waiting for.
 //!
 //! ```text
 //!  committed ─► waits ─┬─► handed on: a request is pending here (a read, a proposal, a snapshot)
@@ -11,20 +11,19 @@
 //!                      └─► handed on: `PATIENCE` is over
 //! ```
 //!
-//! Safety does not depend on this delay: a machine that is slow to take a batch looks the same.
+//! Safety does not depend on this delay: it is indistinguishable from a slow state machine.
 
 use crate::clock::Micros;
 use crate::Core;
 
-/// The longest delay of the first waiting entry, in microseconds: two rounds of a busy Python
-/// program. A replica whose state is looked at without a read request is older by that much. Such a
-/// replica is behind by the way of a message in any case.
+/// The maximum delay of the first waiting entry, in microseconds: two rounds of a busy Python application.
+/// Stale reads are older by this much, on top of the message latency by which they lag anyway.
 const PATIENCE: Micros = 5000;
-/// The number of waiting entries that are handed on at once. Waking a thread costs little beside
-/// that many, even a thread that runs Python.
+/// The number of waiting entries that ends the delay. At this batch size, the cost of waking a thread is
+/// negligible, even if it runs Python.
 const ENTRIES: u64 = 512;
-/// Bytes of log from the first waiting entry on, measured coarsely, with which all are handed on at
-/// once. The entries stay in memory while they wait.
+/// The approximate size of the log from the first waiting entry on that ends the delay. Waiting entries stay
+/// in memory.
 const BYTES: u64 = 256 << 10;
 
 #[derive(Default)]
@@ -44,7 +43,7 @@ impl ApplyDelay {
 }
 
 impl Core {
-    /// Whether the committed entries from `low` on wait for more.
+    /// Whether to keep delaying the committed entries from `low` on.
     pub(crate) fn may_delay_apply(&mut self, low: u64) -> bool {
         let leader = self.leader_id();
         leader != raft::INVALID_ID
@@ -90,8 +89,7 @@ mod tests {
         core.receive(2, Message { commit, ..message(MessageType::MsgHeartbeat, 2, 3) });
     }
 
-    /// Returns the indexes that the machine is told, a list for each batch. Everything that the
-    /// node writes is synced at once.
+    /// Returns the indexes passed to the state machine, one list per batch. Writes are synced immediately.
     fn heard(core: &mut Core) -> Vec<Vec<u64>> {
         let mut heard = Vec::new();
         loop {
@@ -127,7 +125,7 @@ mod tests {
         core.begin_turn(10_000 + PATIENCE, 1);
         assert_eq!(heard(&mut core), [[10, 11, 12]]);
         assert_eq!(core.next_deadline(), None, "and nobody is woken for nothing");
-        // The next entry waits anew.
+        // The next entry starts a new delay.
         commits(&mut core, 13);
         assert_eq!(heard(&mut core), NONE);
         assert_eq!(core.next_deadline(), Some(10_000 + 2 * PATIENCE));

@@ -1,4 +1,4 @@
-//! Committed entries on their way to the state machine, and their outcomes there.
+//! Delivery of committed entries to the state machine, and handling of their outcomes.
 
 mod batch;
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The queue of requests to the state machine, in log order, and how far the machine has got. The
-//! driver never waits for the machine (S14 two applied cursors).
+//! The queue of requests to the state machine, in log order, and the state machine's progress. The driver
+//! never waits for the state machine (S14 two applied cursors).
 //!
-//! At most a few batches are outstanding. Entries that are committed beyond them stay a range of
-//! indexes, and are read back from memory or disk.
+//! Only a few batches are outstanding at a time. Further committed entries are tracked as an index range, and
+//! read back later from memory or disk.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -28,14 +28,14 @@ enum Outstanding {
         wanted: Vec<(u64, u64, u64)>,
         /// (index, term, name) of the commands of client sessions, whose outcomes are kept.
         named: Vec<(u64, u64, CommandName)>,
-        /// Whether the batch brings a version of the machine into force. The machine's side does not
-        /// know who waits for that.
+        /// Whether the batch activates a state machine version. The state machine's side does not know which
+        /// request is waiting for that.
         sets_version: bool,
     },
-    /// A snapshot to restore. `meta` is kept here because it names the file: the log may name
+    /// A snapshot to restore. `meta` identifies the file, and is kept here because the log may reference
     /// another snapshot before this one is restored.
     Restore { id: u64, meta: Arc<SnapshotMeta> },
-    /// Entries that the machine need not hear of.
+    /// Entries that the state machine does not need to see.
     Skip { last_index: u64 },
 }
 
@@ -48,40 +48,38 @@ pub(crate) struct ApplyPipeline {
     applied: u64,
     /// The snapshot to restore before anything else.
     start_from: Option<Arc<SnapshotMeta>>,
-    /// Whether the machine has a state: there was none to restore, or the first one is restored.
-    /// Until then `applied` is the index at which the machine will stand.
+    /// Whether the state machine has its state: either there was nothing to restore, or the first restore is
+    /// complete. Until then, `applied` is the index that it will have afterwards.
     has_state: bool,
-    /// Whether the machine is durable: it keeps its state by itself from one start to the next.
+    /// Whether the state machine is durable: it keeps its own state across restarts.
     durable: bool,
     told_restored: bool,
     /// Whether a received snapshot is being written. Entries before it will not be applied any
     /// more.
     replaced: bool,
     fetching: Option<u64>,
-    /// Entries that the log reader has brought, in order. Those before `next_index` are in a batch
-    /// already.
+    /// Entries from the log reader, in order. Those before `next_index` are already in a batch.
     fetched: Arc<Vec<Entry>>,
     /// The number of commands in the newest batch. The next one will have about as many.
     last_batch: usize,
-    /// The index up to which the machine had every command at the start. Entries up to here that
-    /// the table of sessions does not know yet are looked at for the table alone.
+    /// The index up to which the state machine had applied every command at startup. Entries up to here that
+    /// the session table has not seen are scanned only to update the table.
     applied_before: u64,
-    /// Requests that sent a session's command again while its first entry is still with the
-    /// machine. The key is the index of that first entry, whose outcome answers them all.
+    /// Requests that retried a session command while its first entry is still being applied. The key is the
+    /// index of that first entry, whose outcome answers them all.
     duplicates: BTreeMap<u64, Vec<u64>>,
 }
 
 impl ApplyPipeline {
-    /// Creates the pipeline at a start. A durable machine goes on right behind the index it names,
-    /// wherever the snapshot ends (S7 commit at start). It takes the snapshot instead if the log
-    /// does not reach back to that index, and a machine that starts empty always takes it. There is
-    /// one to take: old entries are removed only behind a snapshot whose file is on the disk.
+    /// Creates the pipeline at startup. A durable state machine resumes right after the index that it
+    /// reports, regardless of the snapshot's index (S7 commit at start). It restores the snapshot instead if
+    /// the log does not reach back that far, and an empty state machine always does. The snapshot is sure to
+    /// exist, because entries are compacted only after its file is on disk.
     ///
-    /// `sessions` is the table of client sessions as of the snapshot, and `looks` says that there
-    /// may have been sessions since. The entries that a durable machine has beyond the snapshot are
-    /// then looked at once more, for the table alone. Entries before the snapshot that the machine
-    /// still lacks have had their verdicts. If the table does not remember these, the machine takes
-    /// the snapshot.
+    /// `sessions` is the session table as of the snapshot, and `looks` means that sessions may have been used
+    /// since. In that case, entries that a durable state machine has applied beyond the snapshot are
+    /// rescanned to update the table. Entries before the snapshot that the state machine still lacks already
+    /// have verdicts. If the table no longer remembers those, the state machine restores the snapshot.
     pub fn new(
         snapshot: Option<&SnapshotMeta>,
         first_index: u64,
@@ -119,13 +117,12 @@ impl ApplyPipeline {
         self.applied
     }
 
-    /// The first index whose entry the machine has not been given, in this start or before.
+    /// The first index that the state machine has not been given, in this run or an earlier one.
     pub fn next_to_apply(&self) -> u64 {
         self.next_index.max(self.applied_before.saturating_add(1))
     }
 
-    /// Leaves out a snapshot that the machine cannot restore, because its program does not know the
-    /// version of the state. The machine stays as it is.
+    /// Skips a snapshot whose version the application does not support. The state machine is left unchanged.
     fn pass_over(&mut self, meta: Arc<SnapshotMeta>) {
         self.next_index = meta.index.saturating_add(1);
         self.start_from = Some(meta);
@@ -135,12 +132,12 @@ impl ApplyPipeline {
         self.durable
     }
 
-    /// Whether the machine goes on with a state of its own.
+    /// Whether the state machine resumes from its own state.
     pub fn goes_on(&self) -> bool {
         self.durable && self.has_state
     }
 
-    /// The applied index that others may be told. It is 0 as long as the machine has no state.
+    /// The applied index to report externally. It is 0 until the state machine has its state.
     pub fn stands_at(&self) -> u64 {
         if self.has_state {
             self.applied
@@ -160,8 +157,8 @@ impl ApplyPipeline {
         self.next_fetch
     }
 
-    /// Returns the number of the next request to the machine. Numbers begin at 1 and have no gap,
-    /// so that the machine can tell that a request was lost on the way.
+    /// Returns the id of the next request to the state machine. Ids start at 1 and have no gaps, so that the
+    /// state machine can detect a lost request.
     pub fn next_id(&mut self) -> u64 {
         self.next_id = self.next_id.saturating_add(1);
         self.next_id
@@ -190,8 +187,7 @@ impl ApplyPipeline {
         self.replaced
     }
 
-    /// Goes on behind the received snapshot, which is in the log now. This is so whether or not it
-    /// has a state to restore.
+    /// Resumes after a received snapshot that is now in the log, whether or not it has a state to restore.
     pub fn resume_after(&mut self, index: u64) {
         self.replaced = false;
         if self.next_index <= index {
@@ -242,8 +238,7 @@ impl Core {
             self.pipeline.told_restored = true;
             self.out.restored = true;
         }
-        // Older snapshot files are removed only when no restore has to read one of them any more
-        // (S6 snapshot before log).
+        // Older snapshot files are deleted only once no restore needs them (S6 snapshot before log).
         if let Some(meta) = self.prune.take_if(|meta| !self.pipeline.restores_below(meta.index)) {
             self.out.prune = Some(meta);
         }
@@ -251,15 +246,15 @@ impl Core {
         while self.versions.get(1).is_some_and(|(index, _)| *index <= applied) {
             self.versions.pop_front();
         }
-        // Memory keeps the entries that raft still needs, and a bounded part of the others for
-        // followers that lag a little and for the machine. A machine that is slow, or hangs, gets
-        // the rest from the disk (S14 two applied cursors).
+        // Keep in memory the entries that raft still needs, plus a bounded tail for slightly lagging
+        // followers and the state machine. A slow or hung state machine gets the rest from disk (S14 two
+        // applied cursors).
         let free = self.raw.raft.raft_log.persisted.min(self.core_applied);
         self.raw.mut_store().evict(free, self.config.tail_bytes);
     }
 
-    /// Takes the snapshot from which the machine is to start, unless its program does not know the
-    /// version of that state (S22 versions).
+    /// Takes the snapshot to start the state machine from, unless the application does not support its
+    /// version (S22 versions).
     fn restorable_start(&mut self) -> Option<Arc<SnapshotMeta>> {
         let known = self.pipeline.start_from.as_ref().is_some_and(|meta| self.can_restore(meta));
         self.pipeline.start_from.take_if(|_| known)
@@ -279,8 +274,8 @@ impl Core {
         self.out.machine.push(MachineRequest::Restore { id, index, term, path: Default::default(), size });
     }
 
-    /// Returns the snapshot that this request tells the machine to restore, as long as the machine
-    /// has not answered. The file stays until then (S6 snapshot before log).
+    /// Returns the snapshot for this restore request, while the request is outstanding. Its file is kept
+    /// until then (S6 snapshot before log).
     pub fn snapshot_to_restore(&self, request: u64) -> Option<Arc<SnapshotMeta>> {
         self.pipeline.outstanding.iter().find_map(|o| match o {
             Outstanding::Restore { id, meta } if *id == request => Some(Arc::clone(meta)),
@@ -330,8 +325,7 @@ impl Core {
         }
         let BatchResult { mut batch, wanted, named, decided, last, too_new, sets_version } = batch.result;
         if let Some(index) = too_new {
-            // A newer version of this node had applied the entry, and an older version has taken
-            // its place.
+            // A newer release applied this entry, and the node has since been downgraded.
             self.stop_at_newer(index);
             return false;
         }
@@ -379,8 +373,7 @@ impl Core {
 
     fn pass_skips(&mut self) {
         while let Some(Outstanding::Skip { last_index }) = self.pipeline.outstanding.front() {
-            // A durable machine may be ahead of the entries that are looked at for the table of
-            // sessions.
+            // A durable state machine may be ahead of the entries that are scanned for the session table.
             self.pipeline.applied = self.pipeline.applied.max(*last_index);
             self.result_digest.advance(*last_index);
             self.pipeline.outstanding.pop_front();
@@ -389,8 +382,8 @@ impl Core {
         }
     }
 
-    /// Takes an answer of the state machine. A machine that answers what it was not asked, or out
-    /// of turn, is at fault, and its node stops.
+    /// Handles a response from the state machine. An unsolicited or out-of-order response is a bug in the
+    /// state machine, and stops the node.
     pub fn machine_answer(&mut self, answer: MachineAnswer) {
         if self.failed.is_some() {
             return;
@@ -408,7 +401,7 @@ impl Core {
                     self.divergence.restored();
                     self.pipeline.outstanding.pop_front();
                     if self.divergence.suspect.is_some_and(|suspect| suspect <= index) {
-                        // This state is the others', and they have applied the suspected command.
+                        // This state came from the other nodes, which have applied the suspect command.
                         self.clear_suspect();
                     }
                     self.complete_applied_reads();
@@ -421,8 +414,8 @@ impl Core {
                 }
             }
             MachineAnswer::Failed { error, index, .. } => {
-                // The command at which the machine failed counts as not applied here. The cluster
-                // has the command all the same.
+                // The failed command counts as not applied on this node, although it remains in the cluster's
+                // log.
                 self.fail(Error { committed: Committed::Unknown, ..error }.with_index(index));
             }
         }
@@ -452,7 +445,7 @@ impl Core {
         };
         let told = told && !sets_version;
         self.pipeline.applied = last_index;
-        // What is watched differs from node to node, so the comparison of outcomes must not see it.
+        // Watches differ from node to node, so they must be excluded from the comparison of outcomes.
         let changed = changed_answers(&mut outcomes);
         self.watches.applied(changed.as_deref().map_or(Changed::All, Changed::Answers));
         self.add_to_digest(&outcomes, last_index);
@@ -480,11 +473,10 @@ impl Core {
         self.complete_applied_reads();
     }
 
-    /// Keeps the outcome of a session's command for clients that send the command again, and
-    /// answers the requests that have done so already.
+    /// Caches the outcome of a session command for future retries, and answers the retries that are already
+    /// waiting.
     fn keep_outcome(&mut self, index: u64, term: u64, name: CommandName, outcomes: &[(u64, Outcome)]) {
-        // The machine was asked for the outcome of every such command, so one that it does not name
-        // is an empty result.
+        // The outcome of every such command was requested, so a missing one means an empty result.
         let found = outcomes.binary_search_by_key(&index, |(at, _)| *at).ok().and_then(|at| outcomes.get(at));
         let outcome = found.map_or_else(|| Ok(Vec::new()), |(_, outcome)| outcome.clone());
         self.sessions.record_result(index, name, Some(&outcome));
@@ -506,12 +498,12 @@ impl Core {
                 SessionDecision::Opened(session) if self.own_session_opened(request, session) => continue,
                 SessionDecision::Opened(session) => Ok(Reply::Session(session)),
                 SessionDecision::Closed => Ok(Reply::Done),
-                // This node has sent its command again, and an earlier entry has brought it to the
-                // machine, which will answer.
+                // This node retried its command, but an earlier entry has already passed it to the state
+                // machine, which will respond.
                 SessionDecision::Passed(SessionVerdict::Again(_)) if self.is_with_machine(request) => continue,
                 SessionDecision::Passed(SessionVerdict::Again(EarlierApply::Pending { index: before })) => {
-                    // The command counts as committed, as it does for the request that sent it
-                    // first: it is on its way to the machine.
+                    // The command is on its way to the state machine, so it counts as committed, as it does
+                    // for the original request.
                     if let Some(pending) = self.requests.pending.get_mut(request) {
                         pending.state = RequestState::Appended { index, term, committed: true };
                     }
@@ -524,8 +516,8 @@ impl Core {
         }
     }
 
-    /// Adds the outcomes to the sum that nodes compare (S17 divergence). A command that raised
-    /// always counts; the bytes that one returned count only if the cluster compares results.
+    /// Adds the outcomes to the digest that nodes compare (S17 divergence). A raised exception always counts;
+    /// returned bytes count only if the cluster verifies results.
     fn add_to_digest(&mut self, outcomes: &[(u64, Outcome)], last_index: u64) {
         let verified = verified_after(self.cluster.verify_results_after);
         for (index, outcome) in outcomes.iter().filter(|(index, _)| *index <= last_index) {
@@ -539,8 +531,8 @@ impl Core {
     }
 }
 
-/// Takes out the outcome of index 0, and returns the numbers of the queries that it names. `None`: every answer may
-/// have changed.
+/// Removes the outcome at index 0, and returns the query numbers that it lists. `None` means that every query
+/// result may have changed.
 fn changed_answers(outcomes: &mut Vec<(u64, Outcome)>) -> Option<Vec<u64>> {
     outcomes.first().filter(|(index, _)| *index == 0)?;
     let (numbers, rest) = outcomes.remove(0).1.ok().map(|data| {

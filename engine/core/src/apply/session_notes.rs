@@ -1,9 +1,8 @@
-//! Notes on the entries of sessions in a log, made while the log is checked at a start. A state
-//! machine that keeps its own state needs no command up to its index, but the table of sessions has
-//! to come to that index, too. With these notes, the entries are not read a second time for it.
+//! Compact notes on a log's session entries, collected while the log is validated at startup. A durable state
+//! machine needs no commands up to its applied index, but the session table must still be brought up to that
+//! index. The notes avoid reading those entries a second time.
 //!
-//! Invariant: the notes say of each entry what the entry itself would say. Where they end, the core
-//! reads the entries.
+//! Invariant: each note has the same effect as its entry. Where the notes end, the core reads the entries.
 
 use raft::eraftpb::EntryType;
 
@@ -11,20 +10,20 @@ use super::sessions;
 use crate::log_cache::entry_context::{is_too_new_context, place_in_session, Context, EntryKind};
 use crate::types::request::InSession;
 
-/// The most entries that are noted. They take 48 MiB of memory until the node has started.
+/// The maximum number of notes. They use up to 48 MiB of memory until the node has started.
 const MOST: usize = 2 << 20;
-/// The values of [`Note::behind`] for entries that are no commands.
+/// The values of [`Note::behind`] for entries that are not commands.
 const OPENS: u32 = u32::MAX;
 const CLOSES: u32 = u32::MAX - 1;
 
-/// An entry of a session, in few bytes: a log may have millions.
+/// A session entry in compact form, since a log may have millions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Note {
     session: u64,
     sequence: u64,
-    /// By how much the session's first open command is below this one, or what else the entry does.
+    /// The distance from the session's first open command to this one, or a marker for another kind of entry.
     behind: u32,
-    /// By how much the index is below [`SessionNotes::upto`].
+    /// The distance from this entry's index to [`SessionNotes::upto`].
     before: u32,
 }
 
@@ -71,7 +70,7 @@ impl SessionNotes {
                 let behind = place.sequence.checked_sub(place.first_open).and_then(|behind| behind.try_into().ok());
                 (place.session, place.sequence, behind.filter(|behind| *behind < CLOSES))
             }),
-            // The core has to come to this entry, and stops there.
+            // The core must read this entry itself, and will stop there.
             None if is_too_new_context(context) => Some((0, 0, None)),
             _ => None,
         };
@@ -88,7 +87,7 @@ impl SessionNotes {
         self.upto.saturating_sub(note.before.into())
     }
 
-    /// Returns the entries of sessions behind `index`.
+    /// Returns the session entries after `index`.
     pub(super) fn after(&self, index: u64) -> impl Iterator<Item = (u64, SessionEntry)> + '_ {
         let known = self.notes.partition_point(|note| self.index_of(note) <= index);
         self.notes.iter().skip(known).map(|note| {
@@ -106,7 +105,7 @@ impl SessionNotes {
         })
     }
 
-    /// The index up to which every entry was looked at.
+    /// The index up to which every entry was scanned.
     pub(super) fn known_upto(&self) -> u64 {
         self.end.map_or(self.upto, |end| end.saturating_sub(1))
     }
@@ -146,7 +145,8 @@ mod tests {
         Entry { term: 1 + index / 10, index, data: data.into(), context, ..Entry::default() }
     }
 
-    /// Brings the table to `upto`, or to the first entry of a newer version, with the entries themselves.
+    /// Advances the table to `upto`, or to the first entry from a newer release, by reading the entries
+    /// themselves.
     fn read(table: &mut Sessions, log: &[Entry], upto: u64) {
         let known = table.at();
         for entry in log.iter().filter(|entry| entry.index > known && entry.index <= upto) {
@@ -197,7 +197,7 @@ mod tests {
             read(&mut at_snapshot, &log, snapshot);
             let mut by_notes = at_snapshot.clone();
             by_notes.follow(&notes, |index| log.get(index as usize - 1).map(|entry| entry.term));
-            // Where the notes end, the core reads on.
+            // Where the notes end, the core continues with the entries.
             read(&mut by_notes, &log, upto);
             let mut by_entries = at_snapshot;
             read(&mut by_entries, &log, upto);

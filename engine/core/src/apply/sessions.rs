@@ -1,8 +1,9 @@
-//! Client sessions, in which a command that is sent again is applied only once (Raft thesis §6.3).
+//! Client sessions, which deduplicate retries so that each command is applied at most once (Raft thesis
+//! §6.3).
 //!
-//! A client opens a session and numbers its commands in it. It sends a command again, with the same
-//! number, until the command is answered. The entries of the log say all that this table needs, so
-//! each node comes to the same verdict on each of them:
+//! A client opens a session and gives each command a sequence number. It retries a command with the same
+//! number until it gets a reply. This table is derived entirely from the log, so every node reaches the same
+//! verdict on each entry:
 //!
 //! ```text
 //!   entry of (session 7, command 3)        session 7:  first_open 2, done {2, 3, 5}
@@ -15,13 +16,12 @@
 //!
 //! Invariants:
 //!
-//! - Verdicts follow from the log alone, never from anything else that this node knows. Whether it
-//!   has dropped a result, for example, makes no difference.
-//! - The table stands at the index where the machine's batches end. A snapshot carries the table of
-//!   exactly its own index, with the results (S13 members at their index).
+//! - Verdicts depend only on the log, never on local state, such as whether this node has evicted a result.
+//! - The table is at the index where the state machine's batches end. A snapshot contains the table, with its
+//!   results, as of exactly the snapshot's index (S13 members at their index).
 //!
-//! The table is bounded: sessions by number (the one that was used least recently is forgotten),
-//! commands by number, and results by bytes.
+//! The table is bounded by the number of sessions (the least recently used is evicted), the number of
+//! commands, and the total size of results.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,13 +35,13 @@ use crate::types::machine::Outcome;
 use crate::types::protobuf_fields::walk;
 use crate::types::request::{InSession, SESSION_WINDOW};
 
-/// The most commands that are remembered as done, in all sessions together. It is part of the
+/// The maximum number of completed commands that are remembered, across all sessions. It is part of the
 /// protocol.
 const COMMANDS: usize = 256 << 10;
-/// The most bytes of results that are kept.
+/// The maximum total size of cached results, in bytes.
 const RESULTS: usize = 16 << 20;
-/// The most entries that are remembered as not applied, for a machine that is behind the snapshot.
-/// The list of them is part of the snapshot.
+/// The maximum number of skipped entries that are remembered, for a state machine that is behind the
+/// snapshot. The list is part of the snapshot.
 const PASSED: usize = 4096;
 
 /// The decision on an entry of a session.
@@ -49,7 +49,7 @@ const PASSED: usize = 4096;
 pub(crate) enum SessionVerdict {
     Apply,
     Again(EarlierApply),
-    /// The session is not known, or not any more.
+    /// The session is unknown or has expired.
     Expired,
     /// The client has said that it no longer waits for this command.
     Past,
@@ -69,7 +69,7 @@ pub(crate) enum EarlierApply {
         term: u64,
         result: Result<Bytes, String>,
     },
-    /// The command was applied, and its result is not kept any more.
+    /// The command was applied, but its result is no longer cached.
     Lost {
         index: u64,
     },
@@ -107,10 +107,9 @@ struct Session {
     done: BTreeMap<u64, AppliedCommand>,
 }
 
-/// Returns the number of the session that the entry at `index` opens. The index alone does not do:
-/// in a cluster that was founded anew at the same addresses, it would name another client's
-/// session. So the number also depends on the start of the node that proposed the entry, which was
-/// drawn at random.
+/// Returns the id of the session that the entry at `index` opens. The index alone is not enough: if a new
+/// cluster were bootstrapped at the same addresses, it could match another client's session. So the id also
+/// depends on the proposing node's random start number.
 pub(crate) fn number(index: u64, origin: Origin) -> u64 {
     origin.start ^ index.wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
@@ -120,12 +119,12 @@ pub(crate) fn closed_by(data: &[u8]) -> u64 {
     data.try_into().map_or(0, u64::from_le_bytes)
 }
 
-/// The name of a command: its session, and its number there.
+/// Identifies a command by its session and sequence number.
 pub(crate) type CommandName = (u64, u64);
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Sessions {
-    /// The most sessions that may be open. It is part of the protocol.
+    /// The maximum number of open sessions. It is part of the protocol.
     most: usize,
     open: BTreeMap<u64, Session>,
     /// The index of each session's newest entry → the session.
@@ -137,14 +136,13 @@ pub(crate) struct Sessions {
     result_bytes: usize,
     /// The index up to which every entry has its verdict.
     at: u64,
-    /// The indexes of commands that were not applied, ascending. From `passed_from` on the list is
-    /// complete.
+    /// The indexes of skipped commands, ascending. The list is complete from `passed_from` on.
     passed: VecDeque<u64>,
     passed_from: u64,
 }
 
 impl Sessions {
-    /// Creates the table of a log that begins behind `at`, without sessions.
+    /// Creates an empty table for a log that starts after `at`.
     pub fn new(most: u64, at: u64) -> Self {
         Sessions {
             most: usize::try_from(most).unwrap_or(usize::MAX).max(1),
@@ -164,13 +162,13 @@ impl Sessions {
         self.at
     }
 
-    /// Moves the table on to index `to`. No entry in between belongs to a session.
+    /// Advances the table to index `to`. No entry in between may belong to a session.
     pub fn advance(&mut self, to: u64) {
         self.at = self.at.max(to);
     }
 
-    /// Moves the table on as far as the notes go: to the index up to which a state machine that kept
-    /// its state has every command. `term_of` returns the term of an entry.
+    /// Advances the table as far as the notes go, up to a durable state machine's applied index. `term_of`
+    /// returns the term of an entry.
     pub fn follow(&mut self, notes: &SessionNotes, term_of: impl Fn(u64) -> Option<u64>) {
         for (index, entry) in notes.after(self.at) {
             match entry {
@@ -187,7 +185,7 @@ impl Sessions {
         self.advance(notes.known_upto());
     }
 
-    /// Whether the verdicts on the entries from this index on can be given once more.
+    /// Whether the verdicts from this index on can be reproduced.
     pub fn remembers(&self, index: u64) -> bool {
         index >= self.passed_from
     }
@@ -216,8 +214,8 @@ impl Sessions {
         self.forget(session);
     }
 
-    /// Returns the verdict on the entry at `index`. Each entry has its verdict once, in order. For
-    /// an entry up to `at`, which had its verdict before, the answer says only whether to apply it.
+    /// Returns the verdict on the entry at `index`. Each entry is judged once, in order. For an entry up to
+    /// `at`, which was judged before, the result only says whether to apply it.
     pub fn decide(&mut self, index: u64, term: u64, place: InSession) -> SessionVerdict {
         if index <= self.at {
             let passed = self.passed.binary_search(&index).is_ok();
@@ -266,7 +264,7 @@ impl Sessions {
         SessionVerdict::Apply
     }
 
-    /// Forgets the sessions that were used least recently, until the table is within its bounds.
+    /// Evicts the least recently used sessions until the table is within its limits.
     fn bound(&mut self) {
         while self.open.len() > self.most || self.commands > COMMANDS {
             let Some((_, session)) = self.used.first_key_value().map(|(used, id)| (*used, *id)) else { return };
@@ -287,8 +285,8 @@ impl Sessions {
         }
     }
 
-    /// Keeps the outcome of the command that was applied at `index`. `None` means that the command
-    /// was applied before this start, by a machine that kept its state.
+    /// Caches the outcome of the command applied at `index`. `None` means that a durable state machine
+    /// applied it before this start.
     pub fn record_result(&mut self, index: u64, name: CommandName, outcome: Option<&Outcome>) {
         let of = self.open.get_mut(&name.0).and_then(|session| session.done.get_mut(&name.1));
         let Some(done) = of.filter(|done| done.index == index && done.result == KnownResult::Pending) else { return };
@@ -310,8 +308,7 @@ impl Sessions {
         }
     }
 
-    /// Encodes the table for the file of a snapshot at exactly [`at`](Self::at). The result is
-    /// empty if there is nothing to say.
+    /// Encodes the table for a snapshot at exactly [`at`](Self::at). An empty table encodes to no bytes.
     pub fn encode(&self) -> Vec<u8> {
         if self.is_empty() || known_bugs::on(Bug::SnapshotForgetsSessions) {
             return Vec::new();
@@ -365,7 +362,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Adds one session of a snapshot's table. `None` if any part of it is there already.
+    /// Adds one session from a snapshot's table. Returns `None` if any part of it is a duplicate.
     fn take(&mut self, record: SessionRecord) -> Option<()> {
         let mut session = Session { first_open: record.first_open, used: record.used, done: BTreeMap::new() };
         for DoneRecord { sequence, index, term, result } in record.done {

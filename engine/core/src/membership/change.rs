@@ -1,6 +1,6 @@
-//! Membership changes: what a request wants, whether that is reached, and the members after a step
-//! that raft has made (S12, ids are never reused; S13, members at their index). The step itself is
-//! planned in `plan`.
+//! Membership changes: what a request asks for, whether it has been achieved, and the membership after raft
+//! applies a step (S12, ids are never reused; S13, members at their index). The step itself is computed in
+//! `plan`.
 
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState};
@@ -37,7 +37,7 @@ pub struct Step {
     pub id: u64,
     #[prost(string, tag = "3")]
     pub addr: String,
-    /// The directory of a node that joins; empty when an id is added by hand.
+    /// The directory of a joining node; empty when an id is added manually.
     #[prost(bytes = "vec", tag = "4")]
     pub directory: Vec<u8>,
 }
@@ -105,8 +105,7 @@ impl Goal {
 }
 
 impl Goal {
-    /// Whether another change has made something else of the member, so that waiting longer is of
-    /// no use.
+    /// Whether another change has superseded this goal, so that there is no point in waiting.
     pub fn overtaken(&self, id: NodeId, cluster: &ClusterState) -> bool {
         let on_its_way =
             matches!(self, Goal::Voter) && cluster.is_learner(id) && cluster.member(id).is_some_and(|m| m.promote);
@@ -114,15 +113,14 @@ impl Goal {
     }
 }
 
-/// The goals that a request waits for, and the index from which on the cluster must be on its way
-/// to them.
+/// The goals that a request waits for, and the index from which the cluster must be progressing towards them.
 #[derive(Debug)]
 pub struct AwaitedGoals {
     pub since: u64,
     pub goals: Vec<(NodeId, Goal)>,
 }
 
-/// Refuses a change with too many steps to be planned.
+/// Rejects a change that has too many steps.
 pub fn bounded(change: &Change) -> Result<()> {
     let count = change.steps.len();
     if count > MAX_CHANGES {
@@ -137,8 +135,8 @@ pub fn apply(cluster: &mut ClusterState, change: &ConfChangeV2, conf: &ConfState
     cluster.set_conf_state(conf);
     if let Ok(context) = MembershipContext::decode(change.context.as_slice()) {
         for mut member in context.members {
-            // An entry between the planning and this one may have recorded the directory. A
-            // recorded directory stays (S11, who founds).
+            // An entry since the change was planned may have recorded the directory. A recorded directory
+            // never changes (S11, who founds).
             if let Some(recorded) = cluster.member(member.id).map(|m| &m.directory).filter(|d| !d.is_empty()) {
                 member.directory.clone_from(recorded);
             }
@@ -155,8 +153,8 @@ pub fn apply(cluster: &mut ClusterState, change: &ConfChangeV2, conf: &ConfState
             }
         }
     }
-    // A member that is in no set any more is removed for good. A member that is only in the old
-    // half of a joint configuration is removed together with that half.
+    // A member that is no longer in any set is removed permanently. A member that is only in the outgoing
+    // half of a joint configuration is removed along with that half.
     let gone: Vec<NodeId> = cluster
         .members()
         .iter()
@@ -230,15 +228,14 @@ mod tests {
         let joint =
             ConfState { voters: vec![1], voters_outgoing: vec![1, 2, 3], auto_leave: true, ..Default::default() };
         apply(&mut cluster, &planned, &joint);
-        // Their votes are needed as long as both halves decide, so they are dialled and listened
-        // to.
+        // Their votes are needed during joint consensus, so they are still dialled and listened to.
         assert!([2, 3].iter().all(|id| cluster.member(*id).is_some() && !cluster.is_removed(*id)));
         apply(&mut cluster, &ConfChangeV2::default(), &ConfState { voters: vec![1], ..Default::default() });
         assert!([2, 3].iter().all(|id| cluster.member(*id).is_none() && cluster.is_removed(*id)));
     }
 
-    /// The old half still decides. A caller who is told too early that the change is done may stop
-    /// a node whose vote is needed.
+    /// The outgoing half still votes. A caller that is told too early that the change is complete may stop a
+    /// node whose vote is needed.
     #[test]
     fn nothing_is_reached_or_overtaken_as_long_as_two_configurations_decide() {
         let mut cluster = three();

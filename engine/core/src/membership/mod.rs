@@ -1,9 +1,9 @@
-//! Changes of the cluster's members: the requests, the steps that raft makes of them, and the goals
-//! that show when they are done (S12, ids are never reused; S13, members at their index).
+//! Membership changes: the requests, the raft conf changes that implement them, and the goals that show when
+//! they are complete (S12, ids are never reused; S13, members at their index).
 //!
-//! `plan` refuses what the list of members rules out. What depends on how far the members are is
-//! decided by the leader in `Core::propose_change` (`requests/propose.rs`): whether a learner has
-//! caught up, and whether the remaining voters can be reached.
+//! `plan` rejects changes that are invalid for the current member list. The leader checks everything that
+//! depends on the members' progress in `Core::propose_change` (`requests/propose.rs`): whether a learner has
+//! caught up, and whether the remaining voters are reachable.
 
 pub(super) mod change;
 #[cfg(test)]

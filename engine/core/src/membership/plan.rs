@@ -1,5 +1,5 @@
-//! The plan of a membership change. Compared with the present members, the change becomes one step
-//! of raft's, or is refused with a reason (S12, ids are never reused; S13, members at their index).
+//! Plans a membership change: given the current members, turns it into one raft conf change or rejects it
+//! with a reason (S12, ids are never reused; S13, members at their index).
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::types::cluster::{too_high, ClusterState, Member, NodeId};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::wire::MembershipContext;
 
-/// Turns a change into a conf change for the present cluster. A change that makes no sense is
-/// refused with a reason. `None` means that nothing is left to do.
+/// Turns a change into a conf change for the current cluster, or rejects it with a reason. Returns `None` if
+/// there is nothing to do.
 pub fn plan(change: &Change, cluster: &ClusterState) -> Result<Option<ConfChangeV2>> {
     names_each_once(change, cluster)?;
     let mut plan =
@@ -86,7 +86,7 @@ impl Plan<'_> {
             }
             (StepKind::Demote, Some(member)) if cluster.is_learner(id) && !member.promote => {}
             (StepKind::Demote, Some(member)) => {
-                // A learner that is marked with `promote` would become a voter by itself.
+                // A learner that is marked with `promote` would be promoted automatically.
                 self.records.push(Member { promote: false, ..member.clone() });
                 self.put(id, ConfChangeType::AddLearnerNode);
             }
@@ -122,7 +122,7 @@ impl Plan<'_> {
         // ids are never reused).
         if let Some(old) = self.cluster.member_at(&step.addr) {
             if !self.change.steps.iter().any(|other| other.id == old.id) {
-                // In a change by hand, that would be a removal that nobody asked for.
+                // In a manual change, that would be an unrequested removal.
                 if step.directory.is_empty() {
                     return refuse(format!(
                         "{} is the address of member {}; name that member in the same change (remove or replace it), or give another \
@@ -135,13 +135,13 @@ impl Plan<'_> {
         }
         let (addr, directory) = (step.addr.clone(), step.directory.clone());
         self.records.push(Member { id: step.id, addr, directory, promote: step.kind() == StepKind::AddVoter });
-        // Even a new voter is a learner first. So it cannot replace the last voter: nobody would be
-        // left to lead.
+        // Even a new voter starts as a learner. It therefore cannot replace the last voter, which would leave
+        // no node to lead.
         self.put(step.id, ConfChangeType::AddLearnerNode);
         Ok(())
     }
 
-    /// Plans to add a node that is a member already: it joins once more, or its role is to change.
+    /// Plans to add a node that is already a member: it is rejoining, or changing its role.
     fn add_again(&mut self, step: &Step, member: &Member) -> Result<()> {
         let (id, recorded) = (step.id, &member.directory);
         if !step.directory.is_empty() && !recorded.is_empty() && *recorded != step.directory {
@@ -150,8 +150,8 @@ impl Plan<'_> {
                 format!("node {id} is known with another directory: {WIPED}"),
             ));
         }
-        // By hand, another address is most likely a mistaken id. The change would lead everybody
-        // away from a node that runs. (A node that joins states its own address.)
+        // In a manual change, a different address most likely means a mistyped id, and would redirect all
+        // peers away from a running node. (A joining node supplies its own address.)
         if step.directory.is_empty() && member.addr != step.addr && !member.addr.is_empty() {
             return refuse(format!(
                 "node {id} is a member at {}; to move it to {} update its address, or add another id",
@@ -210,7 +210,7 @@ impl Plan<'_> {
     }
 }
 
-/// The advice for a node whose directory is not the one that it is recorded with.
+/// Advice for a node whose directory differs from the recorded one.
 pub(crate) const WIPED: &str =
     "its data was wiped or moved; name the log_dir that it was moved to, or let it join anew, either with a ticket that was asked for \
      without an address (it takes the member's place), or once you have removed the member. Both need a leader: if a majority has lost \

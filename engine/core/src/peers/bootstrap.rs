@@ -1,5 +1,6 @@
-//! The founding of a cluster (S11, who founds): which nodes a fresh initial member must have seen,
-//! and the entry that gives the cluster its random number.
+//! Cluster bootstrap (S11, who founds): which nodes a fresh initial member must have seen first, and the
+//! entry that gives the cluster its incarnation. The code calls this *founding*, and an initial member a
+//! *founder*.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::types::entry::Entry;
 use crate::types::wire::Hello;
 use crate::{Core, FOUNDING_INDEX, FOUNDING_TERM};
 
-/// The directories that a founding entry names.
+/// The directories listed in a bootstrap entry.
 pub(crate) fn founding_of(entry: &Entry) -> Option<BTreeMap<NodeId, Uid>> {
     if Context::of(entry)?.kind != EntryKind::Founding {
         return None;
@@ -22,8 +23,8 @@ pub(crate) fn founding_of(entry: &Entry) -> Option<BTreeMap<NodeId, Uid>> {
     Some(founding.heard.iter().filter_map(|m| Some((m.id, Uid::from_bytes(&m.directory)?))).collect())
 }
 
-/// The digest of everything that initial members must agree on before they found a cluster: FNV-1a
-/// over the cluster id, the members, and which of them are learners.
+/// The digest of everything that initial members must agree on to bootstrap a cluster: FNV-1a over the
+/// cluster id, the members, and which of them are learners.
 pub fn founding_digest(cluster_id: &str, founding: &ClusterState) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325u64;
     let mut add = |bytes: &[u8]| {
@@ -36,23 +37,23 @@ pub fn founding_digest(cluster_id: &str, founding: &ClusterState) -> u64 {
         add(&member.id.to_le_bytes());
         add(member.addr.as_bytes());
     }
-    // Versions that knew no initial learners computed the digest without them.
+    // Releases without initial learners computed the digest without this part.
     if !founding.learners.is_empty() {
         add(b"learners");
         founding.learners.iter().for_each(|id| add(&id.to_le_bytes()));
     }
-    // A digest of 0 means that the node is no initial member.
+    // A digest of 0 is reserved for nodes that are not initial members.
     hash.max(1)
 }
 
-/// Whether an initial member has not taken part in anything yet.
+/// Whether an initial member has not participated in any election or replication yet.
 pub fn founder_is_fresh(hard_state: &HardState, last_index: u64) -> bool {
     hard_state.term <= FOUNDING_TERM && hard_state.vote == 0 && last_index <= FOUNDING_INDEX
 }
 
 impl Core {
-    /// Whether the peer belongs to this node's cluster. An initial member that was removed before
-    /// it ever took part, or was wiped, recognises its cluster by the founding digest alone.
+    /// Whether the peer belongs to this node's cluster. An initial member that was wiped, or removed before
+    /// it ever participated, recognises its cluster by the bootstrap digest alone.
     pub(crate) fn is_of_our_cluster(&self, hello: &Hello) -> bool {
         let Some(theirs) = Uid::from_bytes(&hello.incarnation) else { return false };
         match self.identity.incarnation {
@@ -71,8 +72,7 @@ impl Core {
         founder_is_fresh(&hard_state, log.last_index())
     }
 
-    /// The founding digest of the cluster that this node was started to found, or has joined; 0 if
-    /// it is not known.
+    /// The bootstrap digest of the cluster that this node was started to create, or has joined; 0 if unknown.
     pub(crate) fn digest(&self) -> u64 {
         match self.identity.digest {
             0 => self.cluster.founding_digest,
@@ -80,9 +80,8 @@ impl Core {
         }
     }
 
-    /// The `cluster_id` that the initial members of this node's cluster were started with, this
-    /// node included if it is one of them. A node that joins may have been started with any, so its
-    /// own does not count. Empty if it is not known.
+    /// The `cluster_id` that this cluster's initial members were started with, or empty if unknown. This
+    /// node's own setting counts only if it is an initial member, because a joining node may have any.
     pub(crate) fn cluster_id(&self) -> &str {
         match self.cluster.cluster_id.as_str() {
             "" if self.identity.digest != 0 => &self.identity.cluster_id,
@@ -95,28 +94,26 @@ impl Core {
         ![self.cluster_id(), hello.cluster_id.as_str()].contains(&"") && hello.cluster_id != self.cluster_id()
     }
 
-    /// Returns the peer's cluster if this node founded it before, and now comes from another
-    /// directory. A founder that began alone needs nobody in order to begin again, so all it can do
-    /// is stop when it hears that it had begun before (seed 6027491). Once others have joined the
-    /// new cluster, somebody wants that one, and the node goes on.
+    /// Returns the peer's cluster if this node bootstrapped it earlier from a different directory. A sole
+    /// initial member can bootstrap again without any other node, so all it can do is stop when it learns of
+    /// the earlier cluster (seed 6027491). Once other nodes have joined the new cluster, it is evidently in
+    /// use, and the node keeps running.
     pub(crate) fn founded_before(&self, hello: &Hello) -> Option<Uid> {
         let theirs = Uid::from_bytes(&hello.incarnation).filter(|theirs| Some(*theirs) != self.identity.incarnation)?;
         let recorded = Uid::from_bytes(&hello.recorded)?;
-        // Members without a recorded directory do not count: an initial learner is a member before
-        // it has ever come.
+        // Members without a recorded directory do not count: an initial learner is a member even if it has
+        // never connected.
         let alone = self.cluster.members().iter().all(|member| member.id == self.id || member.directory.is_empty());
         let born_alike = self.identity.digest != 0 && self.identity.digest == hello.digest;
         (alone && born_alike && hello.to == self.id && recorded != self.identity.directory).then_some(theirs)
     }
 
-    /// The initial members that this fresh founder has heard nothing from. Nobody can know what
-    /// data they have.
+    /// The initial members that this fresh node has not heard from. They may hold any data.
     fn silent_founders(&self) -> impl Iterator<Item = (&NodeId, &String)> {
         self.initial.iter().filter(|(id, _)| **id != self.id && !self.peers.spoken.contains(id))
     }
 
-    /// The text that names the initial members for which a majority of fresh founders waits; `None`
-    /// if it does not wait.
+    /// Describes the initial members that a fresh majority is still waiting for; `None` if it is not waiting.
     pub(crate) fn awaited_founders(&self) -> Option<String> {
         self.peers.majority_since.filter(|_| !self.peers.founding_open && self.is_fresh())?;
         let awaited: Vec<String> = self.silent_founders().map(|(id, addr)| format!("node {id} at {addr}")).collect();
@@ -129,12 +126,12 @@ impl Core {
         })
     }
 
-    /// Lets a fresh founder take part. Before that, it must have seen a majority of the initial
-    /// voters, itself included, and none of the initial members that it has seen may belong to a
-    /// cluster. It must also have given the missing ones time to speak.
+    /// Allows a fresh initial member to participate. It must have seen a majority of the initial voters,
+    /// including itself, and no initial member that it has seen may belong to a cluster. It must also have
+    /// given the missing ones time to connect.
     ///
-    /// A founder that was removed before it ever took part does not count: a node that sees it may
-    /// have lost a directory of the cluster that removed it (found by seed 7004465).
+    /// An initial member that was removed before it ever participated does not count: a node that sees it may
+    /// have lost a directory from the cluster that removed it (found by seed 7004465).
     pub(crate) fn open_founding(&mut self) {
         let founded = self.initial.is_empty() || self.identity.incarnation.is_some();
         if founded || self.peers.founding_open || self.is_barred() {
@@ -159,7 +156,7 @@ impl Core {
         }
     }
 
-    /// The other initial members that have greeted this node and belong to no cluster yet, with their
+    /// The other initial members that have sent a handshake and belong to no cluster yet, with their
     /// directories.
     pub(crate) fn founders_heard(&self) -> impl Iterator<Item = (&NodeId, Uid)> + Clone {
         self.peers.infos.iter().filter_map(|(id, info)| {
@@ -168,9 +165,9 @@ impl Core {
         })
     }
 
-    /// Appends the first entry of the cluster, if this node leads and there is none. The entry
-    /// fixes the cluster's random number and the directories heard of so far (S11, who founds). There
-    /// is none while the programs of the founders have no version in common (S22, versions).
+    /// Appends the bootstrap entry, if this node leads and there is none yet. The entry fixes the cluster's
+    /// incarnation and the directories seen so far (S11, who founds). It is not appended while the initial
+    /// members have no state machine version in common (S22, versions).
     pub(crate) fn found_cluster(&mut self) {
         self.open_founding();
         if !self.is_leader() || !self.cluster.incarnation.is_empty() || self.peers.founding_directories.is_some() {
@@ -196,8 +193,7 @@ impl Core {
         }
     }
 
-    /// Whether a founding entry that is in the log and not applied yet names this directory for the
-    /// peer.
+    /// Whether a bootstrap entry that is in the log but not yet applied lists this directory for the peer.
     pub(crate) fn is_named_by_founding(&self, peer: NodeId, directory: Option<Uid>) -> bool {
         let heard = self.peers.founding_directories.as_ref().filter(|_| self.cluster.incarnation.is_empty());
         directory.is_some() && heard.and_then(|heard| heard.get(&peer).copied()) == directory

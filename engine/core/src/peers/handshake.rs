@@ -1,5 +1,5 @@
-//! Greetings (S11, who founds): what nodes tell each other before any other message counts, and
-//! which peers this node listens to.
+//! Handshakes (S11, who founds): what nodes exchange before any other message is accepted, and which peers
+//! this node listens to.
 //!
 //! ```text
 //!  initial member: fresh ──(majority of the map seen fresh, nobody has an incarnation)──► takes part ──(first entry)──► incarnation
@@ -18,10 +18,10 @@ use crate::types::request::Ticket;
 use crate::types::wire::{Hello, Verdict, Welcome, PROTOCOL_VERSION};
 use crate::{Core, FOUNDING_INDEX};
 
-/// The most characters of a peer's `cluster_id` that an error text quotes.
+/// The maximum number of characters of a peer's `cluster_id` to quote in an error.
 const MAX_NAME: usize = 100;
 
-/// What a node is told that is no member any more, whether its log says so or a member does.
+/// The message for a removed node, whether it learns of the removal from its log or from a member.
 pub(crate) fn was_removed(id: NodeId) -> String {
     format!("node {id} was removed from its cluster; join again under a new id, with an empty directory")
 }
@@ -36,7 +36,7 @@ impl Core {
         self.identity.digest != 0 && (!self.is_fresh() || (self.peers.founding_open && !self.is_barred()))
     }
 
-    /// The greeting that this node sends to that peer.
+    /// The `Hello` that this node sends to the given peer.
     pub fn hello(&self, to: NodeId) -> Hello {
         Hello {
             version: PROTOCOL_VERSION,
@@ -44,8 +44,8 @@ impl Core {
             to,
             addr: self.addr.clone(),
             directory: self.identity.directory.to_bytes(),
-            // A barred founder (see `rivals`) waits to be joined like any other node. It sends no
-            // digest, so that members of an earlier version record it too.
+            // A barred initial member (see `rivals`) waits to join like any other node. It sends no digest,
+            // so that members on an earlier release record it too.
             digest: if self.is_barred_by_kin() { 0 } else { self.digest() },
             incarnation: self.identity.incarnation.map(Uid::to_bytes).unwrap_or_default(),
             fresh: self.is_fresh(),
@@ -62,12 +62,12 @@ impl Core {
         }
     }
 
-    /// The refusal for two nodes that were started with different `cluster_id`s.
+    /// The rejection message for two nodes with different `cluster_id`s.
     fn other_name(&self, hello: &Hello) -> String {
         let theirs: String = hello.cluster_id.chars().take(MAX_NAME).collect();
         let mut named = [(self.id, self.cluster_id()), (hello.node_id, &theirs)];
-        // Both nodes make this text, and each may receive the other's. The sorting makes the two
-        // texts equal, so that each node reports it only once.
+        // Both nodes build this message, and each may receive the other's. Sorting makes the two identical,
+        // so that each node reports it only once.
         named.sort_unstable();
         let [(one, its), (other, others)] = named;
         format!(
@@ -76,8 +76,8 @@ impl Core {
         )
     }
 
-    /// The refusal for two nodes that were started with different initial members. Each of the two
-    /// reports its own text and the other's, so both lists can be compared.
+    /// The rejection message for two nodes with different initial members. Each node reports both its own
+    /// message and the other's, so the lists can be compared.
     fn other_founding(&self) -> String {
         let members: Vec<String> = self.initial.iter().map(|(id, addr)| format!("{id} at {addr}")).collect();
         format!(
@@ -159,15 +159,14 @@ impl Core {
                 ),
                 (Some(_), Some(_)) if theirs.is_some() => (Verdict::Accepted, String::new()),
                 (Some(_), Some(_)) => (Verdict::Later, "recorded; take over the cluster's number first".into()),
-                // The entry that founds the cluster is in our log and not applied yet. The nodes
-                // that it names are accepted already: no directory can be recorded before they have
-                // elected a leader and the entry is committed. (The other side may have lost in a
-                // crash what it knew of that entry.)
+                // The bootstrap entry is in our log but not applied yet. Accept the nodes that it lists now:
+                // no directory can be recorded until they have elected a leader and committed the entry. (The
+                // peer may have lost that entry in a crash.)
                 (Some(_), None) if self.is_named_by_founding(peer, directory) => {
                     (Verdict::Accepted, String::new())
                 }
-                // A node that was started to found another cluster is never recorded, or it would
-                // count as one of our members (S11, who founds).
+                // Never record a node that was started to bootstrap another cluster, or it would count as one
+                // of our members (S11, who founds).
                 (Some(_), None) if theirs.is_none() && self.is_named_otherwise(hello) => {
                     (Verdict::ClusterMismatch, self.other_name(hello))
                 }
@@ -188,7 +187,7 @@ impl Core {
                     self.record_directory(peer, directory);
                     (Verdict::Later, format!("the directory of node {peer} is not recorded yet"))
                 }
-                // This node may not have received the entry yet that adds the peer.
+                // This node may not have received the entry that adds the peer yet.
                 (None, _) if theirs.is_some() => (Verdict::Accepted, String::new()),
                 (None, _) => (Verdict::Later, format!("node {peer} is not a member")),
             },
@@ -226,8 +225,8 @@ impl Core {
         }
     }
 
-    /// Answers the greeting of a peer that has dialled this node. The answer says whether the peer
-    /// may send messages.
+    /// Responds to the `Hello` of a peer that dialled this node. The response says whether the peer may send
+    /// messages.
     pub fn receive_hello(&mut self, hello: &Hello) -> Welcome {
         if let Some(place) = self.place_of(hello) {
             self.meet(place, hello);
@@ -247,14 +246,14 @@ impl Core {
         let members = if self.removed.is_some() { self.cluster.members().to_vec() } else { Vec::new() };
         let mut own = self.hello(hello.node_id);
         if Uid::from_bytes(&hello.incarnation).is_some_and(|theirs| self.cluster.was_recovered_from(theirs)) {
-            // A node believes that it was removed only if its own cluster says so. This cluster speaks
-            // for the lost one, so that the members of that one end instead of going on beside it.
+            // A node accepts its removal only from its own cluster. Respond on behalf of the lost cluster, so
+            // that its members stop instead of running alongside the recovered one.
             own.incarnation.clone_from(&hello.incarnation);
         }
         Welcome { verdict: verdict as i32, reason, hello: Some(own), members }
     }
 
-    /// Handles the answer to this node's own greeting. Returns whether this node may go on sending.
+    /// Handles the response to this node's `Hello`. Returns whether this node may start sending.
     pub fn receive_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> bool {
         if let Some(hello) = &welcome.hello {
             if self.is_somebody_elsewhere(peer, hello) {
@@ -292,8 +291,8 @@ impl Core {
                 }
             }
             Ok(Verdict::Later | Verdict::WentBack | Verdict::Parted) => {
-                // The peer's greeting may still bring this node further: it may adopt the peer's
-                // cluster, or have the peer's directory recorded.
+                // The peer's `Hello` may still be useful: this node may adopt the peer's cluster, or record
+                // the peer's directory.
                 let (ours, reason) = self.check_hello(hello);
                 if matches!(ours, Verdict::Accepted | Verdict::Later) {
                     self.remember_peer(hello);
@@ -315,7 +314,7 @@ impl Core {
                 false
             }
             Ok(Verdict::ClusterMismatch) if self.is_known_rival(peer) => false,
-            // The peer wants to hear of versions, and the next greeting tells them.
+            // The peer requires versions, and our next `Hello` will include them.
             Ok(Verdict::Version) if told_none && !hello.versions.is_empty() => false,
             _ => {
                 self.refuse_peer(peer, welcome.reason.clone());
@@ -324,17 +323,16 @@ impl Core {
         }
     }
 
-    /// Whether the node that answers is to be ignored, because this start's `peers` have an old
-    /// address for a member and the log has another one. At the old address only the member itself
-    /// counts: lists grow old, and other nodes get the addresses in them.
+    /// Whether to ignore the responding node, because it is at a member's old address from this start's
+    /// `peers` and the log has a different one. Only the member itself is trusted at that address: peer lists
+    /// go stale, and addresses get reassigned.
     fn is_somebody_elsewhere(&self, peer: NodeId, hello: &Hello) -> bool {
         let recorded = self.cluster.member(peer).filter(|_| self.identity.incarnation.is_some());
         let there = recorded.is_some_and(|m| m.addr != hello.addr) && self.given.get(&peer) == Some(&hello.addr);
         there && (hello.node_id != peer || !self.is_of_our_cluster(hello))
     }
 
-    /// Makes this directory part of that cluster from now on. The change is durable before anything
-    /// that is written later.
+    /// Binds this directory to the given cluster. The change becomes durable before any later write.
     pub(crate) fn adopt(&mut self, incarnation: Uid) {
         if self.identity.incarnation.is_none() {
             self.identity.incarnation = Some(incarnation);
@@ -342,9 +340,8 @@ impl Core {
             self.writes.extra().identity = Some(identity);
             self.out.hello_changed = true;
             if self.cluster.incarnation.is_empty() {
-                // Other nodes have founded the cluster, with an entry that this node does not have.
-                // If this node went on as a leader, it would listen to none of them, and without
-                // check_quorum that would never end.
+                // Other nodes bootstrapped the cluster with an entry that this node lacks. If it remained the
+                // leader, it would ignore all of them, indefinitely if check_quorum is off.
                 self.step_down();
             }
         }
@@ -377,8 +374,7 @@ impl Core {
             }
         }?;
         if self.cluster.members().is_empty() {
-            // The cluster itself named these nodes, so the limit for unknown peers does not apply
-            // to them.
+            // The cluster itself listed these nodes, so the limit on unknown peers does not apply.
             self.peers.unknown.retain(|id| !ticket.peers.contains_key(id));
             self.peers.learned_addrs.extend(ticket.peers.iter().map(|(id, addr)| (*id, addr.clone())));
             self.update_dialled_peers();
@@ -399,8 +395,8 @@ impl Core {
         let seen = self.peers.infos.get(&peer).and_then(|s| s.directory);
         if !self.cluster.incarnation.is_empty() {
             return match self.cluster.member(peer) {
-                // A leader counts only members whose directory its log records. A follower may not
-                // have received the entry yet that records its leader.
+                // A leader accepts only members whose directory is recorded in its log. A follower may not
+                // have received the entry that records its leader yet.
                 Some(member) if member.directory.is_empty() => !self.is_leader() && self.shares_incarnation(peer),
                 Some(member) => seen.is_none() || Uid::from_bytes(&member.directory) == seen,
                 None => true,
@@ -409,8 +405,8 @@ impl Core {
         match &self.peers.founding_directories {
             Some(heard) => {
                 let named = heard.get(&peer).is_some_and(|directory| seen.is_none_or(|s| s == *directory));
-                // This node's own log may have a founding entry that did not last. The nodes whose
-                // founding entry did last will replace it, so this node listens to them.
+                // This node's bootstrap entry may have lost to another one. Listen to the nodes that have the
+                // winning entry, so that they can overwrite it.
                 named
                     || (!self.is_leader() && self.shares_incarnation(peer) && !known_bugs::on(Bug::GreetsFoundersOnce))
             }

@@ -1,7 +1,6 @@
-//! The programming languages in which the members' state machines run. A state machine may come to
-//! something else in another version of its language: since Python 3.12 `sum([0.1] * 10)` is another
-//! number. Members tell their languages when they greet. A difference is reported, and refuses
-//! nobody: a language is updated one node at a time, too.
+//! The language runtimes of the members' state machines. Results can differ between runtime versions: for
+//! example, Python 3.12 changed the value of `sum([0.1] * 10)`. Members announce their runtime in the
+//! handshake. A mismatch is reported but not rejected, because runtimes are also upgraded one node at a time.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +9,7 @@ use crate::types::cluster::NodeId;
 use crate::Core;
 
 impl Core {
-    /// Says which members run which language, if that is not the same for all. Members that do not
-    /// say theirs are left out.
+    /// Describes which members run which language, if they differ. Members that announce none are omitted.
     pub(crate) fn languages(&self) -> Option<String> {
         let mut spoken: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for id in self.cluster.members().iter().map(|member| member.id) {

@@ -1,5 +1,4 @@
-//! The other nodes: their identities, their greetings, and which of them this node listens to (S11,
-//! who founds).
+//! Peers: their identities, their handshakes, and which of them this node listens to (S11, who founds).
 
 pub(super) mod bootstrap;
 pub(crate) mod handshake;

@@ -1,25 +1,24 @@
-//! The choice of a leader where members come back from copies that were made one after the other
-//! (S21, older copies). The newest copy is to lead, because it has everything that the others have.
+//! Leader election when members are restored from copies made at different times (S21, older copies). The
+//! newest copy must win, because it contains everything that the others have.
 //!
 //! ```text
 //!  accept_older_copy ──► votes for nobody, and asks for no vote ──(all voters have greeted, or a minute is over)──► only for a log that no other
 //!                        one is ahead of ──(entries of a leader elected since)──► as ever
 //! ```
 //!
-//! By Raft's rules, two members of three could elect a leader without the third. But the entries
-//! that only the third one's copy has were committed, and a majority of the copies does not know
-//! that.
+//! Under plain Raft, two of three members could elect a leader without the third. But entries that exist only
+//! in the third's copy were committed, and a majority of the copies does not know that.
 
 use crate::clock::Micros;
 use crate::types::roll_call::Position;
 use crate::Core;
 
-/// The time that a missing member is given to come back: its copy may be the newest.
+/// How long to wait for a missing member, whose copy may be the newest.
 const PATIENCE: Micros = 60_000_000;
 
 #[derive(Default)]
 pub(crate) struct OlderCopies {
-    /// The time from which on elections follow Raft's rules alone.
+    /// The time at which elections return to plain Raft rules.
     settled_at: Micros,
 }
 
@@ -28,8 +27,8 @@ impl OlderCopies {
         OlderCopies { settled_at: if accepts { now.saturating_add(PATIENCE) } else { 0 } }
     }
 
-    /// Returns to Raft's rules alone. The log now holds everything that the present leader began
-    /// with, whether that leader was elected since the start or has led all the time.
+    /// Returns to plain Raft rules. The log now holds everything that the current leader started its term
+    /// with, whether it was elected before or after this node started.
     pub fn settled(&mut self) {
         self.settled_at = 0;
     }

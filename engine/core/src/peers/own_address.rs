@@ -1,6 +1,6 @@
-//! Corrects this node's address in the log. A member that was started at a new address proposes it
-//! as an entry, because nodes that join later are told to dial the address in the log. If an
-//! operator changes the address in the meantime, the operator's change stays.
+//! Corrects this node's address in the log. A member that starts at a new address proposes it as an entry,
+//! because nodes that join later dial the address in the log. If an operator changes the address in the
+//! meantime, the operator's change wins.
 
 use crate::clock::Micros;
 use crate::membership::change::Change;
@@ -12,7 +12,7 @@ use crate::Core;
 
 #[derive(Default)]
 pub(crate) struct OwnAddress {
-    /// The address that the log had at the start, as long as it has to be corrected.
+    /// The address that the log had at startup, while it still needs correcting.
     outdated: Option<String>,
     again_at: Micros,
     /// The last index that the log held at the start.
@@ -26,9 +26,9 @@ impl OwnAddress {
         own
     }
 
-    /// Notes the address that the members have for this node as of `index`. The members are stored
-    /// only from time to time, so the log may hold later changes of them. Any change that it
-    /// already held at the start is outdated in the same way.
+    /// Records this node's address in the membership as of `index`. The membership is stored only
+    /// periodically, so the log may hold later changes. Any change that was already in the log at startup is
+    /// outdated in the same way.
     pub fn changed(&mut self, index: u64, id: NodeId, addr: &str, cluster: &ClusterState) {
         if index <= self.held {
             let recorded = cluster.member(id).map(|member| member.addr.clone());

@@ -1,6 +1,6 @@
-//! Other clusters where this node expects its own peers (S11, who founds). A place is the address
-//! of a member, or of a node in `peers`. A rival is a cluster whose node speaks there, although it
-//! belongs elsewhere.
+//! Detects other clusters at the addresses where this node expects its peers (S11, who founds). A *place* is
+//! the address of a member or of a node in `peers`. A *rival* is another cluster that has a node at such an
+//! address.
 //!
 //! ```text
 //!  fresh founder ──(a cluster is there)──► barred: founds nothing, waits to be joined ──(recorded there)──► its founding is void ──(snapshot)──► member
@@ -19,27 +19,25 @@ use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::wire::Hello;
 use crate::{founding_digest, Core, FOUNDING_INDEX};
 
-/// The time without a greeting after which a node is no longer reported as present. Running nodes
-/// dial each other once a second.
+/// How long after its last handshake a node is still reported as present. Running nodes dial each other once
+/// a second.
 const PATIENCE: Micros = 30_000_000;
 
-/// Another cluster, met at the place of a peer.
+/// Another cluster, seen at a peer's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rival {
     cluster: Uid,
     addr: String,
-    /// Whether the node at that place has only found the cluster, as this node might have, and does
-    /// not belong to it.
+    /// Whether the node at that address has only discovered the cluster, and is not a member of it.
     hearsay: bool,
-    /// Whether the cluster certainly has the same `cluster_id`.
+    /// Whether the cluster is known to have the same `cluster_id`.
     kin: bool,
     elder: Option<Elder>,
     since: Micros,
     heard_at: Micros,
 }
 
-/// The cluster that was there first. The members of the other one were started without the data
-/// that they had.
+/// Which cluster existed first. The members of the other one were restarted without their data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Elder {
     Ours,
@@ -54,32 +52,31 @@ impl Core {
         self.cluster.member(id).map(|member| &member.addr).or(given).filter(|_| id != self.id)
     }
 
-    /// The peer at whose place the speaker says it is. The speaker's id alone says nothing: every
-    /// cluster has a node 1.
+    /// The peer whose address the sender claims to have. The sender's id is not enough: every cluster has a
+    /// node 1.
     pub(crate) fn place_of(&self, hello: &Hello) -> Option<NodeId> {
         let ids = self.cluster.members().iter().map(|member| member.id).chain(self.given.keys().copied());
         ids.into_iter().find(|id| self.expected_at(*id) == Some(&hello.addr))
     }
 
-    /// Handles the greeting of a node that speaks at the place of a peer: notes whether it belongs
-    /// to another cluster.
+    /// Handles a `Hello` from a peer's address, and records whether the sender belongs to another cluster.
     pub(crate) fn meet(&mut self, place: NodeId, hello: &Hello) {
         let Some(addr) = self.expected_at(place).cloned() else { return };
         let (ours, theirs) = (self.identity.incarnation, Uid::from_bytes(&hello.incarnation));
         if ours.is_none() && self.identity.digest == 0 {
-            // This node waits to be joined in any case, by whichever cluster.
+            // This node is waiting to join anyway, and any cluster may add it.
             return;
         }
         if hello.node_id == place {
             self.peers.spoken.insert(place);
         }
-        // A founder that comes late is recorded by the cluster that it was started to found. A
-        // cluster that does not know its founding digest records it as well.
+        // A late initial member is recorded by the cluster that it was started to bootstrap. A cluster that
+        // does not know its own bootstrap digest records it too.
         let lost = theirs.is_some_and(|theirs| self.cluster.was_recovered_from(theirs));
         let own = lost || theirs == ours || (ours.is_none() && [0, self.identity.digest].contains(&hello.digest));
         let found = Uid::from_bytes(&hello.found).filter(|_| ours.is_none() && theirs.is_none());
-        // A node with another `cluster_id` is meant to be in another cluster. It is refused with
-        // both names.
+        // A node with a different `cluster_id` is intentionally in another cluster. Its rejection quotes both
+        // ids.
         let rival = theirs.filter(|_| !own).or(found).filter(|_| !self.is_named_otherwise(hello));
         let before = self.stance();
         let (kin, elder) = (self.is_kin(hello), self.elder(place, hello));
@@ -102,8 +99,7 @@ impl Core {
             // This node may have been asking for votes.
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
-            // Peers may have taken this node for a founder, or for none. They must hear its new
-            // greeting.
+            // Whether this node counts as an initial member may have changed, so peers need its new `Hello`.
             self.out.hello_changed = true;
             self.disconnect_all();
         }
@@ -115,8 +111,8 @@ impl Core {
         }
     }
 
-    /// Reports a cluster that this node has only heard of, once the node has had time to find out
-    /// more itself. Called with each tick.
+    /// Reports a cluster that this node knows of only second-hand, once it has had time to confirm it
+    /// directly. Called on every tick.
     pub(crate) fn tell_hearsay(&mut self) {
         if !self.is_barred() || self.found_itself().is_some() {
             return;
@@ -128,27 +124,27 @@ impl Core {
         }
     }
 
-    /// Whether this node is barred: it is a founder that has done nothing yet, and knows of a
-    /// cluster where its `peers` are.
+    /// Whether this node is barred from bootstrapping: it is a fresh initial member that knows of an existing
+    /// cluster among its `peers`.
     pub(crate) fn is_barred(&self) -> bool {
         let founder = self.identity.incarnation.is_none() && self.identity.digest != 0;
         founder && !self.peers.rivals.is_empty() && self.is_fresh()
     }
 
-    /// Whether this barred node may be joined to the cluster that it met. If that has another
-    /// `cluster_id`, this node keeps its founding digest, and is refused by name.
+    /// Whether this barred node may join the cluster that it discovered. If that cluster has a different
+    /// `cluster_id`, this node keeps its bootstrap digest and is rejected because of the id.
     pub(crate) fn is_barred_by_kin(&self) -> bool {
         self.is_barred() && self.peers.rivals.values().any(|rival| rival.kin)
     }
 
-    /// The parts of this node's greeting that depend on other clusters.
+    /// The parts of this node's `Hello` that depend on other clusters.
     fn stance(&self) -> (bool, bool, Option<Uid>) {
         (self.is_barred(), self.is_barred_by_kin(), self.found_itself())
     }
 
-    /// Whether the speaker's cluster has the `cluster_id` that this founder was given. A speaker of
-    /// an earlier version does not send it. Its cluster was most likely begun by one of the `peers`
-    /// alone, which the founding digest shows.
+    /// Whether the sender's cluster has this initial member's `cluster_id`. Earlier releases do not send it.
+    /// In that case the cluster was most likely bootstrapped by one of the `peers` alone, which the bootstrap
+    /// digest reveals.
     fn is_kin(&self, hello: &Hello) -> bool {
         let ours = &self.identity.cluster_id;
         let hearsay = hello.incarnation.is_empty();
@@ -185,14 +181,14 @@ impl Core {
         self.identity.incarnation.is_some() && self.peers.rivals.get(&peer).is_some_and(|rival| !rival.hearsay)
     }
 
-    /// The cluster that bars this founder, if the founder has found it itself. A cluster that was
-    /// only heard of is not passed on, or it would never be forgotten.
+    /// The cluster that bars this node, if the node discovered it directly. Second-hand reports are not
+    /// passed on, or they would circulate forever.
     pub(crate) fn found_itself(&self) -> Option<Uid> {
         let rival = self.peers.rivals.values().find(|rival| !rival.hearsay);
         rival.filter(|_| self.is_barred()).map(|rival| rival.cluster)
     }
 
-    /// The text that says that there is another cluster, and what to do about it.
+    /// A message that reports the other cluster and says what to do about it.
     pub(crate) fn rivals(&self) -> Option<String> {
         let (id, own_addr) = (self.id, &self.addr);
         if self.is_barred() {
@@ -236,8 +232,8 @@ impl Core {
         ))
     }
 
-    /// Gives up this node's own founding, because a cluster of another founding has recorded the
-    /// node. This node has never voted, and the members that its log begins with do not count.
+    /// Abandons this node's own bootstrap, because a cluster with different initial members has recorded it.
+    /// This node has never voted, and the initial membership in its log is discarded.
     pub(crate) fn give_up_founding(&mut self) {
         self.identity.digest = 0;
         self.initial.clear();
@@ -248,8 +244,8 @@ impl Core {
         self.update_dialled_peers();
     }
 
-    /// Whether the log begins with other members than the cluster's, because this node gave up its
-    /// founding. It then needs a snapshot, which carries the cluster's members.
+    /// Whether the log starts with the wrong membership, because this node abandoned its bootstrap. It then
+    /// needs a snapshot to learn the cluster's members.
     pub(crate) fn begins_elsewhere(&self) -> bool {
         self.cluster.members().is_empty() && self.raw.raft.raft_log.last_index() == FOUNDING_INDEX
     }
@@ -257,7 +253,7 @@ impl Core {
     /// Answers an append as if the log were empty, so that the leader sends a snapshot instead.
     pub(crate) fn ask_for_snapshot(&mut self, append: &Message) {
         let Message { from, to, term, index, .. } = *append;
-        // With a heartbeat, raft follows the leader, and waits for no election.
+        // A heartbeat makes raft follow the leader and reset its election timer.
         let kind = MessageType::MsgHeartbeat as i32;
         let _ = self.raw.step(Message { msg_type: kind, from, to, term, ..Message::default() });
         // The answer carries a term, so it waits until that term is on disk (S1,

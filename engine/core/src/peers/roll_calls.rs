@@ -1,5 +1,5 @@
-//! Roll calls (S21, older copies): a leader records in the log which members are present. By these
-//! records, the other members recognise a node whose directory went back in time.
+//! Roll calls (S21, older copies): the leader records in the log which members are present. The other members
+//! use these records to detect a node whose directory was rolled back.
 //!
 //! ```text
 //!  a member starts ──greets──► leader ──(its log names another start)──► call appended ──(durable)──► the member is let in
@@ -27,7 +27,7 @@ use crate::types::roll_call::{History, Present, RollCall};
 use crate::types::wire::{Hello, Verdict};
 use crate::Core;
 
-/// The advice for the owner of a directory that is an older copy.
+/// Advice for the operator of a directory that is an older copy.
 const REJOIN: &str =
     "empty the directory and let it join again, either with a ticket that was asked for without an address (it takes the member's \
      place), or once you have removed the member. Both need a leader: if a majority has lost its data, keep the directory and see \
@@ -37,21 +37,19 @@ const REJOIN: &str =
 pub(crate) struct RollCalls {
     /// The calls in the log that are not applied yet, in log order.
     ahead: VecDeque<Present>,
-    /// The commit index at the start. The stored members may be older than that: they are as of
-    /// their last change.
+    /// The commit index at startup. The stored membership may be older, since it dates from its last change.
     began_with: u64,
     /// Whether the leader has to check if a call is due.
     due: bool,
     /// The last term in which this node has checked that as its leader.
     looked_in: u64,
     called_at: Micros,
-    /// The members whose committed entries cannot be in one log with ours.
+    /// The members whose committed entries conflict with ours.
     parted: BTreeSet<NodeId>,
 }
 
 impl RollCalls {
-    /// Begins with the calls among these entries of the log, none of which is applied, and with the
-    /// commit index.
+    /// Starts with the roll calls in these unapplied entries, and with the commit index.
     pub fn new(entries: &[Entry], committed: u64, now: Micros) -> Self {
         let mut calls = RollCalls { began_with: committed, called_at: now, ..RollCalls::default() };
         for entry in entries {
@@ -67,7 +65,7 @@ impl RollCalls {
         before < self.ahead.len()
     }
 
-    /// Forgets the calls from this index on: the log has removed those entries.
+    /// Forgets the roll calls at or after this index, because their entries were removed from the log.
     pub fn overwritten_from(&mut self, index: u64) {
         self.ahead.retain(|present| present.index < index);
     }
@@ -91,7 +89,8 @@ impl RollCalls {
     }
 }
 
-/// The members that this entry calls, with the place of the entry. Empty if it is no roll call.
+/// The members listed in this roll call, each with the entry's term and index. Empty if the entry is not a
+/// roll call.
 fn calls_of(entry: &Entry) -> Vec<Present> {
     if Context::of(entry).is_none_or(|context| context.kind != EntryKind::RollCall) {
         return Vec::new();
@@ -101,7 +100,7 @@ fn calls_of(entry: &Entry) -> Vec<Present> {
 }
 
 impl Core {
-    /// This node's history, for its greeting; `None` if its directory keeps none.
+    /// This node's history, for its `Hello`; `None` if its directory keeps none.
     pub(crate) fn history(&self) -> Option<History> {
         let starts = self.identity.past.starts.clone();
         let log = &self.raw.raft.raft_log;
@@ -129,8 +128,8 @@ impl Core {
         let accepted = (Verdict::Accepted, String::new());
         let (Some(ours), Some(theirs)) = (self.history(), hello.history.as_deref()) else { return accepted };
         let peer = hello.node_id;
-        // The peer may record another directory for this node, one that was wiped. Its calls are
-        // then about that directory, and the check of directories reports it.
+        // The peer may have recorded an earlier, wiped directory for this node. Its roll calls then refer to
+        // that directory, and the directory check reports the problem.
         let means_us = Uid::from_bytes(&hello.recorded).is_none_or(|recorded| recorded == self.identity.directory);
         if known_bugs::on(Bug::TrustsOldCopies) {
             return accepted;
@@ -162,9 +161,9 @@ impl Core {
         accepted
     }
 
-    /// Stops this node for good, because its directory is an older copy (S21, older copies). Nobody
-    /// can say what it has forgotten, such as a vote. So it promises nothing more, in no later
-    /// start either (S10, first failure is the last).
+    /// Stops this node permanently, because its directory is an older copy (S21, older copies). There is no
+    /// way to know what it has forgotten, such as a vote, so it must never participate again, even after a
+    /// restart (S10, first failure is the last).
     pub(crate) fn stop_as_older_copy(&mut self, lost: &str) -> String {
         let text = format!(
             "{lost}: this is an older copy of its directory, or the disk has lost what it had synced; the node has forgotten what it promised, \
@@ -182,12 +181,12 @@ impl Core {
         text
     }
 
-    /// Separates this node from a member whose committed entries contradict ours: neither log has
-    /// what the other node knows to be committed. The two listen to each other no more, and a
-    /// majority goes on.
+    /// Separates this node from a member whose committed entries conflict with ours: each log lacks entries
+    /// that the other node knows to be committed. The two ignore each other from now on, and the side with a
+    /// majority continues.
     ///
-    /// A node that is left without a majority says what happened and stops, and overwrites nothing.
-    /// A node that hears from a leader of the other side (`leads`) does the same.
+    /// A node that is left without a majority reports what happened and stops, without overwriting anything.
+    /// So does a node that hears from a leader of the other side (`leads`).
     pub(crate) fn part_from(&mut self, peer: NodeId, leads: bool) -> String {
         self.roll_calls.parted.insert(peer);
         let parted = &self.roll_calls.parted;
@@ -211,8 +210,8 @@ impl Core {
         )
     }
 
-    /// Lets those peers greet anew that turn out to be older copies. The log has received calls
-    /// that it did not have when their streams were greeted.
+    /// Forces a new handshake with peers that turn out to be older copies, according to roll calls that
+    /// arrived after their last handshake.
     pub(crate) fn look_at_pasts(&mut self) {
         let lost = |past: &History, id: NodeId| self.newest_call(id).is_some_and(|call| past.has_lost(call));
         let older: Vec<NodeId> = self
@@ -225,11 +224,11 @@ impl Core {
         self.out.disconnect.extend(older);
     }
 
-    /// Whether this node is a leader that must record the peer's start in the log before it accepts
-    /// the peer. A start counts once the leader's own log, on its disk, names it. So every node
-    /// that has an entry committed with the help of that start has heard of the start.
+    /// Whether this node is a leader that must record the peer's start in the log before accepting it. A
+    /// start counts once it is durable in the leader's log. As a result, every node that has an entry
+    /// committed with that start's help also knows of the start.
     ///
-    /// Votes are given before there is a leader. The new leader's first call comes with its first
+    /// Votes are cast before there is a leader, so a new leader's first roll call accompanies its first
     /// entry.
     pub fn is_to_be_called(&self, hello: &Hello) -> bool {
         let called = |call: &Present| call.start == hello.start && call.index <= self.raw.raft.raft_log.persisted;
@@ -243,7 +242,7 @@ impl Core {
         self.roll_calls.ahead.iter().rev().chain(self.cluster.called()).find(|present| present.id == id)
     }
 
-    /// Whether this node calls rolls: it leads others, who will remember the calls.
+    /// Whether this node makes roll calls: it leads other members, which will store them.
     fn calls_rolls(&self) -> bool {
         let founded = !self.cluster.incarnation.is_empty() && !self.identity.past.starts.is_empty();
         self.is_leader() && founded && self.cluster.members().len() > 1
@@ -269,8 +268,8 @@ impl Core {
         self.cluster.members().iter().filter_map(|member| present(member.id)).collect()
     }
 
-    /// Appends a roll call if one is due. This is so when a member is present whose start the log
-    /// does not name, and at intervals while there is something new to acknowledge.
+    /// Appends a roll call if one is due: when a member is present whose start is not in the log, and
+    /// periodically while there are new entries to acknowledge.
     pub(crate) fn call_roll(&mut self) {
         let term = self.raw.raft.term;
         if !self.calls_rolls() || (!self.roll_calls.due && self.roll_calls.looked_in == term) {
@@ -298,8 +297,8 @@ impl Core {
         self.set_cluster(entry.index, cluster);
         let names_us = calls.iter().any(|call| (call.id, call.start) == (self.id, self.start));
         if names_us && self.identity.past.forget_oldest() {
-            // The same write has a commit index from this entry on: `set_cluster` has asked for
-            // that. Without it, earlier calls could name starts that are forgotten here.
+            // The same write stores a commit index at or above this entry, as requested by `set_cluster`.
+            // Otherwise, earlier roll calls could refer to starts that are dropped here.
             self.writes.extra().identity = Some(self.identity.clone());
         }
         self.out.hello_changed = true;

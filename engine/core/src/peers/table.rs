@@ -1,5 +1,5 @@
-//! The peers that this node has met (S11, who founds): what they said about themselves, where they
-//! are, and which of their directories the log has yet to record.
+//! The table of known peers (S11, who founds): what they announced, their addresses, and which of their
+//! directories are not recorded in the log yet.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,28 +18,27 @@ use crate::types::status::Event;
 use crate::types::wire::Hello;
 use crate::Core;
 
-/// The most reasons that are reported for one refused peer until it is accepted. Some of them are
-/// texts from the peer.
+/// The maximum number of rejection reasons reported for one peer until it is accepted. Some of them come from
+/// the peer.
 const MAX_REASONS: usize = 8;
-/// The most characters of each reason that are reported.
+/// The maximum length of a reported reason, in characters.
 const MAX_REASON: usize = 1000;
 
-/// The facts that this node has heard about a peer.
+/// What this node knows about a peer.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerInfo {
     pub directory: Option<Uid>,
     pub incarnation: Option<Uid>,
-    /// Whether the peer is an initial member of the cluster that this node was started to found,
-    /// and may found it. A peer that knows that it was removed may not, nor may one that has found
-    /// another cluster.
+    /// Whether the peer is an initial member of the same cluster as this node, and may bootstrap it. It may
+    /// not if it knows that it was removed, or has discovered another cluster.
     pub founder: bool,
     /// The peer's starts, and what it knew to be committed (S21, older copies).
     pub past: Option<History>,
-    /// The versions of the state machine that the peer's program knows (S22, versions).
+    /// The state machine versions that the peer's application supports (S22, versions).
     pub versions: Vec<MachineVersion>,
     /// The newest library format that the peer supports (S24, library format).
     pub format: u32,
-    /// The language in which the peer's state machine runs; empty if the peer has not said it.
+    /// The language runtime of the peer's state machine; empty if not announced.
     pub language: String,
     pub at: Micros,
     pub connected: bool,
@@ -50,33 +49,33 @@ pub(crate) struct PeerInfo {
 
 pub(crate) struct PeerTable {
     pub(crate) infos: BTreeMap<NodeId, PeerInfo>,
-    /// The directories that a founding entry names, while that entry is in the log and not applied.
+    /// The directories listed in a bootstrap entry that is in the log but not yet applied.
     pub(crate) founding_directories: Option<BTreeMap<NodeId, Uid>>,
-    /// The index of that founding entry.
+    /// The index of that bootstrap entry.
     founding_index: u64,
-    /// The times at which peers were last asked to greet anew. These are peers that the founding
-    /// entry in this node's log does not name, although another founding entry may have lasted.
+    /// When each peer was last asked to repeat its handshake. These peers are not listed in this node's
+    /// bootstrap entry, but a different bootstrap entry may have been committed.
     pub(crate) greeted_anew: BTreeMap<NodeId, Micros>,
     /// The peers whose directory this node has proposed to record, with the term of the proposal.
     pub(crate) recording: BTreeMap<NodeId, u64>,
-    /// Whether this fresh founder takes part. It does once it has seen its majority and has given
-    /// the others time to speak.
+    /// Whether this fresh initial member participates. It does once it has seen a majority and has given the
+    /// others time to connect.
     pub(crate) founding_open: bool,
-    /// The time since which this fresh founder has seen that majority.
+    /// When this fresh initial member first saw that majority.
     pub(crate) majority_since: Option<Micros>,
-    /// The initial members that have said anything since the start.
+    /// The initial members that this node has heard from since it started.
     pub(crate) spoken: BTreeSet<NodeId>,
-    /// Other clusters, by the member or the node in `peers` at whose place they were met.
+    /// Other clusters, keyed by the member or node in `peers` at whose address they were seen.
     pub(crate) rivals: BTreeMap<NodeId, Rival>,
-    /// The reasons that were reported for each refused peer, and the time of the first one. Each is
-    /// reported once, although greetings go both ways and come again and again.
+    /// The reasons reported for each rejected peer, and the time of the first. Each is reported once,
+    /// although handshakes are retried and run in both directions.
     pub(crate) refused: BTreeMap<NodeId, (Micros, Vec<String>)>,
-    /// The addresses that members of this cluster gave for themselves. This node knows them before
-    /// the log has them, when it lags or waits to be joined. They are also the only ones left to
-    /// dial once the members that this node began with are gone (seed 140873112).
+    /// The addresses that members announced for themselves. A node that lags or is waiting to join learns
+    /// them before its log does. They are also the only addresses left to dial once all the members that it
+    /// started with are gone (seed 140873112).
     pub(crate) learned_addrs: BTreeMap<NodeId, String>,
-    /// The unknown peers in the maps above, oldest first. They came in through their own greeting,
-    /// or because a removed node named them. Those that have become members are taken out late.
+    /// The unknown peers in the maps above, oldest first. They were learned from their own handshake or from
+    /// a removed node. Peers that have become members are removed lazily.
     pub(crate) unknown: VecDeque<NodeId>,
 }
 
@@ -103,8 +102,8 @@ impl PeerTable {
         (self.founding_index, self.founding_directories) = (index, Some(heard));
     }
 
-    /// Handles that the log has removed its entries from `index` on. If the founding entry was
-    /// among them, the next leader has to found the cluster once more.
+    /// Handles the removal of log entries from `index` on. If that includes the bootstrap entry, the next
+    /// leader must bootstrap the cluster again.
     pub fn overwritten_from(&mut self, index: u64) {
         if index <= self.founding_index {
             self.founding_directories = None;
@@ -126,12 +125,11 @@ impl PeerTable {
 }
 
 impl Core {
-    /// Learns from a removed node which members were left. Otherwise, a node that knows only nodes
-    /// that are gone would wait for them for ever (found by seed 1007296).
+    /// Learns the remaining members from a removed node. Otherwise, a node whose known peers are all gone
+    /// would wait for them forever (found by seed 1007296).
     ///
-    /// A removed node may know old addresses. The address of a member that this node is connected to
-    /// stays as it is, and any other member that has greeted this node has to greet it anew, which
-    /// corrects its address (found by seed 166434615).
+    /// A removed node's addresses may be stale. So a connected member keeps its address, and any other member
+    /// that has sent a handshake must repeat it, which corrects its address (found by seed 166434615).
     pub(crate) fn learn_remaining_members(&mut self, hello: &Hello, members: &[Member]) {
         let ours = self.is_of_our_cluster(hello);
         let mut news = false;
@@ -156,8 +154,8 @@ impl Core {
         }
     }
 
-    /// Ends the streams of all peers, so that they greet anew and hear what has changed. After this
-    /// node's removal, they hear which members are left.
+    /// Closes the streams of all peers, so that a new handshake tells them what has changed. After this
+    /// node's removal, that includes the remaining members.
     pub(crate) fn disconnect_all(&mut self) {
         self.out.disconnect.extend(self.peers.infos.keys());
     }
@@ -193,9 +191,9 @@ impl Core {
         self.open_founding();
     }
 
-    /// Records the directory of a latecomer with an entry, before that node may vote or acknowledge
-    /// (S11, who founds). This is proposed once per term; if the entry is lost, the next greeting
-    /// repeats it.
+    /// Records a late initial member's directory in the log, which must happen before it may vote or
+    /// acknowledge entries (S11, who founds). Proposed once per term; if the entry is lost, the next
+    /// handshake retries it.
     pub(crate) fn record_directory(&mut self, peer: NodeId, directory: Option<Uid>) {
         let term = self.raw.raft.term;
         let Some(directory) = directory else { return };
@@ -229,8 +227,8 @@ impl Core {
         }
     }
 
-    /// Reports a refused peer, once for each reason and not with each try. Unknown peers are
-    /// reported only up to a limit within some time.
+    /// Reports a rejected peer, once per reason rather than once per attempt. Reports about unknown peers are
+    /// rate-limited.
     pub(crate) fn refuse_peer(&mut self, peer: NodeId, reason: String) {
         let news = !self.peers.refused.contains_key(&peer);
         if news && self.is_unknown(peer) && !self.may_report_unknown() {
@@ -244,8 +242,8 @@ impl Core {
         }
     }
 
-    /// Records the directories of members that greeted before an entry added them. Their streams
-    /// stay up without a new greeting, so the directories are taken from the old one.
+    /// Records the directories of members that connected before an entry added them. Their streams stay open,
+    /// so the directories come from the earlier handshake.
     pub(crate) fn record_known_directories(&mut self) {
         if !self.is_leader() {
             return;
@@ -258,15 +256,15 @@ impl Core {
         }
     }
 
-    /// The members that have spoken to this node and whose directory no entry records.
+    /// The members that have contacted this node and whose directory is not recorded in the log.
     pub(crate) fn peers_without_directory(&self) -> Vec<NodeId> {
         let unrecorded = self.cluster.members().iter().filter(|m| m.directory.is_empty() && m.id != self.id);
         unrecorded.map(|m| m.id).filter(|id| self.peers.infos.contains_key(id)).collect()
     }
 
-    /// Lets a member greet anew that this node does not listen to, if the reason is that the
-    /// founding entry in this node's own log does not name it. Another founding entry may have
-    /// lasted. The new greeting then says that the member belongs to a cluster now.
+    /// Forces a new handshake with a member that is ignored only because this node's bootstrap entry does not
+    /// list it. A different bootstrap entry may have been committed, in which case the new `Hello` shows that
+    /// the member now belongs to a cluster.
     pub(crate) fn greet_anew(&mut self, peer: NodeId) {
         let passed_over = self.cluster.incarnation.is_empty()
             && self.peers.founding_directories.as_ref().is_some_and(|heard| !heard.contains_key(&peer))
@@ -282,8 +280,7 @@ impl Core {
         }
     }
 
-    /// Forgets the addresses that members gave for themselves earlier, where the log has a newer
-    /// one.
+    /// Forgets addresses that members announced earlier, if the log has a newer one.
     pub(crate) fn forget_outdated_addrs(&mut self, before: &ClusterState) {
         let cluster = &self.cluster;
         let moved =

@@ -1,5 +1,5 @@
-//! Unknown peers: nodes that greet this one, but that no entry has added. A greeting costs its
-//! sender nothing, so the memory for unknown peers and the reports about them are limited.
+//! Unknown peers: nodes that connect to this one but that no entry has added. A handshake costs its sender
+//! nothing, so both the memory for unknown peers and the reports about them are limited.
 //!
 //! ```text
 //!  greets, or is named by a removed node ──► remembered, dialled ──(lets our stream in)──► stays ──(an entry adds it)──► a member
@@ -10,26 +10,24 @@ use crate::clock::Micros;
 use crate::types::cluster::NodeId;
 use crate::Core;
 
-/// The most unknown peers that are remembered and dialled. Peers that a ticket named do not count.
-/// The limit is higher than the number of members in any cluster that takes in a node which knows
-/// none of them.
+/// The maximum number of unknown peers that are remembered and dialled, not counting those from a ticket. It
+/// exceeds the size of any cluster that would add a node which knows none of its members.
 const MAX_STRANGERS: usize = 64;
-/// The time after which a silent unknown peer is forgotten, if it has not accepted our stream. If
-/// it still exists, it greets again.
+/// How long a silent unknown peer is kept if it has not accepted our stream. If it still exists, it will
+/// reconnect.
 const STRANGER_PATIENCE: Micros = 60_000_000;
-/// The most unknown peers whose refusal is reported within `REFUSED_PAUSE`. If more of them come in
-/// that time, the others are not reported.
+/// The maximum number of unknown peers whose rejection is reported per `REFUSED_PAUSE`.
 const MAX_REFUSED: usize = 16;
 const REFUSED_PAUSE: Micros = 60_000_000;
 
 impl Core {
-    /// Whether a node is unknown: no entry has added it, and it is no initial member.
+    /// Whether a node is unknown: no entry has added it, and it is not an initial member.
     pub(crate) fn is_unknown(&self, id: NodeId) -> bool {
         self.cluster.member(id).is_none() && !self.initial.contains_key(&id)
     }
 
-    /// Makes room before anything is kept about an unknown peer. If there are too many, the oldest
-    /// is forgotten, preferably one that has never accepted our stream.
+    /// Makes room for a new unknown peer. If the table is full, evicts the oldest, preferring one that has
+    /// never accepted our stream.
     pub(crate) fn make_room_for_unknown(&mut self, id: NodeId) {
         let known = self.peers.learned_addrs.contains_key(&id) || self.peers.unknown.contains(&id);
         if known || !self.is_unknown(id) {
@@ -49,8 +47,7 @@ impl Core {
         self.peers.unknown.push_back(id);
     }
 
-    /// Forgets these unknown peers. Streams to those that are dialled end; a node that still exists
-    /// greets again.
+    /// Forgets these unknown peers and closes our streams to them. A node that still exists will reconnect.
     fn forget_unknown(&mut self, gone: &[NodeId]) {
         let mut dialled = false;
         for id in gone {
@@ -64,8 +61,8 @@ impl Core {
         }
     }
 
-    /// Forgets unknown peers that have greeted but do not accept our stream, so that they are not
-    /// dialled for ever. Called with each tick.
+    /// Forgets unknown peers that sent a handshake but do not accept our stream, so that they are not dialled
+    /// forever. Called on every tick.
     pub(crate) fn forget_idle_unknown(&mut self) {
         let peers = &self.peers;
         let over = |id: &NodeId| {

@@ -3,15 +3,15 @@
 //! A follower that catches up receives entries faster than it can apply them and take snapshots. So it
 //! accepts only as many entries as fit, and treats the rest as lost. The leader sends them again.
 //!
-//! Invariant: entries are held off only while something is under way that does not need them: a write,
-//! or a snapshot that frees space.
+//! Invariant: entries are held off only while work that does not depend on them is in progress: a write, or a
+//! snapshot that frees space.
 
 use crate::log_cache::log_bytes;
 use crate::types::entry::Entry;
 use crate::Core;
 
 impl Core {
-    /// Whether snapshots are taken without anybody asking for them.
+    /// Whether snapshots are taken automatically.
     pub(super) fn takes_snapshots(&self) -> bool {
         let config = &self.config;
         config.snapshot_entries > 0 || config.snapshot_bytes > 0 || config.snapshot_interval.is_some()

@@ -1,5 +1,5 @@
-//! Snapshots: when one is taken, what it carries, how it gets to a peer, and how much of the log
-//! may be removed after it (S6 snapshot before log, S13 members at their index, S19 snapshot pace).
+//! Snapshots: when one is taken, what it contains, how it is sent to a peer, and how much of the log can be
+//! compacted afterwards (S6 snapshot before log, S13 members at their index, S19 snapshot pace).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,11 +23,10 @@ use crate::types::status::Event;
 use send_retries::SendRetries;
 use stagger::{ByteStagger, SnapshotStagger};
 
-/// The number of bytes that an entry takes in the log beside its data, roughly.
+/// The approximate overhead of a log entry, in bytes.
 const BYTES_BESIDE: u64 = 64;
 
-/// The measures of a complete snapshot file: all its bytes, how many of them are the table of
-/// client sessions, and the checksum of all.
+/// Describes a complete snapshot file: its total size, the size of its session table, and its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
     pub size: u64,
@@ -43,16 +42,16 @@ struct SnapshotInProgress {
     term: u64,
     cluster: ClusterState,
     asked: Vec<u64>,
-    /// The sum of outcomes at `index`, once the machine has got there (S17 divergence).
+    /// The result digest at `index`, once the state machine has reached it (S17 divergence).
     result_digest: Option<u64>,
-    /// The table of client sessions at `index`. The outcomes of commands that are still with the
-    /// machine are added as they come.
+    /// The client session table at `index`. Outcomes of commands that are still being applied are added as
+    /// they arrive.
     sessions: Sessions,
 }
 
 pub(crate) struct Snapshots {
     making: Option<SnapshotInProgress>,
-    /// The requests for the snapshot that the log is about to name: the write is not durable yet.
+    /// The requests waiting for the write that records the snapshot in the log to become durable.
     naming: Vec<u64>,
     naming_index: u64,
     asked: Vec<u64>,
@@ -67,20 +66,18 @@ pub(crate) struct Snapshots {
     /// Whether entries were held off for lack of room. The next snapshot then keeps no trailing entries.
     out_of_room: bool,
     byte_stagger: ByteStagger,
-    /// Whether a snapshot was due and had to wait only because of the last one's size (S19 snapshot
-    /// pace).
+    /// Whether a due snapshot was postponed only because of the previous one's size (S19 snapshot pace).
     put_off: bool,
     taken_at: Micros,
     not_before: Micros,
-    /// The reason why the most recent failed snapshot failed.
+    /// The error of the most recent failed snapshot.
     last_failure: Option<String>,
     /// The snapshots that are being sent: peer → index.
     sending: BTreeMap<NodeId, u64>,
     retries: SendRetries,
-    /// The received snapshot that is whole and on its way into raft, with its table of client
-    /// sessions.
+    /// A fully received snapshot that is being passed to raft, with its client session table.
     received: Option<(Arc<SnapshotMeta>, Sessions)>,
-    /// The received snapshot that the log is about to name, as (index, table of client sessions).
+    /// The received snapshot that the log is about to reference, as (index, client session table).
     installing: Option<(u64, Sessions)>,
 }
 
@@ -137,7 +134,7 @@ impl Core {
         self.raw.store().snapshot_meta().cloned()
     }
 
-    /// The snapshot that the log names, if any.
+    /// The snapshot that the log references, if any.
     pub fn snapshot(&self) -> Option<Arc<SnapshotMeta>> {
         self.present_snapshot()
     }
@@ -146,8 +143,8 @@ impl Core {
         self.raw.store().snapshot_meta().map_or(0, |s| s.index)
     }
 
-    /// Takes a snapshot if one is due: by entries, by bytes, by time, because a member needs one,
-    /// or because somebody asked.
+    /// Takes a snapshot if one is due: by entry count, size or time, because a member needs one, or on
+    /// request.
     pub(crate) fn consider_snapshot(&mut self) {
         self.snapshots.admitted_bytes = 0;
         if self.raw.mut_store().take_wanted_snapshot().is_some() {
@@ -163,9 +160,8 @@ impl Core {
         let grown = at.saturating_sub(present_index);
         let asked = !self.snapshots.asked.is_empty();
         if at > self.core_applied || at < self.pipeline.applied() {
-            // A durable machine may be ahead of what the core has applied, or looked at. The
-            // members and sessions at the machine's index are not known yet then (S13 members at
-            // their index).
+            // A durable state machine may be ahead of what the core has applied or scanned. The members and
+            // sessions at its index are then not known yet (S13 members at their index).
             return;
         }
         if grown == 0 {
@@ -205,23 +201,23 @@ impl Core {
         }
     }
 
-    /// Whether the log takes so much of its disk quota that a snapshot is due, whatever the other
-    /// rules say. A log that reaches its quota ends the node, and the logs of all members are much
-    /// the same. The rule does not hold where snapshots are taken only when somebody asks.
+    /// Whether the log uses so much of its disk quota that a snapshot is due, regardless of the other rules.
+    /// Reaching the quota stops the node, and all members have logs of about the same size. Does not apply if
+    /// automatic snapshots are disabled.
     fn fills_quota(&self, entries: u64, bytes: u64) -> bool {
         let on_disk = bytes.saturating_add(entries.saturating_mul(BYTES_BESIDE));
         self.takes_snapshots() && self.config.disk_quota.is_some_and(|quota| on_disk >= quota / 4)
     }
 
-    /// Whether proposals wait for a snapshot that is being made. The log is growing faster than the
-    /// snapshot is made, and would reach its quota, which ends the node.
+    /// Whether proposals must wait for the snapshot in progress. Otherwise the log would outgrow its quota
+    /// before the snapshot completes, which stops the node.
     pub(crate) fn waits_for_snapshot(&self) -> bool {
         let on_its_way = self.snapshots.making.is_some() || self.snapshots.naming_index != 0;
         on_its_way && self.config.disk_quota.is_some_and(|quota| self.snapshots.bytes_since >= quota / 2)
     }
 
-    /// The most bytes of log that stay when old entries are removed after a snapshot. They are for
-    /// followers that lag, or are being sent the snapshot.
+    /// The maximum bytes of log to keep after compaction, for followers that lag or are receiving the
+    /// snapshot.
     fn trailing_bytes(&self) -> u64 {
         let usual = self.config.snapshot_bytes.max(self.config.tail_bytes);
         self.config.disk_quota.map_or(usual, |quota| usual.min(quota / 8))
@@ -250,9 +246,8 @@ impl Core {
 
     fn begin_snapshot(&mut self, index: u64) {
         let Some(term) = self.raw.store().known_term(index) else { return };
-        // During a replay the members are not known until it has reached the index as of which they
-        // are stored. A snapshot carries the members of exactly its own index (S13 members at their
-        // index).
+        // During replay, the membership is unknown until the index at which it was stored. A snapshot must
+        // contain the membership at exactly its own index (S13 members at their index).
         let Some(cluster) = self.versions.iter().rev().find(|(since, _)| *since <= index).map(|(_, c)| (**c).clone())
         else {
             return;
@@ -283,32 +278,31 @@ impl Core {
         self.out.machine.push(MachineRequest::Snapshot { id, index, term });
     }
 
-    /// Notes the sum of outcomes for the snapshot being made, once the machine has got to its
-    /// index. The sum is known then, and may be forgotten later.
+    /// Captures the result digest for the snapshot in progress once the state machine reaches its index,
+    /// because it may not be available later.
     pub(crate) fn note_snapshot_digest(&mut self) {
         let Some(making) = self.snapshots.making.as_mut().filter(|m| m.result_digest.is_none()) else { return };
         making.result_digest = self.result_digest.sum_at(making.index);
     }
 
-    /// Returns what the file of the snapshot being made says beside the state: index, term,
-    /// cluster.
+    /// Returns the header of the snapshot in progress: index, term and cluster.
     pub fn snapshot_header(&self, id: u64) -> Option<(u64, u64, ClusterState)> {
         let making = self.snapshots.making.as_ref().filter(|m| m.id == id)?;
         Some((making.jump_to.unwrap_or(making.index), making.term, making.cluster.clone()))
     }
 
-    /// Returns the table of client sessions, with which the file ends, behind the state. It is
-    /// asked for once the machine has answered all that came before.
+    /// Returns the client session table, which follows the state at the end of the file. Called once the
+    /// state machine has answered all earlier requests.
     pub fn snapshot_sessions(&self, id: u64) -> Option<Vec<u8>> {
         self.snapshots.making.as_ref().filter(|m| m.id == id).map(|m| m.sessions.encode())
     }
 
-    /// Takes a snapshot whose file is complete and synced, and has the log name it.
+    /// Records a snapshot in the log, once its file is complete and synced.
     pub fn snapshot_made(&mut self, id: u64, file: SnapshotFile) {
         let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
         self.snapshots.taken_at = self.now;
         if making.index <= self.snapshot_index() {
-            // A snapshot that goes as far, or further, was received meanwhile.
+            // A snapshot at the same or a later index was received in the meantime.
             self.snapshots.asked.extend(making.asked);
             let present = self.present_snapshot();
             self.answer_present(present);
@@ -347,8 +341,8 @@ impl Core {
         self.writes.name_snapshot(meta, compact_to);
     }
 
-    /// Takes another snapshot soon, because the file of the one at `index` is damaged. The state machine
-    /// has what was in it. Returns false if the log names another one by now, or one was asked for.
+    /// Schedules a new snapshot because the file at `index` is corrupt; the state machine still has its
+    /// contents. Returns false if the log already references another snapshot, or one is already scheduled.
     pub fn snapshot_damaged(&mut self, index: u64) -> bool {
         let present = self.snapshot_index() == index;
         present && !std::mem::replace(&mut self.snapshots.wanted, true)
@@ -365,7 +359,7 @@ impl Core {
         self.out.events.push(Event::SnapshotFailed { index: making.index, reason });
     }
 
-    /// Removes old log entries and files, now that the write that names the snapshot is durable (S6
+    /// Deletes old log entries and files, now that the write that records the snapshot is durable (S6
     /// snapshot before log).
     pub(crate) fn snapshot_named(&mut self, meta: Arc<SnapshotMeta>, compact_to: u64) {
         self.snapshots.naming_index = 0;
@@ -383,9 +377,9 @@ impl Core {
         }
     }
 
-    /// Cancels the sending of snapshots that the log does not go on from any more. The log was kept
-    /// for their receivers up to its limit, and now begins after what they are being sent. They
-    /// need a newer snapshot (S19 snapshot pace).
+    /// Cancels transfers of snapshots that the log no longer continues from. The log was retained for their
+    /// recipients up to its limit, but now starts after those snapshots, so they need a newer one (S19
+    /// snapshot pace).
     fn end_useless_sends(&mut self, compact_to: u64) {
         for (peer, index) in self.snapshots.sending.iter().filter(|(_, index)| **index < compact_to) {
             self.out.cancel_sends.push(*peer);
@@ -404,9 +398,8 @@ impl Core {
     pub(crate) fn send_snapshot(&mut self, message: Message) {
         let to = message.to;
         if self.snapshots.sending.contains_key(&to) || self.snapshots.retries.is_pausing(to) {
-            // This node led before, and the snapshot that it sent then is still on its way, or
-            // waits for its next attempt. Raft hears how that ends, and goes on from there (S19
-            // snapshot pace).
+            // A snapshot from this node's earlier term as leader is still in flight, or waiting for a retry.
+            // Raft is told how that ends, and continues from there (S19 snapshot pace).
             return;
         }
         let index = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref()).map_or(0, |m| m.index);
@@ -419,7 +412,7 @@ impl Core {
         }
     }
 
-    /// Tells raft how the sending of a snapshot ended.
+    /// Reports the result of a snapshot transfer to raft.
     pub fn snapshot_sent(&mut self, to: NodeId, delivered: bool) {
         self.snapshots.sending.remove(&to);
         let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
@@ -433,7 +426,7 @@ impl Core {
         }
     }
 
-    /// Lets raft try again where the pause after a failed sending has ended. Called with each tick.
+    /// Lets raft retry failed snapshot transfers whose backoff has elapsed. Called on every tick.
     pub(crate) fn retry_snapshots(&mut self) {
         let cluster = &self.cluster;
         self.snapshots.retries.keep(|peer| cluster.member(peer).is_some());
@@ -444,12 +437,11 @@ impl Core {
         }
     }
 
-    /// Whether a snapshot that a peer wants to send may come. One that may not is refused before
-    /// its bytes are sent.
+    /// Whether to accept a snapshot that a peer offers. This is decided before any of its data is sent.
     ///
-    /// A leader that does not know how far this node has got is told, just as raft tells the sender
-    /// of an old snapshot. The leader's log may begin behind the index that it believes this node
-    /// to have, and it would send the same snapshot for ever.
+    /// A leader that underestimates this node's progress is corrected, just as raft corrects the sender of an
+    /// old snapshot. Its log may start after the index that it believes this node to have, so it would
+    /// otherwise resend the same snapshot forever.
     pub fn accepts_snapshot(&mut self, from: NodeId, index: u64) -> Result<(), String> {
         if !self.listens_to(from) {
             return Err(format!("node {from} is not listened to here"));
@@ -467,8 +459,7 @@ impl Core {
                     snapshot: Some(old),
                     ..Message::default()
                 };
-                // Raft takes nothing from a snapshot below its commit index, and answers with where
-                // it stands.
+                // Raft ignores a snapshot below its commit index, and responds with its position.
                 let _ = self.raw.step(message);
             }
             return Err(format!("the log here goes on from index {commit} already"));
@@ -476,18 +467,17 @@ impl Core {
         Ok(())
     }
 
-    /// Gives raft a received snapshot. Its file is whole by now: checked, synced, and in its place
-    /// (S6 snapshot before log). `sessions` is the table of client sessions with which the file
-    /// ends.
+    /// Passes a received snapshot to raft. Its file is already verified, synced and in place (S6 snapshot
+    /// before log). `sessions` is the client session table from the end of the file.
     pub fn receive_snapshot(&mut self, from: NodeId, mut message: Message, meta: SnapshotMeta, sessions: &[u8]) {
         self.note_heard_from(from);
         if self.failed.is_some() || !self.listens_to(from) {
             return;
         }
         if from == self.leader_id() {
-            // The leader may have been elected anew while the snapshot was on its way, perhaps for
-            // hours. Raft would pass over a message of an older term, so the message gets the
-            // present one. This is safe: committed entries stay committed.
+            // The leader may have been re-elected during the transfer, which can take hours. Raft would
+            // ignore a message from an older term, so use the current one. This is safe because committed
+            // entries stay committed.
             message.term = message.term.max(self.raw.raft.term);
         }
         let received = IncomingMessage::from(message);
@@ -511,14 +501,14 @@ impl Core {
             Err(reason) => return self.refuse_peer(from, format!("a snapshot was dropped: {reason}")),
         };
         let _ = self.raw.step(received.into());
-        // Raft may have refused this snapshot, and may hold another one that came just before.
+        // Raft may have rejected this snapshot, and may still hold one that arrived just before.
         let taken = self.raw.raft.raft_log.unstable.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
         if taken.is_some_and(|m| m.index == meta.index) {
             self.snapshots.received = Some((Arc::new(meta), sessions));
         }
     }
 
-    /// Starts the log anew behind a received snapshot that raft has taken.
+    /// Resets the log to start after a received snapshot that raft has accepted.
     pub(crate) fn install_snapshot(&mut self, snapshot: &Snapshot) -> Option<Arc<SnapshotMeta>> {
         let index = snapshot.metadata.as_ref().map_or(0, |m| m.index);
         let Some((meta, sessions)) = self.snapshots.received.take().filter(|(m, _)| m.index == index) else {
@@ -552,14 +542,12 @@ impl Core {
         Some(meta)
     }
 
-    /// Lets the state machine restore a received snapshot, now that the write that names it is
-    /// durable.
+    /// Has the state machine restore a received snapshot, now that the write that records it is durable.
     pub(crate) fn snapshot_installed(&mut self, meta: Arc<SnapshotMeta>) {
         if meta.index > self.raw.raft.raft_log.applied {
             self.raw.advance_apply_to(meta.index);
         }
-        // If a later snapshot is durable already, or on its way there, the machine waits and takes
-        // that one.
+        // If a later snapshot is already durable or being written, the state machine waits for that one.
         if meta.index == self.snapshot_index() {
             if let Some((_, sessions)) = self.snapshots.installing.take_if(|(index, _)| *index == meta.index) {
                 self.sessions = sessions;

@@ -1,8 +1,8 @@
-//! The pauses between attempts to send a peer a snapshot that does not get there.
+//! Backoff for failed snapshot transfers.
 //!
-//! Raft sends a snapshot again as soon as it hears that the last attempt has failed. To a follower
-//! whose disk is full that would be the whole state, over and over. So raft hears of the second
-//! failure in a row, and of all later ones, only after a pause.
+//! Raft resends a snapshot as soon as it learns that the last attempt failed. A follower with a full disk
+//! would be sent the entire state over and over. So the second consecutive failure, and all later ones, are
+//! reported to raft only after a delay.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl SendRetries {
         self.0.remove(&peer);
     }
 
-    /// Whether raft may hear of this failure now; otherwise [`Self::over`] names the peer later.
+    /// Whether to report this failure to raft now. If not, [`Self::over`] returns the peer later.
     pub fn failed(&mut self, peer: NodeId, now: Micros) -> bool {
         let failures = self.0.entry(peer).or_default();
         let pause = failures.pause;

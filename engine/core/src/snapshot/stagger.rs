@@ -1,8 +1,8 @@
-//! The staggering of snapshots: each member takes its own at different indexes.
+//! Staggers snapshots, so that members take theirs at different indexes.
 //!
-//! All members usually have the same interval, and would come to the same index at about the same
-//! time. The proposals of just that moment would then wait for the disks and processors of all
-//! machines at once. So each member has indexes of its own within the interval:
+//! Members usually share the same interval, and would reach the same index at about the same time. Proposals
+//! at that moment would then compete with snapshots for the disk and CPU on every machine. So each member
+//! gets its own offset within the interval:
 //!
 //! ```text
 //! index     0              100,000            200,000            300,000
@@ -11,15 +11,14 @@
 //! member 3  ──────S··················S··················S···············
 //! ```
 //!
-//! Where entries decide, a snapshot only ever comes earlier than its interval says, and never less
-//! than half an interval after one that was asked for or received. The same holds where time
-//! decides: members that were started together count from the same moment, and others have no
-//! moment in common.
+//! With an entry-based interval, staggering only moves a snapshot earlier, and never to less than half an
+//! interval after a requested or received one. The same goes for a time-based interval: members that started
+//! together count from the same moment, and other members are not aligned to begin with.
 //!
-//! Where bytes decide (`snapshot_bytes`, or the size of the last snapshot, S19 snapshot pace) the
-//! members have nothing in common to count from. A member then comes to its place by being late
-//! once, after its start or after a snapshot that it was sent. When its interval has grown it is
-//! late again, by as much as its place has moved:
+//! With a size-based interval (`snapshot_bytes`, or the size of the last snapshot, S19 snapshot pace),
+//! members have no common reference point. A member then reaches its offset by delaying one snapshot, after
+//! it starts or receives a snapshot. When its interval grows, it delays again by as much as its offset has
+//! moved:
 //!
 //! ```text
 //! member 1  ───────S───────S───────S──────────S──────────S───
@@ -27,7 +26,7 @@
 //! member 3  ────────────S───────S───────S────────────S───────
 //! ```
 
-/// The position of a member among all, in the order of their ids.
+/// A member's position among all members, ordered by id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotStagger {
     pub position: u64,
@@ -35,10 +34,9 @@ pub(crate) struct SnapshotStagger {
 }
 
 impl SnapshotStagger {
-    /// Whether a snapshot is due by the number of entries. The last snapshot is at `last`, and the
-    /// machine has got to `at`. Snapshots are due at the member's own index within each `interval`,
-    /// but not sooner than half an interval after one that was asked for or received. The same rule
-    /// serves for time.
+    /// Whether a snapshot is due by entry count. The last snapshot is at `last`, and the state machine has
+    /// reached `at`. Snapshots are due at the member's offset within each `interval`, but no sooner than half
+    /// an interval after a requested or received one. The same rule is used for time.
     pub fn is_due(self, interval: u64, last: u64, at: u64) -> bool {
         let grown = at.saturating_sub(last);
         if interval == 0 || grown < interval.div_ceil(2) {
@@ -47,7 +45,7 @@ impl SnapshotStagger {
         grown >= interval || (self.members > 1 && self.own_indexes(interval, at) > self.own_indexes(interval, last))
     }
 
-    /// Returns how many of the member's own indexes come up to `index`.
+    /// Returns how many of this member's snapshot indexes lie at or below `index`.
     fn own_indexes(self, interval: u64, index: u64) -> u64 {
         let before = u128::from(interval) * u128::from(self.position) / u128::from(self.members.max(1));
         let before = u64::try_from(before).unwrap_or(u64::MAX);
@@ -55,25 +53,24 @@ impl SnapshotStagger {
     }
 }
 
-/// The place of a member among the others where bytes decide.
+/// A member's offset relative to the others, for size-based snapshots.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ByteStagger {
-    /// The position of the member with which it would take its snapshots together if it were never
-    /// late.
+    /// The position of the member whose snapshots would coincide with ours without any delay.
     with: u64,
-    /// The bytes by which it has been late in all.
+    /// The total delay so far, in bytes.
     late: u64,
-    /// The snapshot that is due, as (bytes at which it is taken, how much later that is).
+    /// The snapshot that is due, as (byte count at which it is taken, delay in bytes).
     next: Option<(u64, u64)>,
 }
 
 impl ByteStagger {
-    /// The place after a start, when all members may take their first snapshot together.
+    /// The state after startup, when all members may take their first snapshot together.
     pub fn started() -> Self {
         ByteStagger::default()
     }
 
-    /// The place after a received snapshot, which the member at the position `with` took.
+    /// The state after receiving a snapshot taken by the member at position `with`.
     pub fn received(with: u64) -> Self {
         ByteStagger { with, ..ByteStagger::default() }
     }
@@ -90,8 +87,8 @@ impl ByteStagger {
         bytes >= until
     }
 
-    /// Notes that the snapshot is taken. One that is taken `out_of_turn`, and not because it was
-    /// time, is no step to the member's place.
+    /// Records that the snapshot was taken. One taken `out_of_turn`, rather than on schedule, does not count
+    /// towards the offset.
     pub fn taken(&mut self, out_of_turn: bool) {
         if let Some((_, later)) = self.next.take().filter(|_| !out_of_turn) {
             self.late = self.late.saturating_add(later);
