@@ -1,6 +1,5 @@
-//! The comparison of outcomes between nodes. It finds nodes whose commands had other outcomes than
-//! the majority's, and stops them (S17 divergence). Its messages travel beside the log, never in
-//! it.
+//! Compares command outcomes between nodes, and stops nodes that differ from the majority (S17 divergence).
+//! Its messages are sent outside the log.
 //!
 //! ```text
 //!  follower                               leader (compares with its own sums)
@@ -13,8 +12,8 @@
 //!                                             or has not spoken in time
 //! ```
 //!
-//! Reports go with each tick, and again until they are answered, so a lost message costs a tick. A
-//! new leader starts from nothing. How a node goes on that was stopped here is in `restart`.
+//! Reports are sent on every tick until they are answered, so a lost message costs one tick. A new leader
+//! starts from scratch. See `restart` for how a node that was stopped here resumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +25,7 @@ use crate::types::status::Event;
 use crate::types::wire::{DigestAnswer, DigestMark, DigestReport};
 use crate::{Core, Micros, Outbound, PeerMessage};
 
-/// The most sums in one report.
+/// The maximum number of sums in one report.
 const MARKS: usize = 256;
 /// The number of windows that a follower reports again to a new leader.
 const WINDOWS_AGAIN: u64 = 64;
@@ -34,8 +33,7 @@ const WINDOWS_AGAIN: u64 = 64;
 /// The leader's knowledge of one peer's outcomes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Compared {
-    /// The number of the peer's state that was compared. The peer has another one after each start
-    /// and each restore.
+    /// Identifies the peer's state that was compared. It changes on each start and each restore.
     state: u64,
     /// The peer's outcomes are the leader's from this index …
     from: u64,
@@ -50,7 +48,7 @@ struct Difference {
     index: u64,
     /// The time at which the difference was found.
     since: Micros,
-    /// Whether the peer is the minority, and is told so.
+    /// Whether the peer is in the minority, and is told so.
     told: bool,
     /// Whether a majority has agreed with the leader at `index`. The difference then says nothing
     /// of the leader's later outcomes.
@@ -73,8 +71,7 @@ pub(crate) struct Divergence {
     /// node.
     leader_term: u64,
     upto: u64,
-    /// The number of the state whose outcomes are reported. It is another one after each start and
-    /// each restore.
+    /// Identifies the state whose outcomes are reported. It changes on each start and each restore.
     state: u64,
     /// The command at which this node diverged when it ran before. It is set until the command's
     /// new outcome has been compared.
@@ -82,12 +79,12 @@ pub(crate) struct Divergence {
 }
 
 impl Divergence {
-    /// `start` is a random number that is drawn anew at each start.
+    /// `start` is a random number, chosen at each start.
     pub fn new(start: u64, suspect: Option<u64>) -> Self {
         Divergence { state: start.max(1), suspect, ..Divergence::default() }
     }
 
-    /// Notes that the machine has another state now.
+    /// Records that the state machine's state was replaced.
     pub fn restored(&mut self) {
         self.state = self.state.wrapping_add(1).max(1);
     }
@@ -138,8 +135,8 @@ impl Core {
         self.out.messages.push(Outbound { to, body: PeerMessage::DigestReport(report) });
     }
 
-    /// As a leader: compares a peer's sums with this node's own. Sums of another term are of no
-    /// use. Sums of entries that are not applied here yet are passed over, and come again.
+    /// As a leader: compares a peer's sums with this node's own. Reports from another term are ignored. Sums
+    /// for entries that are not applied here yet are skipped, and will be resent.
     pub fn receive_digest_report(&mut self, from: NodeId, report: &DigestReport) {
         self.note_heard_from(from);
         let term = self.raw.raft.term;
@@ -207,9 +204,8 @@ impl Core {
         self.out.messages.push(Outbound { to: from, body: PeerMessage::DigestAnswer(answer) });
     }
 
-    /// As a leader: decides whether this node or its peers diverged. The majority of the voters
-    /// decides, at each command by itself. So members that went wrong at different commands do not
-    /// make a minority of the leader.
+    /// As a leader: decides whether this node or its peers diverged. The majority of the voters decides,
+    /// separately for each command, so members that diverged at different commands do not outvote the leader.
     fn judge_divergence(&mut self) {
         if self.divergence.term != self.raw.raft.term || self.divergence.peers.values().all(|p| p.differs.is_none()) {
             return;
@@ -222,8 +218,8 @@ impl Core {
         let indexes: BTreeSet<u64> = found.filter(|differs| !differs.settled).map(|differs| differs.index).collect();
         for index in indexes {
             let peers = &self.divergence.peers;
-            // A voter may not be known to have agreed or differed at this index. It counts as what
-            // it is later: its state is not the leader's.
+            // If it is unknown whether a voter agreed at this index, judge it by its later state, which
+            // differs from the leader's.
             let objects = |voter: &NodeId| {
                 let peer = peers.get(voter).filter(|peer| !peer.agrees_at(index));
                 peer.and_then(|peer| peer.differs).is_some_and(|differs| !differs.settled)
@@ -248,13 +244,13 @@ impl Core {
         }
     }
 
-    /// As a follower: takes the leader's answer. It says how far the leader has compared, what it
-    /// wants to know, and whether this node is the minority.
+    /// As a follower: handles the leader's response, which says how far it has compared, which details it
+    /// needs, and whether this node is in the minority.
     pub fn receive_digest_answer(&mut self, from: NodeId, answer: &DigestAnswer) {
         self.note_heard_from(from);
         let term = self.raw.raft.term;
         let ours = answer.term == term && from == self.leader_id() && !self.is_leader();
-        // An answer of a version that does not name the state is believed.
+        // Trust a response from a release that does not identify the state.
         let state = self.divergence.state;
         if self.failed.is_some() || !self.listens_to(from) || !ours || ![0, state].contains(&answer.state) {
             return;

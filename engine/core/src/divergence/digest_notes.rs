@@ -1,12 +1,10 @@
-//! Notes on a node's outcomes, written down for its next start. With them a node whose machine
-//! keeps its own state is compared after a start as if it had never stopped (S17 divergence). If the
-//! node was killed with commands applied since the last notes, it is compared from the next window
-//! on.
+//! Notes on a node's outcomes, saved for its next start. They let a node with a durable state machine be
+//! compared after a restart as if it had never stopped (S17 divergence). If the node was killed after
+//! applying commands beyond its last notes, comparison resumes with the next window.
 //!
-//! The notes are one page, written with a tick and not synced. It is certain all the same that they
-//! are about the machine's present state. They say nothing of entries behind their end. And at a
-//! start they are cut, durably, to the index where the machine begins, before the machine is told
-//! anything.
+//! The notes are one page, written on a tick and not synced. They are still guaranteed to describe the state
+//! machine's current state: they make no claim about entries after their end, and at startup they are durably
+//! truncated to the state machine's starting index before it receives anything.
 
 use crate::Core;
 
@@ -15,7 +13,7 @@ pub const MAX_NOTES: usize = 4088;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DigestNotes {
-    /// The notes are whole from this index …
+    /// The notes are complete from this index …
     pub known_from: u64,
     /// … to this index.
     pub applied: u64,

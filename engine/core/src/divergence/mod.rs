@@ -1,5 +1,5 @@
-//! Divergence: nodes whose commands had other outcomes than the majority's are found, stopped, and
-//! started again (S17 divergence).
+//! Divergence: detecting, stopping and restarting nodes whose command outcomes differ from the majority's
+//! (S17 divergence).
 
 pub(super) mod compare;
 pub(super) mod digest_notes;

@@ -1,20 +1,18 @@
-//! The new start of a node whose commands had other outcomes than the majority's (S17 divergence).
+//! Restarting a node whose command outcomes differed from the majority's (S17 divergence).
 //!
-//! The log of such a node is as good as the others'; what went wrong is the state. So the node
-//! starts again from a state before the command at which it diverged. It answers no reads and gives
-//! no snapshot until the command's new outcome is known to be right. From a state behind that
-//! command the node does not start at all.
+//! Such a node's log is intact; only its state is wrong. So it restarts from a state before the command at
+//! which it diverged. It serves no reads and takes no snapshots until the command's new outcome is verified.
+//! It does not start from a state that includes that command.
 
 use crate::types::cluster::NodeId;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
 use crate::Core;
 
-/// Whether a node that diverged at `diverged_at` may start. `applied` is the index that the machine
-/// has applied, and `durable` says whether the machine keeps its state by itself. `snapshot` is the
-/// index of the snapshot that the log names.
+/// Whether a node that diverged at `diverged_at` may start. `applied` is the state machine's applied index,
+/// `durable` says whether it keeps its own state, and `snapshot` is the index of the log's snapshot.
 pub(crate) fn may_restart(diverged_at: u64, (applied, durable): (u64, bool), snapshot: u64) -> Result<()> {
-    // A durable machine may stand before the command, and the snapshot behind it. That snapshot
-    // would be restored later, or sent to others.
+    // A durable state machine may be before the command while the snapshot is after it. That snapshot would
+    // be restored later, or sent to other nodes.
     let begins = applied.max(snapshot);
     if begins < diverged_at {
         return Ok(());
@@ -27,7 +25,7 @@ pub(crate) fn may_restart(diverged_at: u64, (applied, durable): (u64, bool), sna
     Err(Error::new(ErrorCode::StateDiverged, Committed::No, text).with_index(diverged_at))
 }
 
-/// Returns what to do so that a node that diverged at `diverged_at` gets a right state.
+/// Returns the advice for repairing a node that diverged at `diverged_at`.
 pub(crate) fn remedy(diverged_at: u64, snapshot: u64, durable: bool) -> &'static str {
     match (snapshot >= diverged_at, durable) {
         (true, true) => "remove this member, and let it join again with an empty directory and an empty store",
@@ -40,8 +38,8 @@ pub(crate) fn remedy(diverged_at: u64, snapshot: u64, durable: bool) -> &'static
 }
 
 impl Core {
-    /// As a leader: ends the suspicion against this node's state once a majority of the voters has
-    /// the same outcomes. (A follower hears it from its leader.)
+    /// As a leader: clears the suspicion of divergence once a majority of the voters has the same outcomes.
+    /// (A follower learns this from its leader.)
     pub(crate) fn tick_suspect(&mut self) {
         let Some(index) = self.divergence.suspect else { return };
         if !self.is_leader() || self.pipeline.applied() < index {
@@ -55,9 +53,9 @@ impl Core {
         }
     }
 
-    /// Ends the suspicion against this node's state, and answers the reads that waited for it. A
-    /// machine that starts empty applies the command anew at each start. There the suspicion comes
-    /// back with the next start, until a snapshot contains the command.
+    /// Clears the suspicion of divergence, and answers the reads that waited for it. A state machine that
+    /// starts empty reapplies the command on every start, so it becomes suspect again each time until a
+    /// snapshot covers the command.
     pub(crate) fn clear_suspect(&mut self) {
         self.divergence.suspect = None;
         self.out.suspicion_ended = self.pipeline.is_durable();

@@ -1,5 +1,5 @@
-//! The running sum of this node's outcomes, which can be compared with other nodes' sums (S17
-//! divergence).
+//! The result digest: a running checksum (the *sum*) of this node's command outcomes, for comparison with
+//! other nodes (S17 divergence).
 //!
 //! ```text
 //!   commands    1 2 3 4 | 5 6 7 8 9 | 10 11 …     windows of fixed indexes: each begins a new sum
@@ -11,22 +11,22 @@
 //! `verify_results`. Otherwise a command that returned normally adds nothing, so a batch in which
 //! none raised costs nothing.
 //!
-//! The sum is a field of each snapshot. A node that skipped a replay has the sum from its notes.
-//! Without them it does not know its own sum until the next window begins.
+//! Each snapshot stores the sum. A node that skipped replay gets it from its notes. Without them, it does not
+//! know its sum until the next window starts.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::digest_notes::{DigestNotes, DigestPoint};
 use crate::types::checksum;
 
-/// The most events that are remembered, and the most window ends. A slow peer can be compared as
-/// far back as they reach.
+/// The maximum numbers of events and of window ends that are remembered. They limit how far back a slow peer
+/// can be compared.
 const EVENTS: usize = 16_384;
 const ENDS: usize = 4_096;
-/// The number of window ends that are made again from notes.
+/// The number of window ends that are rebuilt from notes.
 const ENDS_AGAIN: u64 = 64;
-/// The number of newest sums in the notes for the next start. There are several because the machine
-/// may come back a little before its newest state.
+/// The number of recent sums in the notes for the next start. Several are needed because the state machine
+/// may restart slightly before its latest state.
 const NOTED: usize = 250;
 
 pub(crate) struct ResultDigest {
@@ -52,8 +52,8 @@ fn mix(sum: u64, index: u64, digest: u64) -> u64 {
     (word ^ (word >> 31)).max(1)
 }
 
-/// Returns the number that stands for an outcome. Of a command that raised only that fact counts,
-/// because texts may name addresses; of the others the bytes count.
+/// Returns the digest of one outcome. For a command that raised, only that fact counts, because messages may
+/// contain addresses. Otherwise the result bytes count.
 pub(crate) fn digest(outcome: Result<&[u8], ()>) -> u64 {
     match outcome {
         Err(()) => 1,
@@ -62,8 +62,7 @@ pub(crate) fn digest(outcome: Result<&[u8], ()>) -> u64 {
 }
 
 impl ResultDigest {
-    /// Creates the sum of a machine that stands at `applied`. `sum` is the one that its snapshot
-    /// names.
+    /// Creates the sum for a state machine at `applied`. `sum` comes from its snapshot.
     pub fn new(window: u64, applied: u64, sum: Option<u64>) -> Self {
         let mut digest = ResultDigest {
             window: window.max(1),
@@ -77,8 +76,8 @@ impl ResultDigest {
         digest
     }
 
-    /// Creates the sum of a machine that comes back with its own state. `None` if the notes do not
-    /// reach to `applied`.
+    /// Creates the sum for a state machine that restarts with its own state. Returns `None` if the notes do
+    /// not cover `applied`.
     pub fn resumed(window: u64, applied: u64, notes: &DigestNotes) -> Option<Self> {
         if applied < notes.known_from || notes.applied < applied {
             return None;
@@ -97,8 +96,7 @@ impl ResultDigest {
         Some(digest)
     }
 
-    /// Returns what is written down for the next start. The notes are empty if the sum is not
-    /// known.
+    /// Returns the notes for the next start. They are empty if the sum is unknown.
     pub fn notes(&self) -> DigestNotes {
         if self.sum.is_none() {
             return DigestNotes::default();
@@ -107,8 +105,7 @@ impl ResultDigest {
         DigestNotes { known_from, applied: self.applied, events }
     }
 
-    /// Returns the newest events, at most `limit`, and before them the index from which on these
-    /// are all.
+    /// Returns the index from which the events are complete, and the newest events, at most `limit`.
     fn remembered(&self, limit: usize) -> (u64, Vec<DigestPoint>) {
         let cut = self.events.len().saturating_sub(limit);
         let kept: Vec<DigestPoint> = self.events.iter().skip(cut).copied().collect();
@@ -133,8 +130,8 @@ impl ResultDigest {
         self.window_start(index).saturating_add(self.window - 1)
     }
 
-    /// Starts anew, because the machine has another state now. What was known of the old state says
-    /// nothing of the new one.
+    /// Resets the digest after the state machine's state was replaced, which invalidates everything known
+    /// about the old one.
     pub fn restored(&mut self, index: u64, sum: Option<u64>) {
         self.events.clear();
         self.ends.clear();
@@ -147,8 +144,8 @@ impl ResultDigest {
         }
     }
 
-    /// Adds the outcome of a command that raised, or whose result counts. Outcomes come in
-    /// ascending order, and one out of turn is passed over.
+    /// Adds the outcome of a command that raised, or whose result counts. Outcomes must come in ascending
+    /// order; one that is out of order is ignored.
     pub fn add(&mut self, index: u64, digest: u64) {
         if index <= self.applied {
             return;
@@ -223,8 +220,8 @@ impl ResultDigest {
         marks
     }
 
-    /// Returns the events in the window of `index`, up to `index`, and before them the index from
-    /// which on they are complete.
+    /// Returns the index from which the events are complete, and the events in the window of `index`, up to
+    /// `index`.
     pub fn details(&self, index: u64) -> (u64, Vec<DigestPoint>) {
         let from = self.window_start(index).max(self.known_from);
         let marks = self.events.iter().filter(|mark| mark.index >= from && mark.index <= index).copied();
@@ -270,7 +267,7 @@ pub(super) mod tests {
             assert_eq!(plain.sum_at(index) == raised.sum_at(index), same, "{index}");
         }
         assert_eq!(raised.sum_at(26), None, "not applied yet");
-        // The sums are the same however the commands were cut into batches.
+        // The sums do not depend on how the commands were batched.
         let mut cut = ResultDigest::new(10, 0, Some(0));
         for index in 1..=25 {
             if [3, 7, 21].contains(&index) {

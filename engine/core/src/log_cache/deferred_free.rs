@@ -1,4 +1,4 @@
-//! Entries that have left the log cache, and are freed at an even pace.
+//! Frees evicted log cache entries incrementally.
 //!
 //! Freeing all entries that a snapshot covers in one go took 20 ms and more. Freeing a sixteenth of
 //! them in each turn still took 2 ms.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::types::entry::Entry;
 
-/// The number of entries that are freed each time, at least. This takes some 50 µs.
+/// The minimum number of entries freed per call. This takes about 50 µs.
 const LEAST: usize = 512;
 
 #[derive(Default)]
@@ -31,9 +31,8 @@ impl DeferredFree {
         self.appended = self.appended.saturating_add(entries);
     }
 
-    /// Frees two entries for each one that was appended since the last time, and at least
-    /// `LEAST`. So it keeps up with whatever is appended, and no turn waits long for it. Chunks
-    /// are freed whole.
+    /// Frees two entries for each one appended since the last call, and at least `LEAST`. This keeps up with
+    /// any append rate without stalling a turn. Chunks are freed whole.
     pub fn free_some(&mut self) {
         let came = std::mem::take(&mut self.appended);
         let kept = self.entries.saturating_sub(came.saturating_mul(2).max(LEAST));

@@ -1,5 +1,5 @@
-//! The context of a raft entry: what the library writes beside a command. It says who proposed the
-//! entry, when, and what kind it is.
+//! The context of a raft entry: the metadata that the library stores next to a command. It records who
+//! proposed the entry, when, and its kind.
 
 use raft::eraftpb::EntryType;
 
@@ -7,12 +7,11 @@ use crate::types::cluster::NodeId;
 use crate::types::entry::{Entry, EntryContext};
 use crate::types::request::InSession;
 
-/// The identity of a proposal. It is unique for ever, whatever node or start the proposal came from
-/// (P3 results by name).
+/// Identifies a proposal, uniquely across all nodes and restarts (P3 results by name).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Origin {
     pub node: NodeId,
-    /// A random number, drawn anew at each start of that node.
+    /// A random number, chosen each time that node starts.
     pub start: u64,
     pub sequence: u64,
 }
@@ -25,16 +24,16 @@ pub enum EntryKind {
     /// The first entry of a cluster, with its incarnation and directories (S11 who founds). Data:
     /// [`Founding`].
     Founding,
-    /// The directory of a member that appears after the founding (S11 who founds). Data:
+    /// The directory of a member that first connects after the bootstrap (S11 who founds). Data:
     /// [`crate::types::cluster::Member`] with id and directory.
     RecordDirectory,
     /// Uses up the next id (S12 ids are never reused). Data: the address that the id is for.
     ReserveId,
-    /// A membership change on its way to the leader, which turns it into a conf change. It never
-    /// stands in the log. Data: [`crate::membership::change::Change`].
+    /// A membership change on its way to the leader, which turns it into a conf change. Never stored in the
+    /// log. Data: [`crate::membership::change::Change`].
     ChangeMembers,
-    /// A request for a leader transfer, on its way to the leader. It never stands in the log. Data:
-    /// u64, the target.
+    /// A leadership transfer request on its way to the leader. Never stored in the log. Data: u64, the
+    /// target.
     TransferLeader,
     /// A command for the state machine that is applied once within its client's session
     /// ([`in_session`]).
@@ -43,14 +42,14 @@ pub enum EntryKind {
     OpenSession,
     /// Closes a client's session. Data: u64, the session.
     CloseSession,
-    /// Brings a version of the state machine into force (S22 versions). Data:
+    /// Activates a state machine version (S22 versions). Data:
     /// [`crate::types::machine_version::MachineVersion`].
     SetVersion,
     /// Activates a library format (S24, library format). Data:
     /// [`crate::types::machine_version::MachineVersion`].
     SetFormat,
-    /// The roll call: the members' newest starts, as the leader notes them (S21 older copies).
-    /// Data: [`crate::types::roll_call::RollCall`].
+    /// A roll call: the members' latest starts, as recorded by the leader (S21 older copies). Data:
+    /// [`crate::types::roll_call::RollCall`].
     RollCall,
 }
 
@@ -90,8 +89,8 @@ impl EntryKind {
         })
     }
 
-    /// Whether the entry takes effect in the order of the state machine's commands, and not already
-    /// where membership changes do.
+    /// Whether the entry takes effect in order with the state machine's commands, rather than earlier in the
+    /// core like a membership change.
     pub fn is_of_machine(self) -> bool {
         matches!(
             self,
@@ -105,7 +104,7 @@ impl EntryKind {
 pub struct Founding {
     #[prost(bytes = "vec", tag = "1")]
     pub incarnation: Vec<u8>,
-    /// The members, with the directories that have been heard of so far.
+    /// The members, with the directories seen so far.
     #[prost(message, repeated, tag = "2")]
     pub heard: Vec<crate::types::cluster::Member>,
     /// Whether the bytes that commands return are compared, from this entry on (S17 divergence).
@@ -133,8 +132,8 @@ pub struct Context {
 
 const VERSION: u8 = 1;
 const LENGTH: usize = 34;
-/// The first of the kinds that an older version may pass over. Later versions use them for entries
-/// that change nothing that nodes must have alike.
+/// Kinds from this number up may be skipped by older releases. Later releases use them for entries that do
+/// not affect any state that nodes must agree on.
 const MAY_BE_PASSED_OVER: u8 = 128;
 
 impl Context {
@@ -167,13 +166,13 @@ impl Context {
     }
 }
 
-/// Whether a newer version wrote this entry and this version cannot apply it. If this node passed
-/// over such an entry, its state would no longer be that of the others.
+/// Whether a newer release wrote this entry and this one cannot apply it. Skipping such an entry would make
+/// this node's state diverge.
 pub fn is_too_new(entry: &Entry) -> bool {
     entry.entry_type == EntryType::EntryNormal as i32 && is_too_new_context(&entry.context)
 }
 
-/// Does the same as [`is_too_new`] for the context of a normal entry.
+/// Like [`is_too_new`], but for the context of a normal entry.
 pub(crate) fn is_too_new_context(context: &[u8]) -> bool {
     match context.get(..2) {
         Some(&[version, kind]) => {
@@ -186,20 +185,19 @@ pub(crate) fn is_too_new_context(context: &[u8]) -> bool {
     }
 }
 
-/// Appends the place of a [`EntryKind::CommandInSession`] in its session to the context that every
-/// command has.
+/// Appends the session fields of a [`EntryKind::CommandInSession`] to the context that every command has.
 pub fn note_session(context: &mut EntryContext, place: InSession) {
     for number in [place.session, place.sequence, place.first_open] {
         context.extend_from_slice(&number.to_le_bytes());
     }
 }
 
-/// Reads the place in a session that [`note_session`] has appended.
+/// Reads the session fields that [`note_session`] appended.
 pub fn in_session(entry: &Entry) -> Option<InSession> {
     place_in_session(&entry.context)
 }
 
-/// Does the same as [`in_session`] for the context of an entry.
+/// Like [`in_session`], but for the context of an entry.
 pub(crate) fn place_in_session(context: &[u8]) -> Option<InSession> {
     let mut words = context.get(LENGTH..)?.chunks_exact(8).map(|w| w.try_into().map(u64::from_le_bytes).unwrap_or(0));
     Some(InSession { session: words.next()?, sequence: words.next()?, first_open: words.next()? })

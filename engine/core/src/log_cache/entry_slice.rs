@@ -1,5 +1,4 @@
-//! Entries that are sent from where the log keeps them. No command is copied before it is encoded
-//! for a peer.
+//! Zero-copy views of log entries for sending. A command is not copied until it is encoded for a peer.
 
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ pub struct EntrySlice {
 }
 
 impl EntrySlice {
-    /// Adds `from..to` of these entries. They must follow on the entries that were added before.
+    /// Adds `from..to` of these entries. They must directly follow the entries added before.
     pub(crate) fn push(&mut self, entries: &Arc<Vec<Entry>>, from: usize, to: usize) {
         if from < to && to <= entries.len() {
             self.parts.push(Part { entries: Arc::clone(entries), from, to });
@@ -97,8 +96,8 @@ impl Append {
         IncomingMessage { head: self.head.clone(), entries: self.slice.iter().cloned().collect() }
     }
 
-    /// Splits the append into messages of at most `limit` bytes, each of which goes on where the
-    /// one before ends. An entry that is larger goes alone.
+    /// Splits the append into consecutive messages of at most `limit` bytes. A larger entry gets a message of
+    /// its own.
     pub(crate) fn split(self, limit: u64) -> Vec<Append> {
         if self.slice.iter().map(size).fold(0u64, u64::saturating_add) <= limit {
             return vec![self];

@@ -1,13 +1,12 @@
-//! The newest part of the log, held in memory. It answers all that raft asks of a log without
-//! waiting for a disk.
+//! An in-memory cache of the log's tail. It serves all of raft's storage calls without waiting for the disk.
 //!
 //! Invariants:
 //!
 //! - The entries from [`LogCache::first_cached`] to `last_index` are in memory, in `Arc`ed chunks
 //!   that the log writer shares. Every entry above what the core has applied is among them.
 //! - The term of every index in `first_index - 1 ..= last_index` is known.
-//! - Older entries come later, from the log reader: raft is told `LogTemporarilyUnavailable` (S14
-//!   two applied cursors).
+//! - Older entries are fetched asynchronously by the log reader, and raft gets `LogTemporarilyUnavailable` in
+//!   the meantime (S14 two applied cursors).
 
 mod deferred_free;
 pub(super) mod entry_context;
@@ -74,13 +73,13 @@ pub struct LogCache {
     wanted: RefCell<Vec<WantedEntries>>,
     quota: SendQuota,
     fetched: RefCell<VecDeque<Arc<Vec<Entry>>>>,
-    /// The member that raft wants to send a snapshot to while there is none that suits it. A
-    /// suitable one names the member (S13 members at their index), and the log goes on from it.
+    /// The member that raft wants to send a snapshot to, while no suitable one exists. A suitable snapshot
+    /// lists the member (S13 members at their index), and the log continues from it.
     wanted_snapshot: Cell<Option<NodeId>>,
-    /// Sizes of the log, as (index, bytes of all entries up to it), one for every `SIZE_STEP`
-    /// bytes. They serve to bound the trailing log by bytes.
+    /// Cumulative log sizes, as (index, bytes of all entries up to it), one per `SIZE_STEP` bytes. They are
+    /// used to limit the trailing log by size.
     sizes: VecDeque<(u64, u64)>,
-    /// The size that goes with the start of the log.
+    /// The cumulative size at the start of the log.
     compacted_bytes: u64,
     total_bytes: u64,
 }
@@ -88,11 +87,11 @@ pub struct LogCache {
 /// The number of fetched runs of entries that are kept until raft asks for them again.
 const FETCHED_KEPT: usize = 16;
 const SIZE_STEP: u64 = 64 << 10;
-/// The most sizes that are estimated for the part of a log that only the disk has.
+/// The maximum number of size estimates for the part of the log that is only on disk.
 const GUESSED: u64 = 1024;
-/// Bytes that are counted for each entry beside its data.
+/// The overhead counted for each entry, in bytes.
 const ENTRY_BYTES: u64 = 64;
-/// The most entries that memory is reserved for before the entries have been looked at.
+/// The maximum number of entries to preallocate for.
 const RESERVED: u64 = 4096;
 
 /// Returns the entry without its data, as raft is given it. The data is read from the log cache
@@ -142,8 +141,8 @@ impl LogCache {
         log_cache
     }
 
-    /// Estimates the sizes of the log up to `last`. Only the disk has these entries, and all that
-    /// is known is how many bytes they are together.
+    /// Estimates the cumulative sizes up to `last`. These entries are only on disk, and only their total size
+    /// is known.
     fn guess_sizes(&mut self, last: u64, bytes: u64) {
         let count = last.saturating_add(1).saturating_sub(self.first_index);
         self.total_bytes = bytes.saturating_add(count.saturating_mul(ENTRY_BYTES));
@@ -234,7 +233,7 @@ impl LogCache {
         self.last_index = index.saturating_sub(1);
     }
 
-    /// Empties the log, which goes on behind this snapshot.
+    /// Empties the log, which then continues after this snapshot.
     pub fn reset(&mut self, meta: &Arc<SnapshotMeta>) {
         while !self.chunks.is_empty() {
             self.pop_front_chunk();
@@ -323,9 +322,8 @@ impl LogCache {
         self.terms.get(at).map(|(_, term)| *term)
     }
 
-    /// Calls `visit` for each entry of `low..=high` held in memory, in order, until it returns
-    /// `false`. Entries below [`Self::first_cached`] are passed over, so the caller compares `low`
-    /// with it first.
+    /// Calls `visit` for each cached entry of `low..=high`, in order, until it returns `false`. Entries below
+    /// [`Self::first_cached`] are skipped, so the caller must check `low` against it first.
     pub fn for_each(&self, low: u64, high: u64, mut visit: impl FnMut(&Entry) -> bool) {
         self.for_each_in_chunk(low, high, |chunk, at| chunk.get(at).is_some_and(&mut visit));
     }
@@ -356,8 +354,8 @@ impl LogCache {
         &mut self.quota
     }
 
-    /// Begins a turn, in which peers may be given a full quota again. How far each peer is behind
-    /// is judged by where the log stands now.
+    /// Starts a turn and refills the send quota. Each peer's lag is measured against the current end of the
+    /// log.
     pub fn begin_turn(&mut self, now: Micros, committed: u64) {
         let far = self.index_before_bytes(FAR_BEHIND).min(committed);
         self.quota.begin(now, LogPosition { committed, appended: self.total_bytes, far });
@@ -371,7 +369,7 @@ impl LogCache {
         self.wanted_snapshot.take()
     }
 
-    /// Keeps entries that the log reader brought. Raft asks for them again at once.
+    /// Stores entries from the log reader. Raft requests them again immediately.
     pub fn put_fetched(&mut self, entries: Vec<Entry>) {
         if !entries.is_empty() {
             self.fetched.get_mut().push_back(Arc::new(entries));
@@ -386,8 +384,7 @@ impl LogCache {
         }
     }
 
-    /// Returns the entries that these header-only entries of raft's stand for, or `None` if one of
-    /// them is not in memory any more.
+    /// Returns the full entries for these headers from raft, or `None` if any of them is no longer in memory.
     pub fn slice(&self, headers: &[eraftpb::Entry]) -> Option<EntrySlice> {
         let mut slice = EntrySlice::default();
         let mut rest = headers;
@@ -513,8 +510,8 @@ impl raft::Storage for LogCache {
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         if let Some(meta) = &self.snapshot {
-            // The log must go on right behind the snapshot, and the snapshot must name its
-            // receiver: raft silently drops one that does not (S13 members at their index).
+            // The log must continue right after the snapshot, and the snapshot must list its recipient, or
+            // raft silently drops it (S13 members at their index).
             let named =
                 meta.cluster.is_voter(to) || meta.cluster.is_learner(to) || meta.cluster.voters_outgoing.contains(&to);
             if named && meta.index >= request_index && meta.index.saturating_add(1) >= self.first_index {

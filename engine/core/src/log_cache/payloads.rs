@@ -1,5 +1,5 @@
-//! The payloads of entries, kept beside raft. Raft orders header-only entries (kind, term and
-//! index), so a command is never copied.
+//! Entry payloads, stored outside raft. Raft orders header-only entries (kind, term and index), so a command
+//! is never copied.
 //!
 //! ```text
 //!  proposed, or received ─► header only ─► raft.step ─► Ready ─► attached ─► log cache, log writer
@@ -9,12 +9,12 @@
 //!
 //! Invariants:
 //!
-//! - A header-only entry is marked as such. One whose payload is missing is therefore found, and
-//!   never written.
-//! - Payloads wait only from a step to the Ready after it, which takes all entries that raft has
-//!   taken.
-//! - Index and term together name one entry (Log Matching, Raft §5.3). Where two payloads claim the
-//!   same index and term, the one that raft took first counts.
+//! - Header-only entries are marked, so a missing payload is detected and the entry is never written without
+//!   it.
+//! - Payloads are held only from a step until the next Ready, which contains all entries that raft has
+//!   accepted.
+//! - Index and term together identify an entry (Log Matching, Raft §5.3). If two payloads have the same index
+//!   and term, the one that raft accepted first wins.
 
 use raft::eraftpb;
 
@@ -37,7 +37,7 @@ fn header_only(entry: &Entry) -> eraftpb::Entry {
         index: entry.index,
         data: if is_conf_change(entry) { entry.data.to_vec() } else { Vec::new() },
         context: Vec::new(),
-        // This marks the entry as header-only. The field is free for it: raft-rs has given it up.
+        // Marks the entry as header-only. The field is free to use, because raft-rs has deprecated it.
         sync_log: true,
     }
 }
@@ -84,8 +84,8 @@ impl EntryPayloads {
         entries
     }
 
-    /// Whether the Ready holds exactly the entries whose payloads wait here. This is the usual
-    /// case, and no entry need be touched then.
+    /// Whether the Ready contains exactly the entries stored here. This is the fast path, in which no entry
+    /// needs to be touched.
     fn are_exactly(&self, ready: &[eraftpb::Entry]) -> bool {
         let payloads = self.batches.iter().flat_map(|(_, entries)| entries);
         let same = |(a, b): (&eraftpb::Entry, &Entry)| is_header_only(a) && (a.index, a.term) == (b.index, b.term);
@@ -111,8 +111,8 @@ impl EntryPayloads {
         None
     }
 
-    /// Drops the payloads that still wait. This is called when raft holds no entry that it has not
-    /// handed over: it did not take the entries of these payloads.
+    /// Drops the remaining payloads. Called once raft has handed over all its entries, so these belong to
+    /// entries that it did not accept.
     pub fn forget(&mut self) {
         self.batches.clear();
     }

@@ -1,13 +1,11 @@
-//! The quota of log bytes that peers are given in one turn, and the queues of those that have to
-//! wait.
+//! Limits the log bytes sent to peers per turn, and queues the peers that have to wait.
 //!
-//! Once a peer has caught up with what was sent, raft asks for everything that the peer may have
-//! under way: hundreds of messages. Made in one turn, these messages kept all others waiting for
-//! 100 ms and more.
+//! Once a peer has acknowledged what was sent, raft fills its entire in-flight window, which is hundreds of
+//! messages. Building them in one turn would block all other work for 100 ms or more.
 //!
-//! A peer that is far behind is given entries that all members that answer to clients have already.
-//! Sending these entries must not take the processors and the disk from those members. So each full
-//! quota of such entries is followed by a rest, as long as other entries are being committed:
+//! A peer that is far behind receives entries that the members serving clients already have. Sending them
+//! must not starve those members of CPU and disk. So while other entries are being committed, each full quota
+//! of such entries is followed by a pause:
 //!
 //! ```text
 //!            a quota was given to peers far behind, and entries were committed lately
@@ -23,18 +21,17 @@ use raft::GetEntriesContext;
 
 use crate::clock::Micros;
 
-/// The most bytes that peers are given in one turn. Copying them takes about a millisecond.
+/// The maximum bytes sent to peers in one turn. Copying them takes about a millisecond.
 const QUOTA_BYTES: u64 = 256 << 10;
-/// The most requests that wait in one queue. Raft repeats the others with their peers' next
-/// answers.
+/// The maximum number of requests in one queue. Raft repeats the others when their peers next respond.
 const MAX_WAITING: usize = 64;
-/// The longest rest after each quota for peers far behind, in microseconds. They get 64 MiB a
-/// second or more all the same.
+/// The longest pause after each quota for peers that are far behind, in microseconds. They still get at least
+/// 64 MiB/s.
 const THROTTLE: Micros = 4000;
 /// The number of bytes by which a peer is behind the newest entry when it counts as far behind.
 pub const FAR_BEHIND: u64 = 1 << 20;
-/// Microseconds without a commit after which there is no rest. Nobody is disturbed then, or
-/// somebody waits for just the peer that is far behind.
+/// After this many microseconds without a commit, throttling stops. Either the cluster is idle, or it is
+/// waiting for the lagging peer itself.
 const QUIET: Micros = 10_000;
 
 /// The position of the log when a turn begins.
@@ -47,14 +44,14 @@ pub struct LogPosition {
     pub far: u64,
 }
 
-/// A rest for peers that are far behind. It ends at this time, or when so many bytes were appended.
+/// A pause for peers that are far behind. It ends at this time, or when the appended bytes reach this total.
 #[derive(Clone, Copy)]
 struct Throttle {
     until: Micros,
     appended: u64,
 }
 
-/// Requests for entries that were put off, the one that has waited longest first.
+/// Deferred requests for entries, oldest first.
 #[derive(Default)]
 pub struct WaitingPeers(RefCell<VecDeque<GetEntriesContext>>);
 
@@ -78,15 +75,15 @@ impl WaitingPeers {
 pub struct SendQuota {
     bytes_per_turn: u64,
     given: Cell<u64>,
-    /// Requests that go on in the next turn.
+    /// Requests to resume in the next turn.
     next_turn: WaitingPeers,
     now: Micros,
     position: LogPosition,
     committed_at: Micros,
-    /// Bytes that peers far behind were given since their last rest.
+    /// Bytes sent to peers that are far behind since their last pause.
     given_far_behind: Cell<u64>,
     throttle: Cell<Option<Throttle>>,
-    /// Requests that wait for the end of the rest.
+    /// Requests waiting for the pause to end.
     throttled: WaitingPeers,
 }
 
@@ -136,8 +133,8 @@ impl SendQuota {
         }
         let far = self.given_far_behind.get().saturating_add(bytes);
         self.given_far_behind.set(far);
-        // The rest follows a full `QUOTA_BYTES`, even where the quota of a turn is smaller.
-        // Otherwise a peer whose messages are a kilobyte each would get one kilobyte in 4 ms.
+        // Pause only after a full `QUOTA_BYTES`, even if the per-turn quota is smaller. Otherwise a peer with
+        // one-kilobyte messages would get only one kilobyte every 4 ms.
         if far >= QUOTA_BYTES {
             self.given_far_behind.set(0);
             let busy = self.now.saturating_sub(self.committed_at) < QUIET;
@@ -160,12 +157,12 @@ impl SendQuota {
         self.given.get() >= self.bytes_per_turn
     }
 
-    /// Whether a request that was put off goes on in the next turn.
+    /// Whether a deferred request will be resumed in the next turn.
     pub fn has_waiting(&self) -> bool {
         !self.next_turn.is_empty() || (self.throttle.get().is_none() && !self.throttled.is_empty())
     }
 
-    /// The time at which the rest ends at the latest, if any request waits for its end.
+    /// The latest time at which the pause ends, if any request is waiting for that.
     pub fn throttled_until(&self) -> Option<Micros> {
         self.throttle.get().filter(|_| !self.throttled.is_empty()).map(|throttle| throttle.until)
     }

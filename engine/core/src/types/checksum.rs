@@ -6,8 +6,8 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// Returns the CRC-64/NVME of an answer to a query. Callers who watch a query tell by it whether the
-/// answer has changed, so it is part of the protocol.
+/// Returns the CRC-64/NVME of a query result. Watchers use it to detect changes, so it is part of the
+/// protocol.
 pub fn crc64(bytes: &[u8]) -> u64 {
     crc_fast::checksum(CrcAlgorithm::Crc64Nvme, bytes)
 }

@@ -1,7 +1,7 @@
-//! The replicated facts about the cluster itself: members, ids, and the cluster's random number
-//! (`incarnation`). Only entries of the log change them, in order, and snapshots carry them.
+//! Replicated metadata about the cluster itself: its members, its ids and its random identifier
+//! (`incarnation`). It changes only through log entries, in order, and is included in snapshots.
 //!
-//! They are encoded with prost, so a newer version may add fields that an older one skips.
+//! It is encoded with prost, so a newer release may add fields that an older one skips.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ pub use crate::types::ids::NodeId;
 use crate::types::machine_version::MachineVersion;
 use crate::types::roll_call::Present;
 
-/// The highest id that a new member may have. Each id that is given out raises the counter for new
-/// ids (S12, ids are never reused), and that counter must not reach its end.
+/// The highest id that a new member may have. Every assigned id raises the id counter (S12, ids are never
+/// reused), which must not overflow.
 pub const MAX_ID: NodeId = NodeId::MAX / 2;
 
 /// Returns the reason why a new member may not have this id, if the id is too high.
@@ -20,11 +20,11 @@ pub fn too_high(id: NodeId) -> Option<String> {
     (id > MAX_ID).then(|| format!("id {id} is above {MAX_ID}: no id would be left above it; use a smaller one"))
 }
 
-/// The ids that a rebuilt cluster leaves out. The one before it may have given out that many since the
-/// data that are left (S12, ids are never reused).
+/// The number of ids that a rebuilt cluster skips. The lost cluster may have assigned that many after the
+/// surviving data was written (S12, ids are never reused).
 const IDS_SINCE: NodeId = 1000;
 
-/// The random identity of a directory (drawn when it is made) or of a cluster (fixed by its first
+/// The random identifier of a directory (chosen when it is created) or of a cluster (fixed by its first
 /// entry).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Uid(pub u128);
@@ -39,11 +39,11 @@ impl Uid {
         Some(Uid(u128::from_be_bytes(bytes.try_into().ok()?)))
     }
 
-    /// The number that follows from these parts, one of which has to be random: FNV-1a.
+    /// Derives an identifier from these parts with FNV-1a. At least one part must be random.
     pub fn of_parts<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut hash = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128;
         for part in parts {
-            // The length keeps the end of one part apart from the beginning of the next.
+            // Hashing the length makes the boundaries between parts unambiguous.
             for byte in (part.len() as u64).to_le_bytes().iter().chain(part) {
                 hash = (hash ^ u128::from(*byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b);
             }
@@ -51,7 +51,7 @@ impl Uid {
         Uid(hash)
     }
 
-    /// The identity of a member's directory in the rebuilt cluster with this number (S23, rebuilt
+    /// The identifier of a member's directory in the rebuilt cluster with this incarnation (S23, rebuilt
     /// clusters).
     pub fn of_member(self, id: NodeId) -> Self {
         Self::of_parts([&self.to_bytes()[..], &id.to_le_bytes()])
@@ -76,12 +76,12 @@ pub struct Member {
     /// founds).
     #[prost(bytes = "vec", tag = "3")]
     pub directory: Vec<u8>,
-    /// Whether this learner becomes a voter by itself once it has caught up.
+    /// Whether this learner is promoted automatically once it has caught up.
     #[prost(bool, tag = "4")]
     pub promote: bool,
 }
 
-/// The facts about the cluster as of one index of the log.
+/// The cluster's metadata as of one log index.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ClusterState {
     #[prost(message, repeated, tag = "1")]
@@ -99,37 +99,35 @@ pub struct ClusterState {
     /// All ids ever used or named are below this one (S12, ids are never reused).
     #[prost(uint64, tag = "7")]
     pub next_id: u64,
-    /// The ids of removed members. They are never given out again (S12, ids are never reused).
+    /// The ids of removed members. They are never reassigned (S12, ids are never reused).
     #[prost(uint64, repeated, tag = "8")]
     pub removed: Vec<u64>,
-    /// The random number of this cluster, 16 bytes; empty until its first entry is applied (S11,
-    /// who founds).
+    /// The cluster's random identifier, 16 bytes; empty until its first entry is applied (S11, who founds).
     #[prost(bytes = "vec", tag = "9")]
     pub incarnation: Vec<u8>,
-    /// The leader's clock at the newest entry, in microseconds since 1970. It never goes back
-    /// within the log.
+    /// The leader's clock at the newest entry, in microseconds since 1970. It never decreases within the log.
     #[prost(uint64, tag = "10")]
     pub time_us: u64,
     /// The index above which the bytes that commands return are compared (S17, divergence). 0 means
     /// that only whether they raised is compared.
     #[prost(uint64, tag = "11")]
     pub verify_results_after: u64,
-    /// The founding digest of the initial members; 0 if it is not known. With it, a member that
-    /// joined later also refuses an initial member of another cluster (S11, who founds).
+    /// The bootstrap digest of the initial members; 0 if unknown. It lets members that joined later also
+    /// reject an initial member of another cluster (S11, who founds).
     #[prost(uint64, tag = "12")]
     pub founding_digest: u64,
-    /// Whether a client session was ever opened. If one was, a node that skips commands in a replay
-    /// has to look at them first, because they may belong to a session.
+    /// Whether a client session was ever opened. If so, a node that skips commands during replay must scan
+    /// them first, because they may belong to a session.
     #[prost(bool, tag = "13")]
     pub sessions: bool,
-    /// The newest roll call of each member that any roll call has named (S21, older copies).
+    /// The newest roll call record of each member that has one (S21, older copies).
     #[prost(message, repeated, tag = "14")]
     called: Vec<Present>,
-    /// All changes of the state machine's version, oldest first. Empty as long as version 1 is
-    /// in force (S22, versions).
+    /// All changes of the state machine's version, oldest first. Empty while version 1 is active (S22,
+    /// versions).
     #[prost(message, repeated, tag = "15")]
     machine: Vec<MachineVersion>,
-    /// The random numbers of the lost clusters whose data this one has, oldest first (S23, rebuilt
+    /// The incarnations of the lost clusters that this one was recovered from, oldest first (S23, rebuilt
     /// clusters).
     #[prost(bytes = "vec", repeated, tag = "16")]
     recovered_from: Vec<Vec<u8>>,
@@ -167,9 +165,8 @@ impl ClusterState {
         }
     }
 
-    /// The cluster that goes on from this state, with these members in directories of their own (S23,
-    /// rebuilt clusters). All of them are voters. `known` is the newest state that is known of the
-    /// cluster before it.
+    /// The cluster that continues from this state with these members, all of them voters in new directories
+    /// (S23, rebuilt clusters). `known` is the newest known state of the previous cluster.
     pub fn rebuilt(&self, known: &ClusterState, members: &BTreeMap<NodeId, String>, number: Uid) -> Self {
         let member = |(id, addr): (&NodeId, &String)| Member {
             id: *id,
@@ -195,7 +192,7 @@ impl ClusterState {
             ..self.clone()
         };
         if self.incarnation.is_empty() {
-            // The log begins before the entry that founded the cluster, and that one is left out.
+            // The log starts before the bootstrap entry, which is omitted.
             rebuilt.cluster_id.clone_from(&known.cluster_id);
             rebuilt.verify_results_after = known.verify_results_after;
             rebuilt.machine = known.machine.iter().filter(|version| version.since == 0).copied().collect();
@@ -203,12 +200,12 @@ impl ClusterState {
         rebuilt
     }
 
-    /// Notes the number of the lost cluster whose members take part in nothing here.
+    /// Records the incarnation of a lost cluster, whose members must not participate in this one.
     pub fn note_lost_cluster(&mut self, number: Uid) {
         self.recovered_from.push(number.to_bytes());
     }
 
-    /// Whether this cluster was recovered from what was left of that one.
+    /// Whether this cluster was recovered from the given one.
     pub fn was_recovered_from(&self, cluster: Uid) -> bool {
         self.recovered_from.iter().any(|lost| Uid::from_bytes(lost) == Some(cluster))
     }
@@ -223,8 +220,8 @@ impl ClusterState {
         }
     }
 
-    /// Takes over raft's configuration, with sorted ids. Raft keeps sets, whose order differs from
-    /// node to node, but the state must be the same on all nodes.
+    /// Copies raft's configuration and sorts the ids. Raft uses sets, whose order differs between nodes, but
+    /// this state must be identical everywhere.
     pub fn set_conf_state(&mut self, conf: &ConfState) {
         let sorted = |ids: &[NodeId]| {
             let mut ids = ids.to_vec();
@@ -266,7 +263,7 @@ impl ClusterState {
         }
     }
 
-    /// Removes a member. Its id is never given out again.
+    /// Removes a member. Its id is never reused.
     pub fn drop_member(&mut self, id: NodeId) {
         self.members.retain(|m| m.id != id);
         self.called.retain(|present| present.id != id);
@@ -287,8 +284,8 @@ impl ClusterState {
         self.learners.contains(&id) || self.learners_next.contains(&id)
     }
 
-    /// Whether the cluster is in joint consensus: two configurations decide together, until another
-    /// entry ends this.
+    /// Whether the cluster is in joint consensus, where decisions need a majority of both configurations
+    /// until another entry ends it.
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }
@@ -298,7 +295,7 @@ impl ClusterState {
         &self.called
     }
 
-    /// Takes over a roll call for those whom it names and who are members.
+    /// Applies a roll call to the listed nodes that are members.
     pub fn call(&mut self, roll: &[Present]) {
         for present in roll {
             if self.member(present.id).is_none() {
@@ -307,8 +304,7 @@ impl ClusterState {
             let mut present = *present;
             match self.called.iter_mut().find(|known| known.id == present.id) {
                 Some(known) => {
-                    // A new leader does not know yet all that members have acknowledged to an
-                    // earlier leader.
+                    // A new leader may not know yet what members acknowledged to an earlier leader.
                     present.acknowledged = present.acknowledged.max(known.acknowledged);
                     *known = present;
                 }
@@ -325,18 +321,17 @@ impl ClusterState {
         &self.machine
     }
 
-    /// The version of the state machine that is in force after everything in this state.
+    /// The state machine version that is active after everything in this state.
     pub fn machine_version(&self) -> MachineVersion {
         self.machine.last().copied().unwrap_or(MachineVersion::FIRST)
     }
 
-    /// The version in which the command at this index is applied. Everything up to there has to be
-    /// in this state.
+    /// The version in which the command at this index is applied. This state must cover that index.
     pub fn machine_version_at(&self, index: u64) -> MachineVersion {
         active_at(&self.machine, index)
     }
 
-    /// Brings a version of the state machine into force, from `version.since` on.
+    /// Activates a state machine version from `version.since` on.
     pub fn set_machine_version(&mut self, version: MachineVersion) {
         self.machine.push(version);
     }

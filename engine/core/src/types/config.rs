@@ -1,5 +1,4 @@
-//! The settings of a node: names, defaults, and ranges. All of them are checked together before a
-//! node starts.
+//! A node's settings: names, defaults and ranges. They are validated together before the node starts.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,11 +11,11 @@ use crate::types::machine_version::{self, MachineVersion};
 /// The default of `max_proposal_size`: payloads of up to 16 MiB are accepted.
 pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
 
-/// The most characters in the name of a programming language.
+/// The maximum length of a language name, in characters.
 const MAX_LANGUAGE: usize = 64;
 
-/// The storage engine that keeps the log of a new directory. An existing directory keeps the engine
-/// that it was made with.
+/// The storage engine for the log of a new directory. An existing directory keeps the engine that it was
+/// created with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogEngine {
     /// A B+tree in one file. Each commit costs one flush, which writes some pages in several
@@ -57,11 +56,11 @@ impl TlsFiles {
 pub struct Config {
     /// The parent of the node's directory `node-<id>`.
     pub log_dir: PathBuf,
-    /// The name of the cluster. It is part of the founding digest: initial members with different
-    /// names refuse each other, and the refusal gives both names.
+    /// The name of the cluster. It is part of the bootstrap digest, so initial members with different names
+    /// reject each other, with an error that quotes both names.
     pub cluster_id: String,
-    /// The initial members that begin as learners: they receive the log and have no vote. They are
-    /// part of the founding digest too. A node that founds no cluster ignores this setting.
+    /// The initial members that start as learners: they receive the log but do not vote. They are also part
+    /// of the bootstrap digest. Ignored on a node that does not bootstrap a cluster.
     pub initial_learners: BTreeSet<NodeId>,
     /// The address to listen on. If empty, it is `raft_addr`, the address that the other nodes
     /// dial.
@@ -78,12 +77,12 @@ pub struct Config {
     pub min_election_tick: u64,
     pub max_election_tick: u64,
     pub heartbeat_tick: u64,
-    /// The most bytes of entries in one append message.
+    /// The maximum bytes of entries in one append message.
     pub max_size_per_msg: u64,
     pub max_inflight_msgs: u64,
-    /// The most bytes of append messages on their way to one peer (S18, bounded send queues).
+    /// The maximum bytes of append messages in flight to one peer (S18, bounded send queues).
     pub max_inflight_bytes: u64,
-    /// The most bytes proposed on this node and not yet committed. Above this, proposals fail with
+    /// The maximum bytes proposed on this node and not yet committed. Above this, proposals fail with
     /// `Overloaded`.
     pub max_uncommitted_size: u64,
     pub max_committed_size_per_ready: u64,
@@ -95,48 +94,46 @@ pub struct Config {
     /// The default deadline of a membership change.
     pub conf_change_request_timeout: Duration,
     pub max_proposal_size: u64,
-    /// The most proposals and reads that wait anywhere in this node. Above this, they fail with
+    /// The maximum number of pending proposals and reads on this node. Above this, they fail with
     /// `Overloaded`.
     pub max_pending_proposals: u64,
-    /// The most bytes of those waiting proposals and reads.
+    /// The maximum total size of pending proposals and reads, in bytes.
     pub max_pending_bytes: u64,
-    /// The most entries that are committed and not yet applied on this node. Above this, proposals
-    /// fail with `Overloaded` (S14, two applied cursors).
+    /// The maximum number of committed entries that this node has not applied yet. Above this, proposals fail
+    /// with `Overloaded` (S14, two applied cursors).
     pub max_unapplied_entries: u64,
     /// A snapshot is taken after at most this many entries; 0 means never by count. Each member
     /// takes its snapshots at different indexes, so that they do not all take one at the same time.
     pub snapshot_entries: u64,
-    /// A snapshot is taken after this many bytes of entries; 0 means never by size. A member may
-    /// once let up to twice as many bytes pass, to reach its own place between the snapshots of the
-    /// others.
+    /// A snapshot is taken after this many bytes of entries; 0 means never by size. A member may wait once
+    /// for up to twice as many bytes, to stagger its snapshots against the others'.
     pub snapshot_bytes: u64,
     /// A snapshot is taken after at most this time, if anything was applied. Each member takes its
     /// snapshots at different moments.
     pub snapshot_interval: Option<Duration>,
-    /// The number of entries kept before the newest snapshot, for followers that lag. Their size is
-    /// limited to `snapshot_bytes`, or to 64 MiB if that is more. If these entries reach back to
-    /// the previous snapshot, its file is kept too. It replaces the newest snapshot should that be
-    /// damaged (S6, snapshot before log).
+    /// The number of entries kept before the newest snapshot, for lagging followers. Their size is limited to
+    /// `snapshot_bytes` or 64 MiB, whichever is larger. If they reach back to the previous snapshot, its file
+    /// is kept too, as a fallback in case the newest one is corrupt (S6, snapshot before log).
     pub trailing_entries: u64,
     pub log_engine: LogEngine,
-    /// The most bytes that the log may take on disk. `None` means all the space that the disk has.
+    /// The maximum size of the log on disk, in bytes. `None` means no limit.
     pub disk_quota: Option<u64>,
     /// A write that takes longer than this counts as hung (S4, hung disk). 0 means two election
     /// timeouts.
     pub hung_write: Duration,
-    /// A program that has taken nothing from its node for longer than this counts as hung, and a
-    /// leader then hands its leadership over. 0 means three election timeouts.
+    /// An application that accepts no work from its node for longer than this counts as hung, and a leader
+    /// then transfers leadership. 0 means three election timeouts.
     pub hung_program: Duration,
     /// Whether the node stops when an entry of the log removes it.
     pub terminate_on_remove: bool,
-    /// Whether the node starts even from a directory that went back in time (S21, older copies).
-    /// This is for clusters that have no majority without such members, and for that one start only.
-    /// Entries that the newest directory lacks are lost.
+    /// Whether the node starts even if its directory was rolled back (S21, older copies). Use it for a single
+    /// start, and only if the cluster has no majority without such members. Entries that the newest directory
+    /// lacks are lost.
     pub accept_older_copy: bool,
-    /// The versions of the state machine that the program knows, oldest first. Empty for a program
-    /// that never had another one (S22, versions).
+    /// The state machine versions that the application supports, oldest first. Empty if it has only ever had
+    /// one (S22, versions).
     pub versions: Vec<MachineVersion>,
-    /// Whether the next version comes into force by itself, as soon as every member knows it.
+    /// Whether the next version is activated automatically once every member supports it.
     pub activate_versions: bool,
     /// The newest library format that the state machine supports (S24, library format).
     pub format: u32,
@@ -145,49 +142,47 @@ pub struct Config {
     pub activate_format: bool,
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
     pub reserved_prefix: Vec<u8>,
-    /// Whether the program's state machine answers queries.
+    /// Whether the application's state machine answers queries.
     pub answers_queries: bool,
-    /// The programming language in which the state machine runs, with the version on which its
-    /// results may depend, such as "Python 3.12". Empty if the program does not say it.
+    /// The state machine's language runtime, including the version that its results may depend on, such as
+    /// "Python 3.12". Empty if the application does not declare it.
     pub language: String,
-    /// The number of batches on their way to the state machine at the same time; the next two
-    /// fields limit the size of each. Not a setting of the product: the simulator makes them small.
+    /// The maximum number of outstanding batches for the state machine; the next two fields limit the size of
+    /// each. Not a public setting: the simulator makes them small.
     #[doc(hidden)]
     pub machine_batches: u64,
     #[doc(hidden)]
     pub machine_batch_entries: u64,
     #[doc(hidden)]
     pub machine_batch_bytes: u64,
-    /// The bytes of the log that are held in memory, and that are kept on disk before a snapshot
-    /// for followers that lag. Not a setting of the product.
+    /// The bytes of log that are cached in memory, and that are kept on disk before a snapshot for lagging
+    /// followers. Not a public setting.
     #[doc(hidden)]
     pub tail_bytes: u64,
     /// Whether nodes also compare the bytes that `apply` returned, not only whether it raised (S17,
-    /// divergence). Only the value on the node that founds the cluster counts: the first entry of
-    /// the log fixes it.
+    /// divergence). Only the value on the node that bootstraps the cluster matters, because the first log
+    /// entry fixes it.
     pub verify_results: bool,
-    /// The number of indexes after which the comparison of results starts anew. It must be the same
-    /// on all nodes. For tests.
+    /// The number of indexes after which the result digest is reset. It must be the same on all nodes. For
+    /// tests.
     #[doc(hidden)]
     pub outcomes_window: u64,
-    /// The most client sessions that are known at the same time. It must be the same on all nodes.
-    /// For tests.
+    /// The maximum number of open client sessions. It must be the same on all nodes. For tests.
     #[doc(hidden)]
     pub max_sessions: u64,
-    /// The time that a majority of new initial members gives the others to speak before it founds a
-    /// cluster without them. One of the others may have the data of an existing cluster (S11, who
-    /// founds). It is 10 s because containers of one program start seconds apart, and a name server
-    /// that does not answer is given up after 5 s. Not a setting of the product: the simulator
-    /// makes it short.
+    /// How long a majority of fresh initial members waits for the others before it bootstraps a cluster
+    /// without them. One of the others may hold the data of an existing cluster (S11, who founds). It is 10 s
+    /// because an application's containers start seconds apart, and an unresponsive name server times out
+    /// after 5 s. Not a public setting: the simulator shortens it.
     #[doc(hidden)]
     pub founding_wait: Duration,
-    /// The time after which a leader notes in the log what members have acknowledged, if that has
-    /// grown (S21, older copies). For tests.
+    /// How often a leader records in the log what members have acknowledged, if that has advanced (S21, older
+    /// copies). For tests.
     #[doc(hidden)]
     pub roll_call_interval: Duration,
 }
 
-/// The settings that may change while a node runs. At its start, nothing was derived from them.
+/// The settings that may change while a node runs, because nothing is derived from them at startup.
 const CHANGEABLE: [&str; 6] = [
     "request_timeout",
     "conf_change_request_timeout",
@@ -292,8 +287,7 @@ fn ids(name: &str, value: &str) -> Result<BTreeSet<NodeId>> {
     value.split(',').map(id).collect()
 }
 
-/// Returns the name of a programming language as people are shown it: one line of limited length,
-/// whatever a program or a peer has said.
+/// Sanitizes a language name from an application or a peer for display: one line of limited length.
 pub(crate) fn language_name(text: &str) -> String {
     text.chars().filter(|character| !character.is_control()).take(MAX_LANGUAGE).collect()
 }
@@ -384,8 +378,8 @@ impl Config {
         Ok(())
     }
 
-    /// Sets one field of a running node. Settings that cannot change any more are refused, and so are
-    /// values that cannot work; the settings then stay as they were.
+    /// Sets one field of a running node. Rejects settings that are fixed at startup, and invalid values; the
+    /// settings are then unchanged.
     pub fn change(&mut self, name: &str, value: &str) -> Result<()> {
         let mut changed = self.clone();
         changed.set(name, value)?;
@@ -477,7 +471,7 @@ impl Config {
         self.timeouts()
     }
 
-    /// Checks that the default deadlines are not 0: such a call would end before it has begun.
+    /// Checks that the default deadlines are not 0, which would make every call time out immediately.
     pub fn timeouts(&self) -> Result<()> {
         for (name, value) in [
             ("request_timeout", self.request_timeout),
@@ -518,7 +512,7 @@ impl Config {
         }
     }
 
-    /// The number of ticks after which a program that takes nothing counts as hung.
+    /// The number of ticks after which an application that accepts no work counts as hung.
     pub fn hung_program_ticks(&self) -> u64 {
         if self.hung_program.is_zero() {
             return self.election_tick.saturating_mul(3);

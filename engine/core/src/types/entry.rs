@@ -1,9 +1,8 @@
-//! An entry of the log, in the form that everything except raft uses.
+//! A log entry, in the form used everywhere except inside raft.
 //!
-//! Raft's own type owns two pieces of memory. A cluster of three allocated and freed six of them
-//! for every proposal, which took a fifth of its CPU time under load. Here, the entries of one
-//! message, of one call or of one read of the log share the memory that holds their data
-//! ([`Entries`]). The node that proposed an entry is named in the entry itself.
+//! Raft's own type owns two allocations. A three-node cluster allocated and freed six of them per proposal,
+//! which took a fifth of its CPU time under load. Here, the entries of one message, call or log read share
+//! one buffer for their data ([`Entries`]). The proposing node is stored inline in the entry.
 
 use bytes::Bytes;
 use raft::eraftpb;
@@ -11,12 +10,12 @@ use smallvec::SmallVec;
 
 use crate::types::shared_buffer::SharedBuffer;
 
-/// Data of at least this size are not copied together with the bytes around them, on the way to a
-/// disk or a peer. One more piece costs less than the copy.
+/// Data of at least this size is written to disk or to a peer from its own buffer, because an extra buffer is
+/// cheaper than the copy.
 pub const APART: usize = 8 << 10;
 
-/// The library's own information about a command ([`crate::log_cache::entry_context::Context`]). A
-/// context of this version fits without an allocation.
+/// The library's metadata for a command ([`crate::log_cache::entry_context::Context`]). A context of the
+/// current format fits without an allocation.
 pub type EntryContext = SmallVec<[u8; 40]>;
 
 /// The fields of `eraftpb.Entry` that are in use.
@@ -26,8 +25,8 @@ pub struct Entry {
     pub entry_type: i32,
     pub term: u64,
     pub index: u64,
-    /// The data. They share memory with the data of the entries that came with this one, and that
-    /// memory is freed only when none of them is used any more.
+    /// The data. It shares a buffer with the entries that arrived with this one, and the buffer is freed only
+    /// when all of them are dropped.
     pub data: Bytes,
     pub context: EntryContext,
 }
@@ -47,7 +46,7 @@ impl From<&Entry> for eraftpb::Entry {
     }
 }
 
-/// Collects entries without their data, and the data of all of them in one piece of memory.
+/// Collects entries, storing all their data in one shared buffer.
 pub type Entries = SharedBuffer<Entry>;
 
 impl Entries {

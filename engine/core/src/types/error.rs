@@ -20,8 +20,8 @@ pub enum ErrorCode {
     /// The state machine raised an exception on this command. The outcome is the same on every
     /// node.
     ApplyFailed = -9,
-    /// The command is committed, but its result is lost: a snapshot overtook it, or the result of
-    /// an earlier sending is no longer kept.
+    /// The command is committed, but its result is lost: a snapshot overtook it, or the result of an earlier
+    /// attempt is no longer cached.
     ResultLost = -10,
     SnapshotFailed = -11,
     StateDiverged = -12,
@@ -42,11 +42,11 @@ pub enum ErrorCode {
     Reentrant = -27,
     /// The state machine itself failed, not the command. This stopped its node.
     MachineFailed = -28,
-    /// The cluster no longer knows the client's session. Whether an earlier sending of the command
-    /// was applied can no longer be found out; `committed` says what is known of this one.
+    /// The client's session has expired. Whether an earlier attempt applied the command can no longer be
+    /// determined; `committed` describes only this attempt.
     SessionExpired = -29,
-    /// Members came back with older copies of their directories, and a majority went on without
-    /// entries that this node knows to be committed (S21, older copies).
+    /// Members were restored from older copies of their directories, and a majority continued without entries
+    /// that this node knows to be committed (S21, older copies).
     HistoryLost = -30,
 }
 
@@ -129,17 +129,17 @@ impl ErrorCode {
 /// Whether the command of a failed call is in the log (S15, three outcomes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Committed {
-    /// The command is in the log for good.
+    /// The command is permanently in the log.
     Yes,
-    /// The command is not in the log and never will be: it is safe to send it again.
+    /// The command is not in the log and never will be, so it is safe to retry.
     No,
-    /// Nobody can say whether the command is in the log.
+    /// The command may or may not be in the log.
     Unknown,
 }
 
 impl Committed {
-    /// Combines the outcomes of two sendings of one command. If one of them is unknown, the other
-    /// being certainly not committed does not remove the doubt.
+    /// Combines the outcomes of two attempts at one command. If one is unknown and the other not committed,
+    /// the result is still unknown.
     pub fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Yes, _) | (_, Self::Yes) => Self::Yes,
@@ -149,7 +149,7 @@ impl Committed {
     }
 }
 
-/// A failure: its code, a text for humans (the thing, the reason, the next step), and the facts
+/// A failure: its code, a human-readable message (what failed, why, and what to do next), and the details
 /// that a caller needs in order to act.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
@@ -164,7 +164,7 @@ pub struct Error {
     pub index: Option<u64>,
     /// The configuration field that the error is about.
     pub field: Option<String>,
-    /// Whether asking again would fail in the same way, as long as nothing else changes.
+    /// Whether a retry would fail in the same way, as long as nothing else changes.
     pub lasting: bool,
 }
 
@@ -243,8 +243,8 @@ impl Error {
         self
     }
 
-    /// Whether it is safe and useful to send the command again: it is certainly not committed, and
-    /// the cause may pass.
+    /// Whether a retry is safe and useful: the command is definitely not committed, and the cause may be
+    /// transient.
     pub fn retryable(&self) -> bool {
         self.committed == Committed::No
             && !self.lasting

@@ -1,4 +1,4 @@
 //! The ids of nodes.
 
-/// The id of a node. It is above 0, and never given out twice within one cluster.
+/// The id of a node. It is above 0, and never reused within a cluster.
 pub type NodeId = u64;

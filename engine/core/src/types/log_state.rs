@@ -1,5 +1,5 @@
-//! The writes that a log takes, and the state that it reports when it is opened. They are the same
-//! for every log engine.
+//! The writes that a log accepts, and the state that it reports when opened. They are the same for every log
+//! engine.
 
 use std::sync::Arc;
 
@@ -9,16 +9,16 @@ use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::roll_call::Past;
 
-/// The owner of a directory. It is written when the directory is made. Later, `incarnation` changes
-/// once, from `None` to a cluster (S11, who founds), and `past` changes with each start.
+/// The identity of a directory, written when it is created. Later, `incarnation` changes once, from `None` to
+/// a cluster (S11, who founds), and `past` changes with each start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub node_id: NodeId,
-    /// The random number of the directory, drawn when it was made.
+    /// The directory's random identifier, chosen when it was created.
     pub directory: Uid,
     /// The digest of `cluster_id` and the initial members; 0 for a node that waits to be joined.
     pub digest: u64,
-    /// The `cluster_id` that the directory was made with; empty if it is not known.
+    /// The `cluster_id` that the directory was created with; empty if unknown.
     pub cluster_id: String,
     /// The cluster that this directory has become part of.
     pub incarnation: Option<Uid>,
@@ -33,15 +33,14 @@ pub struct SnapshotMeta {
     pub term: u64,
     /// The cluster at exactly `index` (S13, members at their index).
     pub cluster: ClusterState,
-    /// The length of the content: first the state, then the table of client sessions. The file is
-    /// longer, because it also has headers and checksums. 0 for the founding snapshot, which has no
-    /// file.
+    /// The length of the content: the state, followed by the client session table. The file is longer,
+    /// because it also has headers and checksums. 0 for the bootstrap snapshot, which has no file.
     pub size: u64,
     /// The length of the table of client sessions at the end of the content. `size` includes it.
     pub sessions: u64,
     /// The CRC-32C checksum of the whole content.
     pub crc: u32,
-    /// Whether there is a file. The founding snapshot at index 1 has none: there is nothing to
+    /// Whether there is a file. The bootstrap snapshot at index 1 has none, since there is nothing to
     /// restore.
     pub has_file: bool,
     /// The running sum of outcomes at `index`; `None` if it is not known (S17, divergence).
@@ -71,8 +70,7 @@ pub struct ClusterRecord {
 /// An atomic change of the log. Several may be merged into one transaction, in order.
 #[derive(Clone, Debug, Default)]
 pub struct LogWrite {
-    /// The number of the write, which is repeated once the write is durable. Each write has a
-    /// higher number than the one before.
+    /// The number of the write, which is reported back once it is durable. Numbers are strictly increasing.
     pub number: u64,
     /// Entries to append. Existing entries from the first one's index on are removed first (a
     /// conflicting suffix).
@@ -82,12 +80,12 @@ pub struct LogWrite {
     /// that index.
     pub cluster: Option<Arc<ClusterRecord>>,
     pub identity: Option<Identity>,
-    /// A snapshot whose file is complete and synced, and which the log is to name. With `reset`,
-    /// all entries are removed, and the log starts anew after the snapshot.
+    /// A snapshot to record in the log. Its file is complete and synced. With `reset`, all entries are
+    /// removed and the log restarts after the snapshot.
     pub snapshot: Option<Arc<SnapshotMeta>>,
     pub reset: bool,
-    /// Entries up to and including this index may be deleted. It is never above the index of the
-    /// named snapshot.
+    /// Entries up to and including this index may be deleted. It never exceeds the index of the log's
+    /// snapshot.
     pub compact_to: Option<u64>,
 }
 
@@ -98,8 +96,7 @@ pub struct LogState {
     pub hard_state: HardState,
     /// The newest stored configuration, and the index up to which it holds.
     pub cluster: ClusterRecord,
-    /// The snapshot that the log names. Every log has one: the founding snapshot if there is no
-    /// other.
+    /// The snapshot that the log references. Every log has one: the bootstrap snapshot if there is no other.
     pub snapshot: Option<SnapshotMeta>,
     /// The first index that can be read. It is `snapshot.index + 1`, or lower where entries before
     /// the snapshot are kept.
@@ -129,9 +126,8 @@ impl LogState {
 }
 
 impl LogState {
-    /// Whether this older snapshot may replace the one that the log names (S6, snapshot before
-    /// log). It may if the log continues from it without a gap, so that the two together hold
-    /// everything.
+    /// Whether this older snapshot can substitute for the one that the log references (S6, snapshot before
+    /// log). It can if the log continues from it without a gap, so that together they hold everything.
     pub fn goes_on_from(&self, older: &SnapshotMeta) -> bool {
         self.snapshot.as_ref().is_some_and(|named| {
             older.index < named.index

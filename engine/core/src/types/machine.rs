@@ -15,8 +15,8 @@ use crate::types::request::Token;
 pub struct ApplyEntry {
     pub index: u64,
     pub term: u64,
-    /// The leader's clock when it took the command, in microseconds since 1970. It never goes back
-    /// within the log.
+    /// The leader's clock when it accepted the command, in microseconds since 1970. It never decreases within
+    /// the log.
     pub time_us: u64,
     /// Whether the result is needed: a caller on this node waits for it, the cluster compares
     /// results, or the command belongs to a client session.
@@ -27,7 +27,7 @@ pub struct ApplyEntry {
     pub location: EntryLocation,
 }
 
-/// The place of an entry within the pieces of the log that its batch holds.
+/// The location of an entry within the log chunks that its batch holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryLocation {
     piece: usize,
@@ -41,13 +41,13 @@ pub struct ApplyBatch {
     /// The number of the request, which the answer repeats. It rises by one with each request to
     /// the state machine.
     pub id: u64,
-    /// The state machine stands at this index once the batch is done. It may be above the last
-    /// command, because entries of the library's own lie between the commands.
+    /// The state machine's applied index after this batch. It may be above the last command, because the log
+    /// also contains internal entries.
     pub last_index: u64,
     pub last_term: u64,
     pub entries: Vec<ApplyEntry>,
-    /// The version of the state machine in which these commands are applied; 0 if the program names
-    /// no versions. A batch without commands brings this version into force (S22, versions).
+    /// The state machine version in which these commands are applied; 0 if the application declares no
+    /// versions. A batch without commands activates this version (S22, versions).
     pub version: u32,
     /// The library format in which these commands are applied (S24, library format). `None` if the
     /// state machine only supports format 1.
@@ -136,15 +136,15 @@ impl MachineRequest {
     }
 }
 
-/// A query for the state machine. It has no place in the order of the other requests: it sees any
-/// state between two of them, from the present one on. Its answer may be late, or never come.
+/// A query for the state machine. It is not ordered with the other requests: it may see the current state, or
+/// the state after any later request. Its result may be late, or never arrive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineQuery {
-    /// The number that the answer repeats. It has nothing to do with those of [`MachineRequest`].
+    /// The id that the response carries. It is independent of the ids of [`MachineRequest`].
     pub id: u64,
     pub data: Bytes,
-    /// Whether callers wait for the next other answer. The program may name this one once it is old
-    /// ([`MachineAnswer::Applied`]).
+    /// Whether callers are waiting for the result to change. The application may invalidate the result by
+    /// this id ([`MachineAnswer::Applied`]).
     pub is_watched: bool,
 }
 
@@ -158,14 +158,14 @@ pub enum MachineAnswer {
     /// The outcomes of all commands that raised and of all `wanted` ones, in ascending order of
     /// index. The other commands returned normally.
     ///
-    /// An outcome of index 0, which no entry has, names the answers that the batch may have changed: the ids of
-    /// watched queries, each as 8 bytes, little-endian. Without it, every answer may have changed.
+    /// An outcome at index 0, which no entry has, lists the watched queries whose results the batch may have
+    /// changed, as 8-byte little-endian ids. Without it, every result may have changed.
     Applied {
         id: u64,
         outcomes: Vec<(u64, Outcome)>,
     },
-    /// The same as `Applied`, but the state machine's side has already answered the callers whose
-    /// commands `outcomes` does not name. Their requests end here, without a completion.
+    /// Like `Applied`, but the state machine's side has already replied to the callers whose commands are not
+    /// in `outcomes`. Their requests end here, without a completion.
     AppliedAndTold {
         id: u64,
         outcomes: Vec<(u64, Outcome)>,
@@ -178,8 +178,8 @@ pub enum MachineAnswer {
     Restored {
         id: u64,
     },
-    /// The state machine cannot go on, so the node stops. `index` is the command that it stopped
-    /// at, which counts as not applied.
+    /// The state machine cannot continue, so the node stops. `index` is the command that it stopped at, which
+    /// counts as not applied.
     Failed {
         id: u64,
         index: u64,

@@ -1,9 +1,9 @@
-//! Versions of the state machine (S22, versions): what a program says of those that it knows, and
-//! what the log says of the one in force.
+//! State machine versions (S22, versions): those that an application supports, and the one that the log has
+//! activated.
 
 use crate::types::error::{Error, Result};
 
-/// The most versions that one program may know.
+/// The maximum number of versions that one application may support.
 pub const MAX_KNOWN: usize = 64;
 
 /// A version of the state machine, or a library format (S24, library format).
@@ -11,12 +11,12 @@ pub const MAX_KNOWN: usize = 64;
 pub struct MachineVersion {
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// A hash of what the version means, by which programs with different ideas of one number are
-    /// told apart. 0 if the program gives none, which fits every other.
+    /// A hash of the version's definition, which detects applications that use one number for different
+    /// things. 0 if the application gives none, which matches any hash.
     #[prost(fixed64, tag = "2")]
     pub hash: u64,
-    /// The index of the entry after which the version holds. 0 if the cluster began with it, and
-    /// where nothing is said about a log.
+    /// The index of the entry after which the version is active. 0 for a cluster's initial version, and
+    /// outside the context of a log.
     #[prost(uint64, tag = "3")]
     pub since: u64,
 }
@@ -31,7 +31,8 @@ impl MachineVersion {
     }
 }
 
-/// Whether a program with these versions knows this one. A program that names none knows the first.
+/// Whether an application with these versions supports this one. An application that declares none supports
+/// the first.
 pub fn knows(known: &[MachineVersion], version: &MachineVersion) -> bool {
     match known {
         [] => version.number == 1,
@@ -49,8 +50,8 @@ pub fn numbers(known: &[MachineVersion]) -> String {
     }
 }
 
-/// Parses the versions that a program knows: numbers separated by commas, each with its hash behind
-/// a colon if it has one (`1:9f3a,2:77b1`). An empty text names none.
+/// Parses an application's supported versions: comma-separated numbers, each optionally followed by a colon
+/// and its hash (`1:9f3a,2:77b1`). An empty string means none.
 pub fn parse(field: &str, text: &str) -> Result<Vec<MachineVersion>> {
     let refuse = |why: String| Err(Error::config(field, why));
     let mut known: Vec<MachineVersion> = Vec::new();

@@ -1,10 +1,10 @@
-//! A counter of the memory that a piece of work takes: every allocation of its thread is counted.
+//! Measures the memory that a piece of work uses, by counting every allocation on its thread.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// The bytes that this thread holds now, and the most that it has held at a time.
+    /// The bytes that this thread currently holds, and their peak.
     static HELD: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
@@ -16,7 +16,7 @@ pub struct Counted;
 static COUNTED: Counted = Counted;
 
 fn count(bytes: isize) {
-    // A thread that is ending may still allocate. Nobody reads its numbers any more.
+    // An exiting thread may still allocate, but its counters are no longer read.
     let _ = HELD.try_with(|held| {
         let (now, most) = held.get();
         let now = now.wrapping_add(bytes);
@@ -52,8 +52,8 @@ unsafe impl GlobalAlloc for Counted {
     }
 }
 
-/// The most memory that a decoded form takes for each encoded byte. The shortest element of a list
-/// is two bytes long, and a list may have room for twice as many elements as it holds.
+/// The maximum decoded size per encoded byte. The shortest list element is two bytes long, and a list's
+/// capacity may be twice its length.
 pub const PER_BYTE: usize = 128;
 /// The memory allowed beyond that, for instance for the text of an error.
 pub const ROOM: usize = 4 << 10;

@@ -1,6 +1,5 @@
-//! A reader for the fields of an encoded protobuf message, used before the message is decoded. Two
-//! bytes of an empty list element become a whole struct, so code that takes messages from outside
-//! counts the elements first.
+//! Scans the fields of an encoded protobuf message without decoding it. A two-byte empty list element decodes
+//! to a whole struct, so code that handles untrusted messages counts the elements first.
 
 use prost::encoding::{decode_key, decode_varint, WireType};
 use prost::DecodeError;

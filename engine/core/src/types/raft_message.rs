@@ -1,6 +1,6 @@
-//! Raft's messages on the wire (`eraftpb.Message`). Entries are written directly from the log's
-//! memory. When a message is read, the data of its entries are copied into one piece of memory.
-//! They stay in the frame's memory instead if the frame holds little else.
+//! The wire encoding of raft messages (`eraftpb.Message`). Entries are encoded directly from the log's
+//! memory. On decoding, their data is copied into one shared buffer, or left in the frame's buffer if the
+//! frame holds little else.
 //!
 //! Everything except the entries is left to raft's own codec.
 
@@ -132,8 +132,7 @@ pub fn encode_entries<'e>(entries: impl Iterator<Item = &'e Entry> + Clone) -> E
     pieces
 }
 
-/// The refusal of a message with a protobuf group. The transport's `limits` refuse frames with one
-/// too.
+/// The error for a message that contains a protobuf group. The transport's `limits` reject such frames too.
 const GROUP: &str = "message holds a group, which no version writes";
 
 /// A field of a message.
@@ -203,9 +202,8 @@ fn entry_of(mut bytes: &[u8]) -> Result<(Entry, &[u8]), Unreadable> {
     Ok((entry, data))
 }
 
-/// The most bytes of a message beside its entries. The largest part can be the ids of a snapshot's
-/// members, which take as little as one byte encoded and eight bytes decoded. There is room for
-/// thousands of them.
+/// The maximum size of a message excluding its entries. The largest part can be a snapshot's member ids,
+/// which take as little as one byte encoded and eight bytes decoded. This leaves room for thousands of them.
 const MAX_HEAD: usize = 64 << 10;
 
 /// Entries are not copied out of a frame if they have at least `LARGE` bytes together and

@@ -1,5 +1,4 @@
-//! The requests that a node takes, from its own program or from a client over the wire, and its
-//! replies.
+//! The requests that a node accepts, from its own application or from a remote client, and its replies.
 
 use bytes::Bytes;
 
@@ -7,12 +6,10 @@ use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::Error;
 use crate::types::machine_version::MachineVersion;
 
-/// The number by which a caller knows its pending request. The caller chooses it, and the
-/// completion repeats it.
+/// Identifies a pending request. The caller chooses it, and the completion carries it.
 pub type Token = u64;
 
-/// The most changes in one membership request. The work to plan them grows with the square of their
-/// number.
+/// The maximum number of changes in one membership request. Planning takes time quadratic in their number.
 pub const MAX_CHANGES: usize = 1024;
 
 /// A change of membership. Several changes in one request are made in one step (joint consensus).
@@ -44,41 +41,40 @@ pub enum MemberChange {
 /// of the protocol.
 pub const SESSION_WINDOW: u64 = 1024;
 
-/// The place of a command within its client's session. It makes the command count once, however
-/// often it is sent (Raft thesis §6.3).
+/// A command's position in its client's session. It ensures that the command is applied at most once, however
+/// often it is retried (Raft thesis §6.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InSession {
-    /// The number of the session, which [`Request::OpenSession`] was answered with.
+    /// The session id, as returned by [`Request::OpenSession`].
     pub session: u64,
-    /// The number of the command within its session. It is the same each time the command is sent.
+    /// The command's sequence number within its session. It stays the same across retries.
     pub sequence: u64,
-    /// The lowest number that the client still waits for. The results of commands below it are
-    /// forgotten, and none of those commands is applied any more.
+    /// The lowest sequence number that the client is still waiting for. Commands below it are no longer
+    /// applied, and their results are discarded.
     pub first_open: u64,
 }
 
-/// A question to the state machine. It changes nothing and makes no entry in the log.
+/// A read-only request to the state machine. It is not written to the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
     pub data: Bytes,
-    /// The state that answers has applied the log up to this index at least. So a caller that goes
-    /// to another node sees no older state than before. A query without `seen` needs no such index.
+    /// The minimum applied index of the state that answers. It ensures that a caller that switches nodes
+    /// never sees an older state. A query without `seen` does not need it.
     pub not_before: u64,
-    /// The digest of the answer that the caller has: it watches the query, and the reply comes once
-    /// the answer is another one. Without it the query is linearizable (S16, reads).
+    /// The digest of the result that the caller already has. If set, the query is a watch, and the reply
+    /// comes once the result changes. Otherwise the query is linearizable (S16, reads).
     pub seen: Option<u64>,
 }
 
-/// The largest answer to a query, in bytes. It fits into one answer of the wire, with what stands
-/// around it there.
+/// The maximum size of a query result, in bytes. It fits into one wire response, including the overhead.
 pub const MAX_ANSWER: usize = (64 << 20) - 64;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// Replicates this command. The reply is what `apply` returned on this node.
     Propose(Bytes),
-    /// Replicates this command within a session: it is applied once, and every sending gets the
-    /// result of that.
+    /// Replicates this command within a session: it is applied at most once, and every retry gets that
+    /// result.
     ProposeInSession(InSession, Bytes),
     /// Opens a session. The reply is its number.
     OpenSession,
@@ -87,7 +83,7 @@ pub enum Request {
     /// Waits until everything that was acknowledged anywhere before the call is applied on this
     /// node.
     Read,
-    /// Asks the state machine. The reply is what it answered.
+    /// Queries the state machine. The reply is its result.
     Query(Query),
     /// Reserves an id for the node at this address, or returns the id that it already has.
     ReserveId {
@@ -100,16 +96,16 @@ pub enum Request {
         addr: String,
         directory: Vec<u8>,
         learner: bool,
-        /// The versions of the state machine that the node's program knows (S22, versions).
+        /// The state machine versions that the node's application supports (S22, versions).
         versions: Vec<MachineVersion>,
         /// The newest library format that the node supports. 0 means 1 (S24, library format).
         format: u32,
     },
     ChangeMembers(Vec<MemberChange>),
-    /// Brings this version of the state machine into force. The reply comes when the state machine
-    /// of this node has gone over to it (S22, versions).
+    /// Activates this state machine version. The reply comes once this node's state machine has switched to
+    /// it (S22, versions).
     SetVersion(u32),
-    /// Makes this node leave the cluster for good.
+    /// Permanently removes this node from the cluster.
     Leave,
     /// Transfers leadership to this node, or with `None` to the most up-to-date one.
     TransferLeader(Option<NodeId>),
@@ -157,7 +153,7 @@ pub struct Ticket {
     pub leader_id: NodeId,
     pub leader_addr: String,
     pub peers: std::collections::BTreeMap<NodeId, String>,
-    /// The random number of the cluster, in hexadecimal (S11, who founds).
+    /// The cluster's incarnation, in hexadecimal (S11, who founds).
     pub incarnation: String,
 }
 
@@ -179,14 +175,13 @@ pub enum Reply {
     },
     /// The reply to a read: everything up to this index is applied.
     ReadIndex(u64),
-    /// The reply to a query. It is shared by all who watch the same query.
+    /// The reply to a query. It is shared by all watchers of the same query.
     Answered {
-        /// The answer of the state machine. Empty for a caller that watches, if nothing has changed
-        /// by its deadline.
+        /// The state machine's result. Empty for a watch that reached its deadline without a change.
         data: Bytes,
-        /// No state that has applied the log up to this index is older than the one that answered.
+        /// Any state that has applied the log up to this index is at least as new as the one that answered.
         index: u64,
-        /// The digest of the answer. For a caller that watches it is `seen` if nothing has changed.
+        /// The digest of the result. For a watch, it equals `seen` if nothing has changed.
         digest: u64,
     },
     Ticket(Ticket),

@@ -1,5 +1,5 @@
-//! The roll call: the log's record of each member's newest start. It shows when a node's directory
-//! went back in time (S21, older copies).
+//! Roll calls: the log's record of each member's latest start. They reveal when a node's directory was rolled
+//! back (S21, older copies).
 //!
 //! ```text
 //!  a directory:   starts  [..., 7c1f, 03aa, 9e42]       each durable before the node greets anybody
@@ -8,32 +8,31 @@
 //!  an older copy: starts  [..., 7c1f, b7d0]             its log ends before that call, and 9e42 is not its own
 //! ```
 //!
-//! Here are the records, and the two comparisons of what nodes say in their greetings.
-//! `crate::peers::roll_calls` decides when a call is made, and what follows from a comparison.
+//! This module defines the records, and the two comparisons of the histories that nodes exchange in
+//! handshakes. `crate::peers::roll_calls` decides when to make a roll call, and acts on the comparisons.
 
 use crate::types::ids::NodeId;
 
-/// The most starts that a directory remembers. A crash loop adds one with each restart, and may go
-/// on for days before a leader is greeted. A directory with a full list may have forgotten the
-/// start that a call names, so it is not taken for an older copy until a call names its newest one.
+/// The maximum number of starts that a directory remembers. A crash loop adds one per restart, and may run
+/// for days before the node reaches a leader. A directory with a full list may have dropped the start that a
+/// roll call refers to, so it is not treated as an older copy until a roll call records its latest start.
 const MAX_STARTS: usize = 4096;
 
-/// The place of an entry: (term, index). Within one history, places ascend.
+/// The position of an entry: (term, index). Positions increase within one history.
 pub type Position = (u64, u64);
 
 /// A directory's record of its own past.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
-    /// The random numbers of the newest starts, oldest first. Empty in a directory of a version
-    /// that kept none.
+    /// The latest start numbers, oldest first. Empty in a directory from a release that kept none.
     pub starts: Vec<u64>,
-    /// The reason why this directory is known to have gone back in time; empty if it is not.
+    /// Why this directory is known to have been rolled back; empty if it is not.
     pub went_back: String,
 }
 
 impl Past {
-    /// Records a start. A directory that went back in time is started only where that is accepted,
-    /// so the mark is cleared.
+    /// Records a start. A rolled-back directory only starts if the operator has accepted it, so the mark is
+    /// cleared.
     pub fn begin(&mut self, start: u64) {
         self.went_back.clear();
         self.starts.push(start);
@@ -41,9 +40,9 @@ impl Past {
         self.starts.drain(..surplus);
     }
 
-    /// Forgets the older half of a full list, and returns whether the list was full. This is for
-    /// when a committed call names the newest start: no later call names a start of long ago. So
-    /// the list has all that may be called, and the directory can be taken for an older copy again.
+    /// Drops the older half of a full list, and returns whether it was full. Called when a committed roll
+    /// call records the latest start, after which no roll call can refer to a much older one. The list then
+    /// covers every start that may still appear, so rollback detection works again.
     pub fn forget_oldest(&mut self) -> bool {
         let full = self.starts.len() >= MAX_STARTS;
         if full {
@@ -61,17 +60,17 @@ pub struct Present {
     /// The random number of the member's start.
     #[prost(fixed64, tag = "2")]
     pub start: u64,
-    /// The member has all entries up to this index on its disk, and they are committed. So a log of
-    /// its directory that ends earlier has lost some.
+    /// The member has all entries up to this index on disk, and they are committed. If its log later ends
+    /// before this index, it has lost entries.
     #[prost(uint64, tag = "3")]
     pub acknowledged: u64,
-    /// The place of the call in the log; 0 within the entry itself.
+    /// The position of the roll call in the log; 0 within the entry itself.
     #[prost(uint64, tag = "4")]
     pub term: u64,
     #[prost(uint64, tag = "5")]
     pub index: u64,
-    /// Whether the member's owner let it take part even from an older copy. Earlier calls are then
-    /// no longer held against it.
+    /// Whether the operator allowed the member to run from an older copy. If so, earlier roll calls no longer
+    /// count against it.
     #[prost(bool, tag = "6")]
     pub accepted: bool,
 }
@@ -89,7 +88,7 @@ pub struct RollCall {
     pub present: Vec<Present>,
 }
 
-/// A node's history, as its greeting tells it.
+/// A node's history, as sent in its `Hello`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct History {
     /// The random numbers of the directory's newest starts, including the present one.
@@ -108,21 +107,20 @@ pub struct History {
     /// Whether this history was stored for some time: the node's log may have grown since.
     #[prost(bool, tag = "6")]
     pub aged: bool,
-    /// For each member, the newest call up to `index` that names it.
+    /// For each member, its newest roll call record up to `index`.
     #[prost(message, repeated, tag = "7")]
     pub called: Vec<Present>,
-    /// The calls after `index`. They are in the node's log, but may not stay there.
+    /// The roll calls after `index`. They are in the node's log, but may still be overwritten.
     #[prost(message, repeated, tag = "8")]
     pub ahead: Vec<Present>,
-    /// Whether the node's owner knows that the directory may be an older copy, and wants it to take
-    /// part (`accept_older_copy`).
+    /// Whether the operator allows the node to participate even if its directory is an older copy
+    /// (`accept_older_copy`).
     #[prost(bool, tag = "9")]
     pub accepted: bool,
 }
 
 impl History {
-    /// The part of a peer's history that this node keeps. It is no larger than what our own nodes
-    /// send, whoever sent it.
+    /// The part of a peer's history that this node stores, truncated to the most that a correct node sends.
     pub fn without_calls(&self) -> History {
         let surplus = self.starts.len().saturating_sub(MAX_STARTS);
         let starts = self.starts.iter().skip(surplus).copied().collect();
@@ -138,19 +136,18 @@ impl History {
         (self.last_term, self.last)
     }
 
-    /// Returns the newest call that names this member, committed or not: what a call says about a
-    /// start is true in both cases.
+    /// Returns this member's newest roll call record, committed or not: the start that it records happened
+    /// either way.
     pub fn newest_call(&self, id: NodeId) -> Option<&Present> {
         self.ahead.iter().rev().chain(&self.called).find(|present| present.id == id)
     }
 
-    /// Whether the node has lost what this call says about it: the start, or acknowledged entries.
-    /// A forgotten start counts only if the call is after what the node knows to be committed. An
-    /// earlier call is either in its history, or never became part of it.
+    /// Whether the node has lost what this roll call records about it: the start, or acknowledged entries. An
+    /// unknown start counts only if the roll call is after the node's known commit position. An earlier roll
+    /// call is either in its history, or was never committed.
     pub fn has_lost(&self, call: &Present) -> bool {
         let knows_all = self.starts.len() < MAX_STARTS;
-        // If a version ran in between that keeps no starts, the node's log may still name those from
-        // before.
+        // If a release that keeps no starts ran in between, the node's log may still record the earlier ones.
         let named = |own: &Present| (own.id, own.start) == (call.id, call.start);
         let known = self.starts.contains(&call.start) || self.ahead.iter().any(named);
         let forgotten = knows_all && !known && call.position() > self.committed();
@@ -160,9 +157,9 @@ impl History {
         !accepted && (forgotten || (call.acknowledged > self.last && !self.aged))
     }
 
-    /// Whether the entries that the two nodes know to be committed cannot be in one log. Then one
-    /// node is past a call that the other has, and lacks it; or both have different calls at the
-    /// same place. If a member was away for long, the calls that named it last show this.
+    /// Whether the two nodes' committed entries conflict. They do if one node is past a roll call that the
+    /// other has but lacks it, or if they have different roll calls at the same position. If a member was
+    /// unavailable for a long time, the last roll calls that list it reveal this.
     pub fn has_parted_from(&self, other: &History) -> bool {
         let passed = |past: &History, here: &Present, there: &Present| {
             past.committed() >= there.position() && here.position() < there.position()
@@ -242,7 +239,7 @@ mod tests {
     #[test]
     fn s21_members_part_whose_committed_entries_no_single_log_can_hold() {
         let first = [call(1, 10, 0, (2, 5)), call(2, 20, 0, (2, 5)), call(3, 30, 0, (2, 5))];
-        // Node 3 was away when node 1 started once more, and writes went to nodes 1 and 2.
+        // Node 3 was unavailable when node 1 restarted, and writes went to nodes 1 and 2.
         let second = [call(1, 12, 0, (3, 9)), call(2, 20, 0, (3, 9)), first[2]];
         let kept = history(&[20], (3, 15), 15, &second);
         for (story, committed, called, parted) in [
@@ -261,8 +258,8 @@ mod tests {
             assert_eq!(kept.has_parted_from(&other), parted, "{story}");
             assert_eq!(other.has_parted_from(&kept), parted, "{story}, asked by the other one");
         }
-        // A node of the version before this one has applied the calls that it holds, or has sent
-        // them in a snapshot, without keeping them: it names no member.
+        // A node on the previous release applied its roll calls, or sent them in a snapshot, without storing
+        // them, so it lists no member.
         assert!(!kept.has_parted_from(&history(&[31], (4, 40), 40, &[])));
     }
 }

@@ -1,5 +1,5 @@
-//! The status and the events that a node reports. The status has the same keys in Python, in JSON
-//! and on the command line.
+//! The status and the events that a node reports. The status has the same keys in Python, in JSON and on the
+//! command line.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub enum Role {
     Follower,
     Candidate,
     Learner,
-    /// The node is not a member yet. It waits for the other initial members, or to be joined.
+    /// The node is not a member yet. It is waiting for the other initial members, or to be added.
     Waiting,
     Removed,
     Stopped,
@@ -48,20 +48,19 @@ pub struct Status {
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
     pub peers: BTreeMap<NodeId, PeerStatus>,
-    /// The reason why the node ended. While it runs: what keeps it from its cluster, and what to do
-    /// about it.
+    /// Why the node stopped. While it runs: what prevents it from participating in its cluster, and what to
+    /// do about it.
     pub error: Option<String>,
     /// Seconds since the node was started. `None` in the status of an older node.
     #[serde(default)]
     pub uptime: Option<f64>,
-    /// The versions of the state machine. `None` where nobody uses versions.
+    /// The state machine versions. `None` if no node uses versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<VersionStatus>,
     /// The library format. `None` if no member is known to support a format above 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<FormatStatus>,
-    /// The programming languages in which the members' state machines run, in words. `None` as long
-    /// as this node knows of one alone.
+    /// A description of the members' language runtimes. `None` unless this node knows of more than one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub languages: Option<String>,
 }
@@ -70,12 +69,12 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct VersionStatus {
     pub in_force: u32,
-    /// The index since which that version is in force; 0 if the cluster began with it.
+    /// The index at which that version became active; 0 if it is the cluster's initial version.
     pub since_index: u64,
-    /// The versions that the program of each member knows, as far as this node was told.
+    /// The versions that each member has announced to this node.
     pub known: BTreeMap<NodeId, Vec<u32>>,
-    /// Whether the state machine of this node could not go over to that version. It applies commands
-    /// as before, until the version is set once more.
+    /// Whether this node's state machine failed to switch to that version. It keeps applying commands as
+    /// before until the version is set again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refused: bool,
 }
@@ -92,7 +91,7 @@ pub struct FormatStatus {
     pub waiting_for: Vec<NodeId>,
 }
 
-/// An event that a program may want to react to.
+/// An event that an application may want to react to.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
@@ -122,38 +121,37 @@ pub enum Event {
         index: u64,
         reason: String,
     },
-    /// At the start, the file of the snapshot at `index`, which the log names, is damaged or
-    /// missing. The older snapshot at `stands_in` is restored instead, and the log continues from
-    /// it without a gap (S6, snapshot before log). Nothing is lost, and the next snapshot replaces
-    /// both.
+    /// At startup, the file of the log's snapshot at `index` was corrupt or missing. The older snapshot at
+    /// `stands_in` is restored instead, and the log continues from it without a gap (S6, snapshot before
+    /// log). Nothing is lost, and the next snapshot replaces both.
     SnapshotDamaged {
         index: u64,
         stands_in: u64,
         reason: String,
     },
-    /// A snapshot on its way to a peer was given up; a newer one follows (S19, snapshot pace).
+    /// A snapshot transfer to a peer was cancelled; a newer snapshot follows (S19, snapshot pace).
     SnapshotNotSent {
         peer: NodeId,
         index: u64,
         reason: String,
     },
-    /// This node refused a peer for good, or was refused by it.
+    /// This node permanently rejected a peer, or was rejected by it.
     PeerRefused {
         peer: NodeId,
         reason: String,
     },
-    /// The disk does not answer. The node gives up leadership until it does (S4, hung disk).
+    /// The disk is not responding. The node gives up leadership until it recovers (S4, hung disk).
     DiskHung {
         millis: u64,
     },
     DiskRecovered,
-    /// Another version of the state machine is in force from this index on (S22, versions).
+    /// Another state machine version is active from this index on (S22, versions).
     VersionChanged {
         index: u64,
         version: u32,
     },
-    /// The program does not know this version of the state machine. The node stores and votes, and
-    /// applies nothing more (S22, versions).
+    /// The application does not support this state machine version. The node still stores entries and votes,
+    /// but stops applying them (S22, versions).
     HeldBack {
         version: u32,
         reason: String,

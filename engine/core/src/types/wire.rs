@@ -2,8 +2,8 @@
 //! newer version may add fields that an older one skips: neighbouring versions (N and N-1)
 //! understand each other.
 //!
-//! Streams between peers carry [`Frame`]s. A stream begins with a greeting ([`Hello`]), and nothing
-//! else counts before it is answered by a [`Welcome`].
+//! Streams between peers carry [`Frame`]s. A stream starts with a handshake, and nothing else is accepted
+//! until its [`Hello`] is answered by a [`Welcome`].
 
 use bytes::Bytes;
 
@@ -15,71 +15,70 @@ use crate::types::roll_call::History;
 /// The version of the protocol. It is raised only when an older node could no longer follow.
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// The greeting: the first message of a stream, and part of its answer. It says who speaks, and
-/// from which directory (S11, who founds).
+/// The handshake message: the first on a stream, and also part of the response. It identifies the sender and
+/// its directory (S11, who founds).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
     #[prost(uint32, tag = "1")]
     pub version: u32,
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
-    /// The node that the speaker believes to have reached.
+    /// The id of the node that the sender expects to reach.
     #[prost(uint64, tag = "3")]
     pub to: u64,
     #[prost(string, tag = "4")]
     pub addr: String,
-    /// The identity of the speaker's directory, 16 bytes.
+    /// The identifier of the sender's directory, 16 bytes.
     #[prost(bytes = "vec", tag = "5")]
     pub directory: Vec<u8>,
     #[prost(uint64, tag = "6")]
     pub digest: u64,
-    /// The random number of the speaker's cluster, 16 bytes; empty as long as the speaker knows of
-    /// no founded cluster that it is part of.
+    /// The incarnation of the sender's cluster, 16 bytes; empty until the sender knows that it belongs to a
+    /// bootstrapped cluster.
     #[prost(bytes = "vec", tag = "7")]
     pub incarnation: Vec<u8>,
-    /// Whether nothing was ever written to the speaker's log: no term, no vote, no entry.
+    /// Whether nothing was ever written to the sender's log: no term, no vote, no entry.
     #[prost(bool, tag = "8")]
     pub fresh: bool,
-    /// The directory that the speaker's log records for the listener, 16 bytes; empty if it records
-    /// none.
+    /// The directory that the sender's log records for the receiver, 16 bytes; empty if it records none.
     #[prost(bytes = "vec", tag = "9")]
     pub recorded: Vec<u8>,
-    /// The random number of the speaker's start.
+    /// The sender's random start number.
     #[prost(uint64, tag = "10")]
     pub start: u64,
     /// The purpose of the stream: a [`StreamKind`], set by the transport.
     #[prost(enumeration = "StreamKind", tag = "11")]
     pub kind: i32,
-    /// Whether the speaker knows that it was removed from its cluster.
+    /// Whether the sender knows that it was removed from its cluster.
     #[prost(bool, tag = "12")]
     pub removed: bool,
-    /// The speaker's history, which shows whether its directory went back in time (S21, older
-    /// copies). `None` from a version that keeps no history.
+    /// The sender's history, which shows whether its directory was rolled back (S21, older copies). `None`
+    /// from a release that keeps no history.
     #[prost(message, optional, boxed, tag = "13")]
     pub history: Option<Box<History>>,
-    /// The versions of the state machine that the speaker's program knows. Empty where nobody uses
-    /// versions, and from a release that knows none (S22, versions).
+    /// The state machine versions that the sender's application supports. Empty if no node uses versions, or
+    /// from a release without them (S22, versions).
     #[prost(message, repeated, tag = "14")]
     pub versions: Vec<MachineVersion>,
-    /// The programming language of the speaker's state machine, with its version. Empty if the
-    /// program does not say it, and from a release that does not send it.
+    /// The language runtime of the sender's state machine, with its version. Empty if the application does
+    /// not declare it, or from a release that does not send it.
     #[prost(string, tag = "15")]
     pub language: String,
-    /// The newest library format that the speaker supports. 0 means 1 (S24, library format).
+    /// The newest library format that the sender supports. 0 means 1 (S24, library format).
     #[prost(uint32, tag = "19")]
     pub format: u32,
-    /// The random number of a cluster that a fresh founder has itself found at an address of its
-    /// `peers`, 16 bytes; empty if it has found none.
+    /// The incarnation of a cluster that a fresh initial member discovered directly at one of its `peers`, 16
+    /// bytes; empty if there is none.
     #[prost(bytes = "vec", tag = "20")]
     pub found: Vec<u8>,
-    /// The `cluster_id` of the cluster that the speaker was started to found, or belongs to. Empty
-    /// if it is not known, or if the speaker's version does not send it.
+    /// The `cluster_id` of the cluster that the sender belongs to, or was started to bootstrap. Empty if
+    /// unknown, or from a release that does not send it.
     #[prost(string, tag = "21")]
     pub cluster_id: String,
 }
 
-/// The kinds of streams between two nodes. Each has a connection of its own, so that none waits
-/// behind another (S18, bounded send queues).
+/// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,
+/// bounded send queues).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum StreamKind {
@@ -91,25 +90,24 @@ pub enum StreamKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum Verdict {
-    /// The speaker is accepted: frames may follow.
+    /// The sender is accepted: frames may follow.
     Accepted = 0,
-    /// The speaker is not accepted yet and should ask again, for instance because its directory is
-    /// not recorded yet.
+    /// The sender is not accepted yet and should retry, for example because its directory is not recorded
+    /// yet.
     Later = 1,
-    /// The speaker belongs to another cluster.
+    /// The sender belongs to another cluster.
     ClusterMismatch = 2,
-    /// The speaker's id is recorded with another directory: its data was wiped or moved.
+    /// The sender's id is recorded with another directory: its data was wiped or moved.
     WrongDirectory = 3,
-    /// The speaker's id was removed by an entry of the log.
+    /// The sender's id was removed by a log entry.
     Removed = 4,
-    /// The speaker has reached another node than it meant to, or uses the listener's own id.
+    /// The sender reached the wrong node, or uses the receiver's own id.
     WrongNode = 5,
-    /// The two nodes have no common protocol version, or the speaker lacks the active library format.
+    /// The two nodes have no common protocol version, or the sender lacks the active library format.
     Version = 6,
-    /// The speaker's directory is an older copy. Sent only to speakers that send their history.
+    /// The sender's directory is an older copy. Returned only to nodes that send their history.
     WentBack = 7,
-    /// The entries that the speaker knows to be committed and those that the listener knows cannot
-    /// be in one log. Sent only to speakers that send their history.
+    /// The committed entries of the two nodes conflict. Returned only to nodes that send their history.
     Parted = 8,
 }
 
@@ -121,8 +119,8 @@ pub struct Welcome {
     pub reason: String,
     #[prost(message, optional, tag = "3")]
     pub hello: Option<Hello>,
-    /// The last members that a removed node knew. They help a speaker that knows none of them and
-    /// may have been removed as well.
+    /// The last membership that a removed node knew. It helps a peer that knows none of these members and may
+    /// have been removed as well.
     #[prost(message, repeated, tag = "4")]
     pub members: Vec<Member>,
 }
@@ -157,8 +155,8 @@ pub enum ItemBody {
     DigestAnswer(DigestAnswer),
 }
 
-/// Proposals that a follower sends to its leader (S15, three outcomes). Only the leader of exactly
-/// this term takes them, and it takes each number once.
+/// Proposals that a follower sends to its leader (S15, three outcomes). Only the leader of exactly this term
+/// accepts them, and it accepts each number only once.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Forward {
     #[prost(uint64, tag = "1")]
@@ -171,8 +169,8 @@ pub struct Forward {
     pub number: u64,
     #[prost(message, repeated, tag = "4")]
     pub proposals: Vec<ForwardedProposal>,
-    /// The start number of the leader's process that the message is meant for. Only that process
-    /// may answer that it has not taken the proposals.
+    /// The start number of the intended leader process. Only that process may report that it has not accepted
+    /// the proposals.
     #[prost(uint64, tag = "5")]
     pub to_start: u64,
 }
@@ -186,7 +184,7 @@ pub struct ForwardedProposal {
     /// The kind of the entry: 0 is a command, for others see `log_cache::entry_context::EntryKind`.
     #[prost(uint32, tag = "3")]
     pub kind: u32,
-    /// The place of the command within its client session, if it belongs to one.
+    /// The command's position in its client session, if it belongs to one.
     #[prost(message, optional, tag = "4")]
     pub place: Option<ForwardedPlace>,
 }
@@ -220,28 +218,28 @@ pub struct ForwardAnswer {
     pub start: u64,
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// Whether the proposals were taken. If so, they are in the log from `first_index` on, in
-    /// `term`. Otherwise they were certainly not appended.
+    /// Whether the proposals were accepted. If so, they are in the log from `first_index` on, in `term`.
+    /// Otherwise they were definitely not appended.
     #[prost(bool, tag = "3")]
     pub taken: bool,
     #[prost(uint64, tag = "4")]
     pub first_index: u64,
     #[prost(uint64, tag = "5")]
     pub term: u64,
-    /// The [`crate::ErrorCode`] of a refusal that should reach the caller (overload, a refused
-    /// membership change); 0 means try again.
+    /// The [`crate::ErrorCode`] of a rejection that should reach the caller (overload, an invalid membership
+    /// change); 0 means retry.
     #[prost(int32, tag = "6")]
     pub code: i32,
     #[prost(string, tag = "7")]
     pub message: String,
-    /// If `first_index` is 0, nothing had to be appended: at this index the cluster was already as
-    /// the request wants it.
+    /// If `first_index` is 0, nothing had to be appended, because the cluster was already in the requested
+    /// state at this index.
     #[prost(uint64, tag = "8")]
     pub already_at: u64,
-    /// Whether asking again would be refused in the same way.
+    /// Whether a retry would be rejected in the same way.
     #[prost(bool, tag = "9")]
     pub lasting: bool,
-    /// The argument that the refusal is about; empty if there is none.
+    /// The argument that caused the rejection; empty if there is none.
     #[prost(string, tag = "10")]
     pub field: String,
 }
@@ -264,9 +262,8 @@ pub struct DigestReport {
     pub details_from: u64,
     #[prost(message, repeated, tag = "5")]
     pub details: Vec<DigestMark>,
-    /// The number of the state that these sums belong to. It changes with each start and each
-    /// restore: what was known of the earlier state then says nothing about this one. 0 from a
-    /// version that does not send it.
+    /// Identifies the state that these sums belong to. It changes on each start and each restore, which
+    /// invalidates earlier comparisons. 0 from a release that does not send it.
     #[prost(fixed64, tag = "6")]
     pub state: u64,
 }
@@ -300,8 +297,8 @@ pub struct DigestAnswer {
     pub state: u64,
 }
 
-/// The description of a snapshot, sent ahead of its chunks. The receiver completes the file before
-/// raft hears of the snapshot (S6, snapshot before log).
+/// The description of a snapshot, sent ahead of its chunks. The receiver completes the file before passing
+/// the snapshot to raft (S6, snapshot before log).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotHeader {
     #[prost(uint64, tag = "1")]
@@ -325,8 +322,7 @@ pub struct SnapshotHeader {
     pub sessions: u64,
 }
 
-/// A message from the sender of a snapshot. The order is: the greeting ([`Hello`]), one
-/// [`SnapshotOpen`], then the chunks.
+/// A message from the sender of a snapshot. The order is: [`Hello`], one [`SnapshotOpen`], then the chunks.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SnapshotUp {
     #[prost(oneof = "SnapshotUpBody", tags = "1, 2, 3")]
@@ -381,7 +377,7 @@ pub enum SnapshotDownBody {
     /// The file is complete, checked and durable.
     #[prost(bool, tag = "4")]
     Done(bool),
-    /// The snapshot was not taken, or was broken off, for this reason.
+    /// The snapshot was rejected or aborted, for this reason.
     #[prost(string, tag = "5")]
     Refused(String),
 }
