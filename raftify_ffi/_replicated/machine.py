@@ -417,6 +417,7 @@ class Machine:
             self._moment.index, self._moment.now = applied.index, applied.time
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise self._wrong(f"a state that cannot be read: {error}") from None
+        self._raise_format(applied.format)
         return b""
 
     # ---- snapshots ---------------------------------------------------------------------------------------------------------------------
