@@ -15,9 +15,9 @@ mkdir -p "$place/include" "$place/lib/pkgconfig" "$place/lib/cmake/raftify" "$ma
 install -m 644 "$top/include/raftify.h" "$top/include/raftify.hpp" "$place/include"
 
 # Manual and examples lie to each other as in the sources, so that their links lead somewhere. What was built or run beside them stays
-# where it is. An earlier release had the manual one directory higher.
-rm -f "$manual"/*.md "$manual/raftify.proto"
-kinds='md|proto|svg|c|cpp|go|mod|java|js|json|npmrc|py|html|toml'
+# where it is. Earlier releases had the pages in other folders.
+rm -rf "$manual"/*.md "$manual/raftify.proto" "$manual/docs"
+kinds='md|proto|png|svg|c|cpp|go|mod|java|js|json|npmrc|py|html|toml'
 (cd "$top" && find README.md LICENSE-* docs examples -name node_modules -prune -o -type f -print) |
     grep -E "^LICENSE-|/Makefile$|\.($kinds)$" | while read -r file; do
     mkdir -p "$manual/$(dirname "$file")"

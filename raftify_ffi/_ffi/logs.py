@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
+from .._legacy import loggers as legacy_loggers
 from .._legacy.loggers import Slogger
 from .._util.escape import escape, escape_traceback
 
@@ -39,7 +40,7 @@ _PACKAGE: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 def _escape_record(record: logging.LogRecord) -> bool:
     """A logging filter that escapes control characters in the message and traceback of this package's records."""
-    if not record.pathname.startswith(_PACKAGE) or record.module == "_loggers":
+    if not record.pathname.startswith(_PACKAGE) or record.pathname == legacy_loggers.__file__:
         return True  # the application's own record, on a logger that it shares with a node
     try:
         message = record.getMessage()

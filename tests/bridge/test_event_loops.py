@@ -71,7 +71,7 @@ def test_nothing_is_left_after_the_last_close(tmp_path: Path) -> None:
     done = run_program(
         tmp_path,
         """
-from raftify_ffi import registry
+from raftify_ffi._bridge import registry
 
 async def main():
     async with build() as raft:

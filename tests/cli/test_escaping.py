@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from rich.text import Text
 
-from raftify_ffi import kit
+from raftify_ffi import Slogger, kit
 from raftify_ffi._ffi import logs
 from raftify_ffi.cli import _render
 from raftify_ffi.cli._app import execute
@@ -96,4 +96,5 @@ def test_a_logger_of_the_application_escapes_only_the_records_of_the_node(caplog
         for logger in (None, own, plain):
             logs.hand_over(record, logs.loggers_of(logger))
         own.info("two\nlines")
-    assert [*plain, *caplog.messages] == [ESCAPED, ESCAPED, ESCAPED, "two\nlines"]
+        Slogger(own).info("two\nmore")
+    assert [*plain, *caplog.messages] == [ESCAPED, ESCAPED, ESCAPED, "two\nlines", "two\nmore"]

@@ -438,11 +438,10 @@ async def test_a_full_disk_is_named_the_others_go_on_and_space_helps(tmp_path: P
         await cluster.write(others[0], "before", timeout=30)
         await full.call("wait_for", applied=1)
         ballast = small_disk / "ballast"
-        with ballast.open("wb") as file:
+        with ballast.open("wb", buffering=0) as file:
             try:
                 while True:
                     file.write(bytes(1 << 16))
-                    file.flush()
             except OSError:
                 pass
         written = 0

@@ -28,7 +28,8 @@ PATIENCE = 60.0
 PROGRAM = """
 import contextlib, signal, sys, threading
 from raftify_ffi import kit
-from raftify_ffi.kit import keeper, releases
+from raftify_ffi.kit._common import releases
+from raftify_ffi.kit._leases import keeper
 
 releases._LAST, keeper.SOON = 60.0, 0.0
 signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -137,7 +138,7 @@ async def test_a_program_with_threads_that_is_interrupted_when_the_leader_is_los
 WAITING = """
 import sys, threading
 from raftify_ffi import kit
-from raftify_ffi.kit import releases
+from raftify_ffi.kit._common import releases
 
 releases._LAST = 60.0
 
