@@ -114,24 +114,24 @@
 #include <stdint.h>
 
 /**
- * The number of this ABI. A program compiled against this header works with every library that
- * reports the same number.
+ * The ABI version. A program compiled against this header works with any library that reports the
+ * same ABI version.
  */
 #define RAFTIFY_ABI_VERSION 1
 
 /**
- * The first number of the version of this header. With the other two it tells at compile time which
- * functions and constants there are; raftify_version tells it of the library that is loaded.
+ * The major version of this header. Use the three version numbers to check at compile time which
+ * functions and constants exist. raftify_version returns the version of the loaded library.
  */
 #define RAFTIFY_VERSION_MAJOR 0
 
 /**
- * The second number of the version of this header.
+ * The minor version of this header.
  */
 #define RAFTIFY_VERSION_MINOR 1
 
 /**
- * The third number of the version of this header.
+ * The patch version of this header.
  */
 #define RAFTIFY_VERSION_PATCH 0
 
@@ -404,7 +404,7 @@
 #define RAFTIFY_EVENT_QUERY 8
 
 /**
- * No deadline: the request ends when its outcome is decided, or when the node closes.
+ * No deadline: the request completes when its outcome is decided, or when the node closes.
  */
 #define RAFTIFY_TIMEOUT_NONE -1
 
@@ -415,49 +415,49 @@
 #define RAFTIFY_TIMEOUT_DEFAULT -2
 
 /**
- * Add `id` at `addr` as a voter: first a learner, promoted when it has caught up.
+ * Add `id` at `addr` as a voter. It starts as a learner, and is promoted once it has caught up.
  */
 #define RAFTIFY_MEMBER_ADD 1
 
 /**
- * Add `id` at `addr` as a learner, which has no vote.
+ * Add `id` at `addr` as a learner (a non-voting member).
  */
 #define RAFTIFY_MEMBER_ADD_LEARNER 2
 
 /**
- * Make the learner `id` a voter.
+ * Promote the learner `id` to a voter.
  */
 #define RAFTIFY_MEMBER_PROMOTE 3
 
 /**
- * Make the voter `id` a learner.
+ * Demote the voter `id` to a learner.
  */
 #define RAFTIFY_MEMBER_DEMOTE 4
 
 /**
- * Remove `id`. The id is never used again.
+ * Remove `id`. The id is never reused.
  */
 #define RAFTIFY_MEMBER_REMOVE 5
 
 /**
- * Change the address of the member `id`: the other members dial it at `addr` from now on.
+ * Change the address of member `id`. The other members connect to it at `addr` from now on.
  */
 #define RAFTIFY_MEMBER_UPDATE_ADDRESS 6
 
 /**
- * A client of a cluster. It finds the leader, follows it when it changes, and repeats requests
- * that were certainly not carried out.
+ * A client of a cluster. It finds the leader, follows leader changes, and retries requests that are
+ * known not to have taken effect.
  *
- * It stays with the first cluster that it reaches, and asks nothing of a node of another one: a record of
- * RAFTIFY_EVENT_LOG says which address that is. If all nodes belong to another cluster, founded anew or
- * restored while the client was there, its requests end with RAFTIFY_ERR_CLUSTER_MISMATCH: make a new
- * client.
+ * A client is bound to the first cluster that it reaches. It sends no requests to a node of another
+ * cluster, and reports that node's address in a RAFTIFY_EVENT_LOG record. If all nodes belong to another
+ * cluster, because it was bootstrapped again or restored during the client's lifetime, requests fail
+ * with RAFTIFY_ERR_CLUSTER_MISMATCH. Create a new client in that case.
  */
 typedef struct raftify_client raftify_client;
 
 /**
- * Settings for nodes and clients, all with defaults. They may be changed after a node was started
- * with them: the node has its own copy.
+ * Settings for nodes and clients. Every setting has a default. A node copies the settings when it
+ * starts, so later changes do not affect it.
  */
 typedef struct raftify_config raftify_config;
 
@@ -468,7 +468,7 @@ typedef struct raftify_config raftify_config;
 typedef struct raftify_error raftify_error;
 
 /**
- * A member of a cluster, which runs in this process.
+ * A cluster member that runs in this process.
  */
 typedef struct raftify_node raftify_node;
 
@@ -484,8 +484,8 @@ typedef struct raftify_queue raftify_queue;
 typedef struct raftify_results raftify_results;
 
 /**
- * A thread that drives nodes and clients and carries their network traffic. A program needs one
- * runtime; further ones spread nodes over processors.
+ * A thread that drives nodes and clients, and handles their network traffic. One runtime per process
+ * is enough. Create more to spread nodes across CPU cores.
  */
 typedef struct raftify_runtime raftify_runtime;
 
@@ -562,11 +562,11 @@ typedef void (*raftify_wake_fn)(void *user_data);
 typedef void (*raftify_destroy_fn)(void *user_data);
 
 /**
- * An initial member of the cluster, or a node to be contacted.
+ * An initial member of the cluster, or a node to contact.
  */
 typedef struct raftify_peer {
   /**
-   * Above 0.
+   * Must be greater than 0.
    */
   uint64_t id;
   /**
@@ -691,7 +691,7 @@ typedef struct raftify_machine {
 } raftify_machine;
 
 /**
- * A command of raftify_propose_many.
+ * One command for raftify_propose_many.
  */
 typedef struct raftify_proposal {
   /**
@@ -703,7 +703,7 @@ typedef struct raftify_proposal {
 } raftify_proposal;
 
 /**
- * A change of membership.
+ * A membership change.
  */
 typedef struct raftify_member_change {
   /**
@@ -716,7 +716,7 @@ typedef struct raftify_member_change {
   uint32_t reserved;
   uint64_t id;
   /**
-   * host:port, UTF-8; for the kinds that name an address.
+   * host:port, UTF-8; only for the kinds that take an address.
    */
   const char *addr;
   size_t addr_len;
@@ -727,17 +727,17 @@ typedef struct raftify_member_change {
  */
 typedef struct raftify_outcome {
   /**
-   * The index of the command's entry. 0: see RAFTIFY_EVENT_QUERY.
+   * The index of the command's entry. For 0, see RAFTIFY_EVENT_QUERY.
    */
   uint64_t index;
   /**
-   * The result for the proposer, as bytes. If `failed` is not 0: the reason of the failure, as
-   * UTF-8 text.
+   * The result for the proposer, as bytes. If `failed` is nonzero, this is a UTF-8 error message
+   * instead.
    */
   const uint8_t *data;
   size_t len;
   /**
-   * Not 0 if the command failed, which it then does on every node alike.
+   * Nonzero if the command failed. It must then fail in the same way on every node.
    */
   int32_t failed;
   /**
@@ -751,17 +751,17 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Returns the ABI number of the library that is loaded. Compare it with `RAFTIFY_ABI_VERSION` of
- * the header before any other call.
+ * Returns the ABI version of the loaded library. Compare it with the header's `RAFTIFY_ABI_VERSION`
+ * before any other call.
  *
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 uint32_t raftify_abi_version(void);
 
 /**
- * Returns the version of the library that is loaded, for people: "0.1.0".
+ * Returns the version of the loaded library as a human-readable string, such as "0.1.0".
  *
- * Returns: static text, NUL-terminated; never freed.
+ * Returns: a static, NUL-terminated string; do not free it.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 const char *raftify_version(void);
@@ -864,48 +864,48 @@ void raftify_error_free(struct raftify_error *error);
 void raftify_string_free(char *text);
 
 /**
- * Makes settings with all defaults.
+ * Creates a config with the default settings.
  *
- * Returns: owned, free with raftify_config_free; NULL only after a defect of the library.
+ * Returns: owned, free with raftify_config_free. NULL only if there is a bug in the library.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 struct raftify_config *raftify_config_new(void);
 
 /**
- * Sets one setting by its name. Times are in seconds ("0.1"), sizes in bytes, switches "true" or
- * "false". Here each value is checked for itself; raftify_config_validate and raftify_node_start
- * check all of them together. settings.md says more about them. These are all settings with their
- * defaults (-: none):
+ * Sets one setting by name. Durations are in seconds ("0.1"), sizes are in bytes, and booleans are
+ * "true" or "false". This function validates each value on its own; raftify_config_validate and
+ * raftify_node_start validate the combination. See settings.md for details. The table lists every
+ * setting with its default ("-" means none):
  *
- *   log_dir                       ./logs     parent of the node's directory
- *   cluster_id                    default    name of the cluster; the same on all initial members
- *   initial_learners              -          ids of initial members that begin as learners: "4,5"
- *   listen_addr                   -          address to listen on, if it is not raft_addr
- *   tls_cert                      -          PEM file with the certificate of this side: see below
+ *   log_dir                       ./logs     parent of the node's data directory
+ *   cluster_id                    default    cluster name; must match on all initial members
+ *   initial_learners              -          ids of initial members that start as learners: "4,5"
+ *   listen_addr                   -          address to listen on, if different from raft_addr
+ *   tls_cert                      -          PEM file with this side's certificate: see below
  *   tls_key                       -          PEM file with its private key
- *   tls_ca                        -          PEM file with the CAs that are trusted
- *   tls_server_name               -          name in the nodes' certificates, if it is not the host
- *   log_engine                    segment    or "lmdb"; counts when the directory is made
- *   disk_quota                    0          bytes that the log may take; 0: no limit
+ *   tls_ca                        -          PEM file with the trusted CAs
+ *   tls_server_name               -          name in the nodes' certificates, if not the host
+ *   log_engine                    segment    or "lmdb"; used when the directory is created
+ *   disk_quota                    0          maximum size of the log; 0: no limit
  *   tick_interval                 0.1        length of a tick
- *   request_timeout               5          what RAFTIFY_TIMEOUT_DEFAULT stands for
- *   conf_change_request_timeout   30         the same for changes of members and leader
- *   hung_write                    0          time after which a write counts as hung; 0: 2 elections
- *   hung_program                  0          the same for a program that drains nothing; 0: 3 of them
- *   snapshot_entries              100000     snapshot after so many entries; 0: never by number
- *   snapshot_bytes                67108864   snapshot after so many bytes; 0: never by size
- *   snapshot_interval             0          snapshot after this time; 0: never by time
- *   trailing_entries              10000      entries kept before a snapshot, for slow followers
- *   max_proposal_size             16777216   bytes of a command; the same on all nodes
- *   max_pending_proposals         100000     proposals and reads that wait on this node
- *   max_pending_bytes             268435456  bytes of these
- *   max_unapplied_entries         1000000    entries committed and not yet applied here
- *   max_inflight_bytes            67108864   bytes of entries on their way to one peer
+ *   request_timeout               5          timeout for RAFTIFY_TIMEOUT_DEFAULT
+ *   conf_change_request_timeout   30         the same, for membership and leadership changes
+ *   hung_write                    0          time until a write counts as hung; 0: 2 election timeouts
+ *   hung_program                  0          the same, for an application that stops draining; 0: 3
+ *   snapshot_entries              100000     snapshot after this many entries; 0: disabled
+ *   snapshot_bytes                67108864   snapshot after this many bytes; 0: disabled
+ *   snapshot_interval             0          snapshot after this much time; 0: disabled
+ *   trailing_entries              10000      entries kept before a snapshot, for lagging followers
+ *   max_proposal_size             16777216   maximum size of a command; must match on all nodes
+ *   max_pending_proposals         100000     limit on pending proposals and reads on this node
+ *   max_pending_bytes             268435456  limit on their total size
+ *   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
+ *   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
  *   verify_results                false      nodes also compare the bytes of results
- *   terminate_on_remove           false      the node stops when it is removed
- *   accept_older_copy             false      see recovery.md; for one start alone
- *   versions                      -          versions of the state machine: see below
- *   activate_versions             false      the next version comes into force by itself
+ *   terminate_on_remove           false      stop the node when it is removed
+ *   accept_older_copy             false      see recovery.md; set it for one start only
+ *   versions                      -          supported state machine versions: see below
+ *   activate_versions             false      activate the next version automatically
  *   format                        1          newest supported library format: see below
  *   activate_format               true       the node may raise the library format: see below
  *   reserved_prefix               -          commands that clients may not propose: see below
@@ -913,37 +913,35 @@ struct raftify_config *raftify_config_new(void);
  *   language                      -          language of the state machine: see below
  *   election_tick                 10         ticks without a leader before an election
  *   heartbeat_tick                2          ticks between heartbeats
- *   min_election_tick             0          range of the election timeout; 0: election_tick
- *   max_election_tick             0          0: twice the lower end
- *   check_quorum                  true       a leader that hears no majority steps down
- *   pre_vote                      true       a node asks before it begins an election
- *   priority                      0          higher: preferred as leader
- *   max_size_per_msg              1048576    bytes of entries in one message
- *   max_inflight_msgs             256        messages on their way to one peer
- *   max_uncommitted_size          268435456  bytes proposed and not yet committed
- *   max_committed_size_per_ready  16777216   bytes handed to the state machine at a time
- *   log_level                     info       least severe level of log records: see below
+ *   min_election_tick             0          lower bound of the election timeout; 0: election_tick
+ *   max_election_tick             0          its upper bound; 0: twice the lower bound
+ *   check_quorum                  true       a leader steps down if it loses contact with a majority
+ *   pre_vote                      true       a node checks that it could win before an election
+ *   priority                      0          nodes with a higher value are preferred as leader
+ *   max_size_per_msg              1048576    limit on bytes of entries in one message
+ *   max_inflight_msgs             256        limit on messages in flight to one peer
+ *   max_uncommitted_size          268435456  limit on bytes proposed but not yet committed
+ *   max_committed_size_per_ready  16777216   limit on bytes passed to the state machine at a time
+ *   log_level                     info       minimum severity of log records: see below
  *   applied_index                 -          for a durable state machine: see below
  *   session                       false      for clients: see raftify_client_new_with
  *
  * "log_level": "off", "critical", "error", "warning", "info", "debug" or "trace".
  *
- * "applied_index": for a state machine that is durable by itself. It says that the state machine
- * has applied everything up to this index of the log, and has the result on its disk. The node
- * then asks it only to apply the entries after this index, without a restore. If the log begins
- * later than that, the node asks it to restore a snapshot first. Without this setting the state
- * machine starts empty.
+ * "applied_index": for a state machine that persists its own state. It declares that the state machine
+ * has applied the log up to this index, and has the result on disk. The node then skips the restore and
+ * delivers only later entries. If the log no longer goes back that far, the node asks the state machine
+ * to restore a snapshot first. Without this setting, the state machine starts empty.
  *
- * "initial_learners": the other initial members are voters. All initial members have to be given the
- * same list.
+ * "initial_learners": all other initial members are voters. Give every initial member the same list.
  *
- * "versions": the versions of the state machine that the program knows, separated by commas, the
- * oldest first: "1,2". A version may have a hash of what it means behind a colon, in hexadecimal:
- * "1:9f3a,2:77b1". Then programs that mean different things by one number are told apart. A program
- * without this setting knows version 1. See raftify_set_machine_version.
+ * "versions": the state machine versions that the application supports, comma-separated and oldest
+ * first: "1,2". A version may be followed by a colon and a hexadecimal hash of its definition:
+ * "1:9f3a,2:77b1". The hash detects applications that use the same number for different definitions.
+ * Without this setting, the application supports version 1. See raftify_set_machine_version.
  *
- * "activate_versions": "true" brings the next of these versions into force by itself, as soon as
- * every member knows it.
+ * "activate_versions": with "true", the next of these versions is activated automatically as soon as
+ * every member supports it.
  *
  * "format": the newest library format that the state machine supports. Formats version the commands
  * of the Python package's own state machines, so other applications leave it at 1. A node stops with
@@ -956,17 +954,17 @@ struct raftify_config *raftify_config_new(void);
  * with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
  * all members.
  *
- * "answers_queries": "true" says that the state machine answers queries: RAFTIFY_EVENT_QUERY comes for
- * each. Without it the node refuses them. A raftify_machine says the same with its function `query`.
+ * "answers_queries": with "true", the node delivers each query as RAFTIFY_EVENT_QUERY. Otherwise it
+ * rejects queries. In the push form, set the `query` callback of raftify_machine instead.
  *
- * "language": the programming language in which the state machine runs, with the version on which its
- * results may depend, such as "Node.js 22". Nodes report members whose languages differ.
+ * "language": the state machine's programming language, including any version that its results may
+ * depend on, such as "Node.js 22". Nodes report members whose languages differ.
  *
- * "tls_cert", "tls_key" and "tls_ca": paths of PEM files, which go together. With them every
- * connection of the node is TLS 1.3, and both sides show a certificate of a CA in tls_ca. The
- * certificate of a node names the host of its raft_addr, or "tls_server_name" where one name
- * stands for all. The node reads the files when it starts, and again before a connection when they
- * have changed. If the changed files cannot be used, the certificates from before stay in use.
+ * "tls_cert", "tls_key" and "tls_ca": paths of PEM files; set all three or none. They enable mutual
+ * TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
+ * A node's certificate must name the host of its raft_addr, or "tls_server_name" if all nodes share one
+ * name. The node reads the files at startup, and reloads them before a connection if they have changed.
+ * If the new files are unusable, it keeps using the previous certificates.
  *
  * name, value: UTF-8, borrowed for the call.
  * error: optional; receives an error object on failure.
@@ -981,39 +979,40 @@ raftify_status raftify_config_set(struct raftify_config *config,
                                   struct raftify_error **error);
 
 /**
- * Checks that the settings fit together.
+ * Checks that the settings are consistent with each other.
  *
- * error: optional; receives an error object that names field, value and remedy.
+ * error: optional; receives an error object that names the field, the value and how to fix it.
  * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: ABI 1.
  */
 raftify_status raftify_config_validate(const struct raftify_config *config, struct raftify_error **error);
 
 /**
- * Frees settings; NULL is ignored. Nodes that were started with them keep their own copy.
+ * Frees the config; NULL is ignored. Nodes that were started with it keep their own copy.
  *
  * Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
  */
 void raftify_config_free(struct raftify_config *config);
 
 /**
- * Starts a runtime. It has one thread for the work, and one that starts another should a disk hold
- * up the first.
+ * Starts a runtime. It has one worker thread, and a watchdog thread that starts another worker if the
+ * first one blocks on the disk.
  *
  * out: receives the runtime on success; owned, free with raftify_runtime_free.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no thread or descriptor to be
- *   had). Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (out of threads or file descriptors).
+ *   Since: ABI 1.
  */
 raftify_status raftify_runtime_new(struct raftify_runtime **out, struct raftify_error **error);
 
 /**
- * Ends the runtime's thread and frees the runtime; NULL is ignored. All nodes and clients on it
- * must have been freed before.
+ * Stops the runtime's thread and frees the runtime; NULL is ignored. Free all of its nodes and clients
+ * first.
  *
- * Threads: any. Blocks: until the thread has ended, at most 2 s.
- * Returns: 0; CLOSED if it was freed before; INVALID_ARGUMENT while a node or client uses it, and
- *   REENTRANT inside a callback: then nothing was done; TIMEOUT if the thread had not ended: it is
- *   left behind and the handle is gone; FORKED in a forked child: the handle is gone. Since: ABI 1.
+ * Threads: any. Blocks: until the thread exits, for at most 2 s.
+ * Returns: 0 on success. CLOSED if the runtime was already freed. INVALID_ARGUMENT if a node or client
+ *   still uses it, or REENTRANT inside a callback; in both cases the call has no effect. TIMEOUT if the
+ *   thread did not exit; the thread is abandoned and the handle is invalid. FORKED in a forked child;
+ *   the handle is invalid. Since: ABI 1.
  */
 raftify_status raftify_runtime_free(struct raftify_runtime *runtime);
 
@@ -1105,35 +1104,36 @@ raftify_status raftify_queue_free(struct raftify_queue *queue);
 uint32_t raftify_event_version(const struct raftify_event *event);
 
 /**
- * Opens the node's directory `<log_dir>/node-<id>`, checks it, and starts the node. After that the
- * node restores its own snapshot and listens, and reports this with a COMPLETION of token 0. Only
- * then does it serve: requests may come earlier, and wait. The directory and `peers` decide which
- * cluster the node joins or founds: see settings.md.
+ * Opens and checks the node's data directory, `<log_dir>/node-<id>`, and starts the node. The node
+ * then restores its own snapshot, starts listening, and reports that it is ready with a COMPLETION for
+ * token 0. Requests that are submitted earlier wait until then. The directory and `peers` determine
+ * which cluster the node joins or bootstraps; see settings.md.
  *
- * Records of the node may be in the queue before this call has returned. A thread that answers them
- * has to wait for `out`.
+ * The node's records may reach the queue before this call returns. A thread that answers them must
+ * wait until `out` is set.
  *
- * runtime, queue, config: borrowed for the call. The node keeps the queue itself alive, and copies
- *   the settings; the runtime must be freed after the node.
- * node_id: above 0; in a cluster that is founded anew, at most 2^63 - 1, like all ids of `peers`.
- * raft_addr: host:port that other members dial; UTF-8, borrowed for the call.
- * peers, peer_count: the initial members of the cluster, this node included, and the same on each of
- *   them; borrowed for the call. They count only while the directory is empty. A node that is not
- *   among them waits until a member adds it.
- * peers_given: 1 says that `peers` is the list, even if it is empty. 0 says that the caller names no
- *   peers (then peer_count must be 0): with an empty directory, node 1 then founds a cluster of one, and
- *   any other node waits until a member adds it.
- * machine: push form of the state machine, copied; NULL: pull form (APPLY, SNAPSHOT and RESTORE
- *   arrive in the queue). Its `destroy` runs exactly once, also if this call fails (see
+ * runtime, queue, config: borrowed for the call. The node keeps the queue alive and copies the
+ *   settings. Free the node before the runtime.
+ * node_id: greater than 0. When bootstrapping a cluster, this id and all ids in `peers` must be at
+ *   most 2^63 - 1.
+ * raft_addr: the host:port that other members connect to; UTF-8, borrowed for the call.
+ * peers, peer_count: the cluster's initial members, including this node; borrowed for the call. Pass
+ *   the same list to each of them. It is used only if the directory is empty. A node that is not in
+ *   the list waits until a member adds it.
+ * peers_given: 1 to use `peers`, even if it is empty. 0 to give no list; peer_count must then be 0.
+ *   With no list and an empty directory, node 1 bootstraps a single-node cluster, and any other node
+ *   waits until a member adds it.
+ * machine: the state machine in push form, copied; or NULL for the pull form, in which APPLY, SNAPSHOT
+ *   and RESTORE arrive in the queue. Its `destroy` runs exactly once, even if this call fails (see
  *   raftify_machine).
  * out: receives the node on success; owned, free with raftify_node_free.
  * error: optional; receives an error object on failure.
- * Threads: any; not inside a callback. Blocks: while the directory is opened and read through.
- *   Meanwhile other threads may call `wake`: it must not wait for the thread that makes this call.
+ * Threads: any; not inside a callback. Blocks: while it opens and scans the directory. Other threads
+ *   may call `wake` during that time, so `wake` must not wait for the thread that makes this call.
  * Errors: INVALID_CONFIG, INVALID_ARGUMENT, STORAGE, DISK_FULL, CORRUPT_DATA, WRONG_DIRECTORY,
- *   DIRECTORY_IN_USE, FORMAT_TOO_NEW, STATE_DIVERGED (the state machine's own state contains a
- *   command that had another outcome here than on the majority; the message says how to replace
- *   that state), TLS, CLOSED (the runtime has ended), REENTRANT, FORKED, INTERNAL. Since: ABI 1.
+ *   DIRECTORY_IN_USE, FORMAT_TOO_NEW, STATE_DIVERGED (the state machine's own state includes a command
+ *   whose outcome here differed from the majority's; the message explains how to replace that state),
+ *   TLS, CLOSED (the runtime has shut down), REENTRANT, FORKED, INTERNAL. Since: ABI 1.
  */
 raftify_status raftify_node_start(struct raftify_runtime *runtime,
                                   struct raftify_queue *queue,
@@ -1149,10 +1149,10 @@ raftify_status raftify_node_start(struct raftify_runtime *runtime,
                                   struct raftify_error **error);
 
 /**
- * Returns the number that records of this node carry as `source`. It is unique among all nodes and
- * clients of this process.
+ * Returns the number that identifies this node in the `source` field of its records. It is unique
+ * among all nodes and clients in this process.
  *
- * Returns: above 0; 0 for NULL.
+ * Returns: a number greater than 0, or 0 for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 uint64_t raftify_node_number(const struct raftify_node *node);
@@ -1162,22 +1162,26 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "last_index", "commit_index", "applied_index", "snapshot_index", "voters", "learners",
  * "peers":{"2":{"addr", "match_index", "lag", "connected", "last_seen", "refused"}}, "error",
  * "uptime", "held_index", "durations":{"bounds", "sync":{"counts", "seconds"}, "commit":{"counts",
- * "seconds"}}}. "held_index" is the last index of the node's log at the time it was started. Where
- * versions of the state machine are in use, there is also "versions":{"in_force", "since_index",
- * "known":{"1":[1,2]}}: the versions that each member's program knows, as far as this node was told. It has
- * "refused" if the state machine could not go over to the version in force. "languages" is a text that is
- * there if the members' state machines run in different languages.
- * Once a member supports a library format above 1, there is "format":{"active", "since_index",
- * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
- * "durations" has histograms of the writes to the log, each with its sync, and of a leader's commits.
- * "bounds" are the upper bounds of their buckets in seconds. "counts" has a number for each of them, and
- * one for what is above the last; "seconds" is the sum.
- * Newer libraries may add keys.
+ * "seconds"}}}. Newer versions of the library may add keys.
  *
  * "role" is "leader", "follower", "candidate", "learner", "waiting" (not a member yet), "removed" or
- * "stopped". "error" says what ended the node or keeps it from its cluster; otherwise it is null.
+ * "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
+ * "held_index" is the last index that was in the node's log at startup.
  *
- * The status is that of a moment ago: right after a COMPLETION its indexes may be a little behind.
+ * "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
+ * lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for
+ * values above the last bound. "seconds" is the sum of all values.
+ *
+ * If state machine versions are in use, there is also "versions":{"in_force", "since_index",
+ * "known":{"1":[1,2]}}. "in_force" is the active version. "known" lists the versions that each member
+ * supports, as far as this node knows. "refused" is present if the state machine could not switch to
+ * the active version.
+ *
+ * Once a member supports a library format above 1, there is "format":{"active", "since_index",
+ * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
+ * "languages" is a string that is present if the members' state machines run in different languages.
+ *
+ * The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
  *
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
  * len: optional; receives its length without the NUL.
@@ -1188,8 +1192,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
 raftify_status raftify_node_status(struct raftify_node *node, char **out, size_t *len, struct raftify_error **error);
 
 /**
- * Sets the least severe level for which records of RAFTIFY_EVENT_LOG are made from now on. The
- * levels have the names of the setting "log_level".
+ * Sets the minimum severity of future RAFTIFY_EVENT_LOG records. The level names are the same as for
+ * the "log_level" setting.
  *
  * level: UTF-8, borrowed for the call.
  * error: optional; receives an error object on failure.
@@ -1202,11 +1206,11 @@ raftify_status raftify_node_set_log_level(struct raftify_node *node,
 
 /**
  * Changes one setting of a running node: "request_timeout", "conf_change_request_timeout",
- * "snapshot_entries", "snapshot_bytes", "snapshot_interval" or "trailing_entries". Values are written as
- * for raftify_config_set. The change holds until the node ends.
+ * "snapshot_entries", "snapshot_bytes", "snapshot_interval" or "trailing_entries". Values have the same
+ * format as for raftify_config_set. The change lasts until the node stops.
  *
  * name, value: UTF-8, borrowed for the call.
- * error: optional; receives an error object that names field, value and remedy.
+ * error: optional; receives an error object that names the field, the value and how to fix it.
  * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_node_set(struct raftify_node *node,
@@ -1217,39 +1221,39 @@ raftify_status raftify_node_set(struct raftify_node *node,
                                 struct raftify_error **error);
 
 /**
- * Begins to close the node. Pending requests end, with RAFTIFY_ERR_CLOSED if nothing else becomes
- * known of them, and CLOSED comes as the node's last record. A second call has no effect.
+ * Starts shutting down the node. Pending requests complete with RAFTIFY_ERR_CLOSED, unless their outcome
+ * becomes known first. CLOSED is the node's last record. A second call has no effect.
  *
- * timeout_ms: the time that the node may take to end in order (finish a write, hand over
- *   leadership); after it the node ends hard. -1: no limit, -2: 5 s.
+ * timeout_ms: the time allowed for a graceful shutdown (finishing a write, transferring leadership).
+ *   After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
  * Threads: any; not inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, REENTRANT, FORKED.
  *   Since: ABI 1.
  */
 raftify_status raftify_node_close(struct raftify_node *node, int64_t timeout_ms);
 
 /**
- * Frees the node; NULL is ignored. A node that is still open is closed hard: its pending requests
- * end with RAFTIFY_ERR_CLOSED. For an end in order, call raftify_node_close first and drain the
- * queue until CLOSED.
+ * Frees the node; NULL is ignored. If the node is still open, it is stopped forcibly and its pending
+ * requests complete with RAFTIFY_ERR_CLOSED. To shut down gracefully, first call raftify_node_close and
+ * drain the queue until CLOSED arrives.
  *
- * Threads: any; not inside a callback. Blocks: until its threads have ended, at most 2 s.
- * Returns: 0; CLOSED if it was freed before; TIMEOUT if a thread had not ended (a write on a hung
- *   disk, a callback that does not return): it is left behind and the handle is gone; REENTRANT
- *   inside a callback: then nothing was done; FORKED in a forked child: the handle is gone.
- *   Since: ABI 1.
+ * Threads: any; not inside a callback. Blocks: until the node's threads exit, for at most 2 s.
+ * Returns: 0 on success. CLOSED if the node was already freed. TIMEOUT if a thread did not exit (a write
+ *   to a hung disk, or a callback that does not return); the thread is abandoned and the handle is
+ *   invalid. REENTRANT inside a callback; the call has no effect. FORKED in a forked child; the handle
+ *   is invalid. Since: ABI 1.
  */
 raftify_status raftify_node_free(struct raftify_node *node);
 
 /**
- * Proposes a command. COMPLETION: `data` is the result that the state machine of this node
- * returned for the command; `index` and `term` are those of its entry.
+ * Proposes a command. COMPLETION: `data` is the result that this node's state machine returned for the
+ * command, and `index` and `term` identify its log entry.
  *
- * token: 1 to 2^63 - 1; the caller's number for this request, best not used twice at a time.
- * data: copied; NULL is right for len 0.
+ * token: your id for this request, from 1 to 2^63 - 1. Avoid reusing a token while it is pending.
+ * data: copied; may be NULL if len is 0.
  * timeout_ms: milliseconds, RAFTIFY_TIMEOUT_NONE or RAFTIFY_TIMEOUT_DEFAULT.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no.
- * Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+ * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
  *   FORKED. Since: ABI 1.
  */
 raftify_status raftify_propose(struct raftify_node *node,
@@ -1260,13 +1264,12 @@ raftify_status raftify_propose(struct raftify_node *node,
                                struct raftify_error **error);
 
 /**
- * Proposes several commands, in this order, with one call: either all are accepted or none. Each
- * has its own COMPLETION.
+ * Proposes several commands in order. Either all are accepted or none is. Each gets its own COMPLETION.
  *
- * proposals, count: copied with all they point to.
- * timeout_ms, error: as for raftify_propose, for all of them.
+ * proposals, count: copied, including the data that they point to.
+ * timeout_ms, error: as for raftify_propose; they apply to the whole batch.
  * Threads: any, also inside a callback. Blocks: no.
- * Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+ * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
  *   FORKED. Since: ABI 1.
  */
 raftify_status raftify_propose_many(struct raftify_node *node,
@@ -1276,15 +1279,15 @@ raftify_status raftify_propose_many(struct raftify_node *node,
                                     struct raftify_error **error);
 
 /**
- * Proposes several commands as raftify_propose_many does. The commands lie one behind the other in
- * one buffer, and their tokens are consecutive numbers.
+ * Like raftify_propose_many, but the commands are concatenated in one buffer and have consecutive
+ * tokens.
  *
  * first_token: the token of the first command.
- * data, len: all commands; copied; NULL is right for len 0.
- * lens, count: the length of each command, in order, together `len`; copied.
- * timeout_ms, error: as for raftify_propose, for all of them.
+ * data, len: the concatenated commands; copied; may be NULL if len is 0.
+ * lens, count: the length of each command, in order; copied. The lengths must add up to `len`.
+ * timeout_ms, error: as for raftify_propose; they apply to the whole batch.
  * Threads: any, also inside a callback. Blocks: no.
- * Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+ * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
  *   FORKED. Since: ABI 1.
  */
 raftify_status raftify_propose_row(struct raftify_node *node,
@@ -1297,19 +1300,19 @@ raftify_status raftify_propose_row(struct raftify_node *node,
                                    struct raftify_error **error);
 
 /**
- * Proposes a command as raftify_propose does, and sends it again, until its deadline, as long as its
- * outcome is unknown: after a lost leader, for example. It is applied once all the same.
+ * Like raftify_propose, but retries the command until its deadline while the outcome is unknown, for
+ * example after the leader is lost. Retries are deduplicated, so the command is applied at most once.
  *
- * For this the node has a session in the cluster. The first such command opens it, and it ends with
- * the node: a program that proposes a command again after its own restart has proposed two. A
- * cluster keeps the 4096 sessions that were used last. If it has forgotten this one while the
- * outcome of a sending was unknown, the command ends with RAFTIFY_ERR_SESSION_EXPIRED; if only its
- * result is not kept any more, with RAFTIFY_ERR_RESULT_LOST. Up to 1024 commands are under way at a
- * time, counted from the oldest one without an answer; more wait in the node.
+ * Deduplication uses a session, which the first such command opens. The session ends with the node, so
+ * a command that you propose again after a restart counts as a new command. The cluster keeps the 4096
+ * most recently used sessions. If it evicts this session while the outcome of an attempt is unknown,
+ * the command fails with RAFTIFY_ERR_SESSION_EXPIRED. If only the result has been discarded, it fails
+ * with RAFTIFY_ERR_RESULT_LOST. Up to 1024 commands are in flight at a time, counted from the oldest
+ * unanswered one; the rest wait in the node.
  *
  * token, data, len, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no.
- * Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+ * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
  *   FORKED. Since: ABI 1.
  */
 raftify_status raftify_propose_in_session(struct raftify_node *node,
@@ -1320,12 +1323,12 @@ raftify_status raftify_propose_in_session(struct raftify_node *node,
                                           struct raftify_error **error);
 
 /**
- * Proposes several commands as raftify_propose_in_session does each of them. They are given as for
- * raftify_propose_row, and reach the log in this order.
+ * Proposes several commands, each as with raftify_propose_in_session. Pass them as for
+ * raftify_propose_row. They reach the log in order.
  *
  * first_token, data, len, lens, count, timeout_ms, error: as for raftify_propose_row.
  * Threads: any, also inside a callback. Blocks: no.
- * Errors, then without a COMPLETION: INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
+ * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
  *   FORKED. Since: ABI 1.
  */
 raftify_status raftify_propose_in_session_row(struct raftify_node *node,
@@ -1338,12 +1341,12 @@ raftify_status raftify_propose_in_session_row(struct raftify_node *node,
                                               struct raftify_error **error);
 
 /**
- * Gives up requests of this node that nobody waits for any more. The COMPLETION of each comes as
- * always, with RAFTIFY_ERR_CLOSED unless there is an answer already. A request that was sent before
- * may still be carried out. A command of raftify_propose_in_session is not sent again, and is not carried
- * out any more once a later one has been.
+ * Withdraws requests to this node whose results you no longer need. Each still gets its COMPLETION, with
+ * RAFTIFY_ERR_CLOSED unless it has already been answered. A request that was already sent may still take
+ * effect. A command from raftify_propose_in_session is not retried, and can no longer be applied once a
+ * later command has been.
  *
- * tokens, count: of the requests; copied. One that is not under way is ignored.
+ * tokens, count: the tokens of the requests; copied. Tokens that are not pending are ignored.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
  *   Since: ABI 1.
@@ -1354,12 +1357,12 @@ raftify_status raftify_withdraw(struct raftify_node *node,
                                 struct raftify_error **error);
 
 /**
- * Prepares a linearizable read. COMPLETION: the state machine of this node now contains every
- * command that was acknowledged anywhere before this call; `index` says up to which entry. `data`
- * is empty: the caller reads its own state machine.
+ * Prepares a linearizable read. COMPLETION: this node's state machine has applied every command that
+ * was acknowledged anywhere before this call, and `index` is the entry that it has reached. `data` is
+ * empty; read your state machine directly.
  *
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_read(struct raftify_node *node,
@@ -1368,12 +1371,11 @@ raftify_status raftify_read(struct raftify_node *node,
                             struct raftify_error **error);
 
 /**
- * Prepares several linearizable reads with one call: either all are accepted or none. Each has its
- * own COMPLETION.
+ * Prepares several linearizable reads. Either all are accepted or none is. Each gets its own COMPLETION.
  *
  * tokens, count: copied; each as for raftify_propose.
- * timeout_ms, error: as for raftify_propose, for all of them.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * timeout_ms, error: as for raftify_propose; they apply to the whole batch.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_read_many(struct raftify_node *node,
@@ -1383,25 +1385,26 @@ raftify_status raftify_read_many(struct raftify_node *node,
                                  struct raftify_error **error);
 
 /**
- * Asks the cluster's state machine, and changes nothing. COMPLETION: `data` is the answer that the
- * state machine of this node has given, `index` and `term` are for the next question, and `count` is 1.
+ * Runs a read-only query on the state machine. COMPLETION: `data` is the answer from this node's state
+ * machine, `index` and `term` are the values to pass to the next call, and `count` is 1.
  *
- * With `seen` NULL the answer has everything that was acknowledged anywhere before this call. Otherwise
- * the caller watches the query: it has an answer, and the COMPLETION comes once there is another one, at
- * most every 50 ms. Pass the address of the `term` that came with the last answer, and its `index` as
- * `not_before`. If nothing has changed by the deadline, the COMPLETION has that same `term` and no
- * `data`: ask again for as long as you watch. Answers in between may be left out, and none is older than
- * the one before, also if another node gave that.
+ * If `seen` is NULL, the answer reflects everything that was acknowledged anywhere before this call.
  *
- * data, len: the query, as the state machine understands it; copied.
- * not_before: the `index` of the last answer; 0 if there is none.
- * seen: NULL or the `term` of the last answer; borrowed for the call.
- * token, timeout_ms, error: as for raftify_propose. A query that fails was certainly not done.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
- *   INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED, FORKED; in the COMPLETION, among others:
- *   APPLY_FAILED with the text of the state machine's failure, TIMEOUT also if the program has not
- *   answered, INVALID_ARGUMENT if it answers no queries, RESULT_LOST if the answer is too large.
- *   Since: ABI 1.
+ * To watch a query, point `seen` at the `term` of the last answer, and pass its `index` as `not_before`.
+ * The COMPLETION then arrives when the answer changes, at most once every 50 ms. If nothing has changed
+ * by the deadline, the COMPLETION has the same `term` and no `data`; call again to keep watching.
+ * Intermediate answers may be skipped, but an answer is never older than the previous one, even if that
+ * came from another node.
+ *
+ * data, len: the query, in your state machine's own format; copied.
+ * not_before: the `index` of the last answer, or 0 if there is none.
+ * seen: NULL, or a pointer to the `term` of the last answer; borrowed for the call.
+ * token, timeout_ms, error: as for raftify_propose. A failed query is always reported as not committed.
+ * Threads: any, also inside a callback. Blocks: no.
+ * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED, FORKED.
+ * Errors in the COMPLETION include: APPLY_FAILED, with the state machine's error message; TIMEOUT, also
+ *   if the application did not answer; INVALID_ARGUMENT if it does not answer queries; RESULT_LOST if
+ *   the answer is too large. Since: ABI 1.
  */
 raftify_status raftify_query(struct raftify_node *node,
                              uint64_t token,
@@ -1413,15 +1416,15 @@ raftify_status raftify_query(struct raftify_node *node,
                              struct raftify_error **error);
 
 /**
- * Reserves an id for the node at `addr`, or finds the id that the node has already. COMPLETION:
- * `data` is a ticket as JSON: {"reserved_id", "raft_addr", "leader_id", "leader_addr", "peers":{id: addr},
- * "incarnation"}. Start the new node with the id "reserved_id" and without peers, and give it the whole
- * ticket with raftify_join. It needs the ticket once: when it is started again, its directory knows the
- * cluster.
+ * Reserves an id for the node at `addr`, or returns the id that it already has. COMPLETION: `data` is a
+ * ticket as JSON: {"reserved_id", "raft_addr", "leader_id", "leader_addr", "peers":{id: addr},
+ * "incarnation"}. Start the new node with "reserved_id" as its id and without peers, then pass the whole
+ * ticket to raftify_join. The ticket is needed only once: after a restart, the node finds its cluster
+ * in its data directory.
  *
- * addr: host:port of the node that will join, UTF-8, copied; empty: not known yet.
+ * addr: host:port of the joining node, or empty if it is not known yet; UTF-8, copied.
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_reserve_id(struct raftify_node *node,
@@ -1432,15 +1435,15 @@ raftify_status raftify_reserve_id(struct raftify_node *node,
                                   struct raftify_error **error);
 
 /**
- * Joins the cluster that the ticket names. The node is a learner first, and becomes a voter once
- * it has caught up. COMPLETION: the node is a voter; `data` is as for raftify_change_members. It
- * comes at once if the node is a voter already, or a learner that is to stay one.
+ * Joins the cluster named in the ticket. The node starts as a learner, and becomes a voter once it has
+ * caught up. COMPLETION: the node is a voter; `data` is as for raftify_change_members. The request
+ * completes immediately if the node is already a voter, or is meant to remain a learner.
  *
  * ticket_json: UTF-8, copied.
- * timeout_ms: as for raftify_propose, but RAFTIFY_TIMEOUT_DEFAULT is how long a leader is waited for.
- *   While one serves the node, the request goes on, for 600 s at most: a large state takes its time.
+ * timeout_ms: as for raftify_propose, but RAFTIFY_TIMEOUT_DEFAULT limits only the wait for a leader. While
+ *   a leader is serving the node, the request continues for up to 600 s, to allow for a large state.
  * token, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_join(struct raftify_node *node,
@@ -1451,13 +1454,13 @@ raftify_status raftify_join(struct raftify_node *node,
                             struct raftify_error **error);
 
 /**
- * Changes the membership. All changes happen in one step (joint consensus). COMPLETION: `data` is
- * the cluster after the change, as JSON: {"members":[{"id","addr","promote"}], "voters":[ids],
+ * Changes the membership. All changes are made atomically, using joint consensus. COMPLETION: `data` is
+ * the new membership as JSON: {"members":[{"id","addr","promote"}], "voters":[ids],
  * "learners":[ids], ...}.
  *
- * changes, count: at least one; copied with all they point to.
+ * changes, count: at least one change; copied, including the addresses.
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_change_members(struct raftify_node *node,
@@ -1468,11 +1471,11 @@ raftify_status raftify_change_members(struct raftify_node *node,
                                       struct raftify_error **error);
 
 /**
- * Removes this node from its cluster for good; its id is never used again. COMPLETION: the node is
+ * Permanently removes this node from its cluster. Its id is never reused. COMPLETION: the node has been
  * removed.
  *
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_leave(struct raftify_node *node,
@@ -1481,11 +1484,11 @@ raftify_status raftify_leave(struct raftify_node *node,
                              struct raftify_error **error);
 
 /**
- * Makes another member the leader. COMPLETION: `data` is {"leader_id":2}.
+ * Transfers leadership to another member. COMPLETION: `data` is JSON such as {"leader_id":2}.
  *
- * to: the id of the next leader; 0: the member that is most up to date.
+ * to: the id of the next leader, or 0 for the most up-to-date member.
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_transfer_leader(struct raftify_node *node,
@@ -1495,17 +1498,17 @@ raftify_status raftify_transfer_leader(struct raftify_node *node,
                                        struct raftify_error **error);
 
 /**
- * Brings the next version of the state machine into force, for all commands from then on. Every
- * node applies each command in the version that was in force at its place in the log, at each
- * replay too. There is no way back to an older version. COMPLETION: the state machine of this node
- * has gone over to the version; `index` says up to which entry it has applied the log.
+ * Activates the next version of the state machine for all later commands. Every node applies each
+ * command with the version that was active at that point in the log, including during replay. You cannot
+ * go back to an older version. COMPLETION: this node's state machine has switched to the version, and
+ * `index` is its applied index.
  *
- * Every member has to be there and to know the version (see "versions" of raftify_config_set).
- * Otherwise the status is RAFTIFY_ERR_MEMBERSHIP, the message names the members, and nothing has
- * changed.
+ * Every member must be available and support the version (see "versions" in raftify_config_set).
+ * Otherwise nothing changes, and the request fails with RAFTIFY_ERR_MEMBERSHIP and a message that names
+ * those members.
  *
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_set_machine_version(struct raftify_node *node,
@@ -1515,11 +1518,11 @@ raftify_status raftify_set_machine_version(struct raftify_node *node,
                                            struct raftify_error **error);
 
 /**
- * Gives up leadership without naming a successor. COMPLETION: this node does not lead any more. If
+ * Gives up leadership without choosing a successor. COMPLETION: this node is no longer the leader. If
  * it was not the leader, the status is RAFTIFY_ERR_NOT_LEADER.
  *
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_step_down(struct raftify_node *node,
@@ -1528,11 +1531,11 @@ raftify_status raftify_step_down(struct raftify_node *node,
                                  struct raftify_error **error);
 
 /**
- * Takes a snapshot on this node, unless nothing is new since the last one. COMPLETION: `data` is
- * {"index","term","size","path"} of the new snapshot, or else of the last one.
+ * Takes a snapshot on this node, unless nothing has changed since the last one. COMPLETION: `data` is
+ * {"index","term","size","path"} for the new snapshot, or for the last one if none was taken.
  *
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Errors, then without a COMPLETION:
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_snapshot(struct raftify_node *node,
@@ -1541,13 +1544,13 @@ raftify_status raftify_snapshot(struct raftify_node *node,
                                 struct raftify_error **error);
 
 /**
- * Hands the node a raft message as if it had come over the wire. This is for programs written for
- * earlier releases. The node checks the message like one from the wire, and drops it if the check
- * fails. COMPLETION says only that the node has looked at the message.
+ * Delivers a Raft message to the node as if it had arrived over the network. This function exists for
+ * applications written for earlier releases. The node validates the message like any other, and drops
+ * it if it is invalid. COMPLETION means only that the node has examined the message.
  *
- * message: in, an encoded eraftpb.Message of len bytes.
+ * message: an encoded eraftpb.Message of len bytes.
  * token, timeout_ms, error: as for raftify_propose.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED; in the COMPLETION: INVALID_ARGUMENT if it cannot be decoded. Since: ABI 1.
  */
 raftify_status raftify_send_message(struct raftify_node *node,
@@ -1561,8 +1564,8 @@ raftify_status raftify_send_message(struct raftify_node *node,
  * Answers APPLY: the state machine has applied the whole batch, in order.
  *
  * request: the record's token.
- * outcomes, count: the outcome of every command that failed and of every command that was
- *   `wanted`, ascending by index; copied with all they point to.
+ * outcomes, count: the outcome of every command that failed or was `wanted`, in ascending index order;
+ *   copied, including the data that they point to.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
  *   FORKED. Since: ABI 1.
@@ -1574,7 +1577,7 @@ raftify_status raftify_apply_done(struct raftify_node *node,
                                   struct raftify_error **error);
 
 /**
- * Answers APPLY as raftify_apply_done does, with the outcomes in one buffer. The buffer repeats
+ * Like raftify_apply_done, but takes the outcomes packed into one buffer. The buffer is a sequence of
  * { uint64 index; uint32 failed; uint32 len; uint8 data[len] }, little-endian, without padding.
  *
  * outcomes, len: copied.
@@ -1589,11 +1592,11 @@ raftify_status raftify_apply_done_packed(struct raftify_node *node,
                                          struct raftify_error **error);
 
 /**
- * Answers APPLY as raftify_apply_done_packed does, for a program that has handed out results
- * itself. Every command of the batch that has a `token` and is missing from `outcomes` counts as
- * answered by the program: its proposal ends here, and no COMPLETION comes for its token. (A
- * proposal that had failed before, by its deadline for instance, has had its own COMPLETION.) This
- * saves the way of each result through the library.
+ * Like raftify_apply_done_packed, for an application that delivers results to its proposers itself.
+ * Every command in the batch that has a `token` and is missing from `outcomes` counts as answered by
+ * the application: its proposal is finished, and its token gets no COMPLETION. (A proposal that failed
+ * earlier, for example by timing out, has already had its COMPLETION.) This saves each result a round
+ * trip through the library.
  *
  * outcomes, len: copied.
  * request, error: as for raftify_apply_done.
@@ -1609,11 +1612,11 @@ raftify_status raftify_apply_told_packed(struct raftify_node *node,
 /**
  * Answers QUERY.
  *
- * token: of the record. An answer to a query that nobody waits for any more, and a second answer, are
- *   ignored.
- * failed: 0: `data` is the answer; otherwise the UTF-8 text of what went wrong, for whoever has asked.
- * data, len: copied; NULL is right for len 0. An answer has at most 64 MiB less 64 bytes; whoever has
- *   asked for more gets RAFTIFY_ERR_RESULT_LOST.
+ * token: the record's token. The answer is ignored if the query was already answered, or if no caller
+ *   is waiting for it any more.
+ * failed: 0 if `data` is the answer. Otherwise `data` is a UTF-8 error message for the query's sender.
+ * data, len: copied; may be NULL if len is 0. An answer is limited to 64 MiB minus 64 bytes. If it is
+ *   larger, the query fails with RAFTIFY_ERR_RESULT_LOST.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
  *   Since: ABI 1.
@@ -1626,15 +1629,15 @@ raftify_status raftify_answer(struct raftify_node *node,
                               struct raftify_error **error);
 
 /**
- * Answers SNAPSHOT, first part: hands over the next bytes of the state, in pieces of any size
- * (64 KiB or more is best).
+ * Writes the next chunk of the state in response to SNAPSHOT. Chunks can have any size, but 64 KiB or
+ * more works best.
  *
  * request: the record's token.
- * data: copied or written before the call returns; NULL is right for len 0.
+ * data: copied or written before the call returns; may be NULL if len is 0.
  * error: optional; receives an error object on failure.
  * Threads: any, one at a time per request. Blocks: may wait for the disk.
- * Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also if no such request is open), CLOSED, FORKED;
- *   after an error end the request with raftify_snapshot_done, as failed. Since: ABI 1.
+ * Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also if no such request is open), CLOSED, FORKED.
+ *   After an error, call raftify_snapshot_done with `failed` set. Since: ABI 1.
  */
 raftify_status raftify_snapshot_chunk(struct raftify_node *node,
                                       uint64_t request,
@@ -1643,12 +1646,12 @@ raftify_status raftify_snapshot_chunk(struct raftify_node *node,
                                       struct raftify_error **error);
 
 /**
- * Answers SNAPSHOT, last part: the state is complete, or the state machine could not produce it.
- * After a failure the node goes on, and asks for a snapshot again later.
+ * Finishes the response to SNAPSHOT: either the state is complete, or the state machine could not
+ * produce it. After a failure, the node keeps running and requests another snapshot later.
  *
  * request: the record's token.
- * failed: 0: complete; otherwise `reason` says why not.
- * reason: UTF-8, copied; other bytes are replaced.
+ * failed: 0 if the state is complete. Otherwise `reason` explains the failure.
+ * reason: UTF-8, copied; invalid bytes are replaced.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: may wait for the disk. Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also
  *   if no such request is open), CLOSED, FORKED. Since: ABI 1.
@@ -1661,14 +1664,14 @@ raftify_status raftify_snapshot_done(struct raftify_node *node,
                                      struct raftify_error **error);
 
 /**
- * Reads bytes of the state while a RESTORE is open. The bytes are checked as they are read.
+ * Reads part of the state while a RESTORE request is open. The bytes are verified as they are read.
  *
  * request: the record's token.
- * offset: where to begin.
- * out: borrowed for the call; gets up to `capacity` bytes, which must be above 0.
- * n: receives how many; 0 at the end. There may be fewer than `capacity` before the end.
+ * offset: the position to read from.
+ * out: borrowed for the call; receives up to `capacity` bytes. `capacity` must be greater than 0.
+ * n: receives the number of bytes read, or 0 at the end. Short reads can occur before the end.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: on the disk. Errors: CORRUPT_DATA, STORAGE, INVALID_ARGUMENT (also if no
+ * Threads: any. Blocks: on disk I/O. Errors: CORRUPT_DATA, STORAGE, INVALID_ARGUMENT (also if no
  *   such request is open), CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_restore_read(struct raftify_node *node,
@@ -1690,15 +1693,16 @@ raftify_status raftify_restore_read(struct raftify_node *node,
 raftify_status raftify_restore_done(struct raftify_node *node, uint64_t request, struct raftify_error **error);
 
 /**
- * Answers APPLY or RESTORE: the state machine itself has failed (its disk, its memory), not a
- * command. The node stops. Its CLOSED record carries RAFTIFY_ERR_MACHINE_FAILED with this reason.
+ * Answers APPLY or RESTORE when the state machine itself has failed, rather than a command: for example,
+ * on a disk or memory error. The node stops, and its CLOSED record carries RAFTIFY_ERR_MACHINE_FAILED
+ * with this reason.
  *
- * Do not carry out the requests that are in the queue already. They build on commands that were
- * not applied, so that a durable state machine would get a gap. They need no answer.
+ * Skip any requests that are already in the queue; they need no answer. They depend on commands that
+ * were not applied, so running them would leave a gap in a durable state machine.
  *
  * request: the record's token.
- * index: the entry it stopped at, which counts as not applied.
- * reason: UTF-8, copied; other bytes are replaced.
+ * index: the entry at which the state machine stopped. It counts as not applied.
+ * reason: UTF-8, copied; invalid bytes are replaced.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
  *   FORKED. Since: ABI 1.
@@ -1759,15 +1763,15 @@ raftify_status raftify_snapshot_write(struct raftify_snapshot_writer *writer, co
 raftify_status raftify_snapshot_read(struct raftify_snapshot_reader *reader, uint8_t *out, size_t capacity, size_t *n);
 
 /**
- * Makes a client of a cluster. The client connects when it gets its first request.
+ * Creates a client. It connects on its first request.
  *
- * runtime, queue: borrowed for the call; the client keeps the queue itself alive; the runtime must
- *   be freed after the client.
- * addrs: host:port of one or more members, separated by commas, UTF-8, copied.
+ * runtime, queue: borrowed for the call. The client keeps the queue alive. Free the client before the
+ *   runtime.
+ * addrs: the host:port of one or more members, comma-separated; UTF-8, copied.
  * out: receives the client on success; owned, free with raftify_client_free.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INVALID_CONFIG, CLOSED (the runtime has
- *   ended), FORKED, INTERNAL. Since: ABI 1.
+ *   shut down), FORKED, INTERNAL. Since: ABI 1.
  */
 raftify_status raftify_client_new(struct raftify_runtime *runtime,
                                   struct raftify_queue *queue,
@@ -1777,23 +1781,22 @@ raftify_status raftify_client_new(struct raftify_runtime *runtime,
                                   struct raftify_error **error);
 
 /**
- * Makes a client of a cluster as raftify_client_new does, with settings. It uses "tls_cert",
- * "tls_key", "tls_ca" and "tls_server_name", which are needed where the cluster's nodes have
- * certificates; "request_timeout", which RAFTIFY_TIMEOUT_DEFAULT then stands for; and "session".
- * It ignores all other settings.
+ * Like raftify_client_new, but takes settings. "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
+ * needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
+ * "session" is described below. All other settings are ignored.
  *
- * "session": "true" makes each command of raftify_client_propose count once, however often it has
- * to be sent. The client sends such a command again until its deadline, even where it may have
- * been applied already; its result is that of the first time. The first command opens the session,
- * and raftify_client_free closes it. A cluster keeps the 4096 sessions that were used last. Of one
- * session up to 1024 commands are under way at a time, counted from the oldest one without an
- * answer; the others wait their turn. The cluster keeps the outcome of a command for as long as
- * the client waits for it. Every node of the cluster has to be of a version that knows sessions.
+ * With "session" set to "true", each command from raftify_client_propose is applied at most once,
+ * however often it is retried. The client retries until the deadline, even if the command may already
+ * have been applied, and gets the original result. The first command opens the session, and
+ * raftify_client_free closes it. The cluster keeps the 4096 most recently used sessions. Each session
+ * has up to 1024 commands in flight, counted from the oldest unanswered one; the rest wait. The cluster
+ * keeps a command's outcome for as long as the client waits for it. Every node must run a library
+ * version that supports sessions.
  *
- * config: borrowed for the call; the client has its own copy. The rest as for raftify_client_new.
- * Threads: any. Blocks: while the files of certificates are read. Errors: as of
- *   raftify_client_new, INVALID_CONFIG (a timeout of 0) and TLS (a file cannot be used); both name
- *   the field. Since: ABI 1.
+ * config: borrowed for the call; the client keeps a copy. Other arguments: as for raftify_client_new.
+ * Threads: any. Blocks: while it reads the certificate files. Errors: those of raftify_client_new,
+ *   plus INVALID_CONFIG (a timeout of 0) and TLS (an unusable file), which both name the field.
+ *   Since: ABI 1.
  */
 raftify_status raftify_client_new_with(struct raftify_runtime *runtime,
                                        struct raftify_queue *queue,
@@ -1804,29 +1807,29 @@ raftify_status raftify_client_new_with(struct raftify_runtime *runtime,
                                        struct raftify_error **error);
 
 /**
- * Returns the number that records of this client carry as `source`. It is unique among all nodes
- * and clients of this process.
+ * Returns the number that identifies this client in the `source` field of its records. It is unique
+ * among all nodes and clients in this process.
  *
- * Returns: above 0; 0 for NULL.
+ * Returns: a number greater than 0, or 0 for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 uint64_t raftify_client_number(const struct raftify_client *client);
 
 /**
- * Proposes a command as raftify_propose does, through the cluster's leader. COMPLETION: `data` is
- * the result that the leader's state machine returned.
+ * Like raftify_propose, but sends the command to the cluster's leader. COMPLETION: `data` is the result
+ * that the leader's state machine returned.
  *
- * Without a session (see raftify_client_new_with) the client sends the command again only where it
- * certainly was not carried out. With a session it may send the command again in every case. If
- * the cluster has forgotten the session while the outcome of a sending was unknown, nobody can say
- * whether the command was applied: it ends with RAFTIFY_ERR_SESSION_EXPIRED. A command that was
- * certainly not applied is then sent in a new session.
+ * Without a session (see raftify_client_new_with), the client retries only if the command is known not
+ * to have been applied. With a session, it can always retry. If the cluster evicts the session while
+ * the outcome of an attempt is unknown, there is no way to tell whether the command was applied, and it
+ * fails with RAFTIFY_ERR_SESSION_EXPIRED. A command that is known not to have been applied is retried
+ * in a new session instead.
  *
  * token: 1 to 2^63 - 1.
- * data: copied; NULL is right for len 0.
+ * data: copied; may be NULL if len is 0.
  * timeout_ms: milliseconds, RAFTIFY_TIMEOUT_NONE or RAFTIFY_TIMEOUT_DEFAULT (5 s).
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_propose(struct raftify_client *client,
@@ -1837,13 +1840,12 @@ raftify_status raftify_client_propose(struct raftify_client *client,
                                       struct raftify_error **error);
 
 /**
- * Proposes several commands as raftify_client_propose does each of them, with one call: either all
- * are accepted or none. They are sent in this order. One that has to be sent again may come behind
- * the others.
+ * Proposes several commands, each as with raftify_client_propose. Either all are accepted or none is.
+ * They are sent in order, but a command that is retried may end up after later ones.
  *
  * first_token, data, len, lens, count: as for raftify_propose_row.
- * timeout_ms, error: as for raftify_client_propose, for all of them.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * timeout_ms, error: as for raftify_client_propose; they apply to the whole batch.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_propose_row(struct raftify_client *client,
@@ -1856,12 +1858,12 @@ raftify_status raftify_client_propose_row(struct raftify_client *client,
                                           struct raftify_error **error);
 
 /**
- * Proposes a command as raftify_client_propose does with the setting "session", whatever the client's
- * settings are: it is applied once, however often it has to be sent. So one client can have both kinds
- * of commands.
+ * Like raftify_client_propose, but always uses a session, regardless of the "session" setting. The
+ * command is applied at most once, however often it is retried. This lets one client send commands both
+ * with and without a session.
  *
  * token, data, len, timeout_ms, error: as for raftify_client_propose.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_propose_in_session(struct raftify_client *client,
@@ -1872,11 +1874,11 @@ raftify_status raftify_client_propose_in_session(struct raftify_client *client,
                                                  struct raftify_error **error);
 
 /**
- * Proposes several commands as raftify_client_propose_in_session does each of them. They are given as
- * for raftify_client_propose_row, and sent in this order.
+ * Proposes several commands, each as with raftify_client_propose_in_session. Pass them as for
+ * raftify_client_propose_row. They are sent in order.
  *
  * first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_propose_in_session_row(struct raftify_client *client,
@@ -1889,12 +1891,12 @@ raftify_status raftify_client_propose_in_session_row(struct raftify_client *clie
                                                      struct raftify_error **error);
 
 /**
- * Asks the cluster's state machine as raftify_query does, on any node. While it watches, the client may
- * go from one node to another. RAFTIFY_TIMEOUT_DEFAULT is 5 s for a watch, too: 30 s are better.
+ * Like raftify_query, but runs the query on any node. The client may switch nodes during a watch.
+ * RAFTIFY_TIMEOUT_DEFAULT is 5 s even for a watch, for which 30 s is a better timeout.
  *
  * data, len, not_before, seen: as for raftify_query.
  * token, timeout_ms, error: as for raftify_client_propose.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
  */
 raftify_status raftify_client_query(struct raftify_client *client,
@@ -1907,12 +1909,12 @@ raftify_status raftify_client_query(struct raftify_client *client,
                                     struct raftify_error **error);
 
 /**
- * Reserves an id as raftify_reserve_id does, through the cluster's leader. COMPLETION: `data` is a
- * ticket as JSON.
+ * Like raftify_reserve_id, but sends the request to the cluster's leader. COMPLETION: `data` is a ticket
+ * as JSON.
  *
- * addr: UTF-8, copied; empty: not known yet.
+ * addr: UTF-8, copied; empty if it is not known yet.
  * token, timeout_ms, error: as for raftify_client_propose.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_reserve_id(struct raftify_client *client,
@@ -1923,12 +1925,12 @@ raftify_status raftify_client_reserve_id(struct raftify_client *client,
                                          struct raftify_error **error);
 
 /**
- * Changes the membership as raftify_change_members does, through the cluster's leader.
+ * Like raftify_change_members, but sends the request to the cluster's leader.
  *
- * changes, count: at least one; copied with all they point to.
+ * changes, count: at least one change; copied, including the addresses.
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_change_members(struct raftify_client *client,
@@ -1939,12 +1941,12 @@ raftify_status raftify_client_change_members(struct raftify_client *client,
                                              struct raftify_error **error);
 
 /**
- * Makes another member the leader as raftify_transfer_leader does, through the cluster's leader.
+ * Like raftify_transfer_leader, but sends the request to the cluster's leader.
  *
- * to: the id of the next leader; 0: the member that is most up to date.
+ * to: the id of the next leader, or 0 for the most up-to-date member.
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_transfer_leader(struct raftify_client *client,
@@ -1954,12 +1956,11 @@ raftify_status raftify_client_transfer_leader(struct raftify_client *client,
                                               struct raftify_error **error);
 
 /**
- * Brings a version of the state machine into force as raftify_set_machine_version does, through the
- * cluster's leader.
+ * Like raftify_set_machine_version, but sends the request to the cluster's leader.
  *
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_set_machine_version(struct raftify_client *client,
@@ -1969,12 +1970,12 @@ raftify_status raftify_client_set_machine_version(struct raftify_client *client,
                                                   struct raftify_error **error);
 
 /**
- * Takes a snapshot as raftify_snapshot does, on the node that the client asks. That is mostly the
- * leader, once the client has found it.
+ * Like raftify_snapshot, but takes the snapshot on the node that the client contacts. That is usually
+ * the leader, once the client has found it.
  *
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   600 s.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_snapshot(struct raftify_client *client,
@@ -1983,16 +1984,16 @@ raftify_status raftify_client_snapshot(struct raftify_client *client,
                                        struct raftify_error **error);
 
 /**
- * Writes a backup of the cluster to a new file, which has everything that was acknowledged before this
- * call. It is a snapshot of the first member that gives one. The file has its name once it is whole,
- * checked and synced; until then, ".part" is at the end of the name. COMPLETION: `data` is JSON
+ * Writes a backup of the cluster to a new file. The backup is a snapshot from the first member that
+ * provides one, and includes everything that was acknowledged before this call. The file name ends in
+ * ".part" until the file is complete, verified and synced. COMPLETION: `data` is JSON
  * {"index", "term", "size", "path"}.
  *
- * path: where there is nothing yet; UTF-8, copied.
- * timeout_ms: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is no deadline: the request ends
- *   when nothing has moved for 30 s.
+ * path: must not exist yet; UTF-8, copied.
+ * timeout_ms: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT sets no deadline. Instead, the
+ *   request fails after 30 s without progress.
  * token, error: as for raftify_client_propose.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, CLOSED, FORKED.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
  *   Since: ABI 1.
  */
 raftify_status raftify_client_backup(struct raftify_client *client,
@@ -2003,11 +2004,11 @@ raftify_status raftify_client_backup(struct raftify_client *client,
                                      struct raftify_error **error);
 
 /**
- * Asks for the status of the first member that answers. COMPLETION: `data` is JSON as
- * raftify_node_status returns it, without "held_index" and "durations".
+ * Requests the status of the first member that responds. COMPLETION: `data` is the same JSON as from
+ * raftify_node_status, without "held_index" and "durations".
  *
  * token, timeout_ms, error: as for raftify_client_propose.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_status(struct raftify_client *client,
@@ -2016,11 +2017,11 @@ raftify_status raftify_client_status(struct raftify_client *client,
                                      struct raftify_error **error);
 
 /**
- * Hands a raft message to the first node that answers, as raftify_send_message does.
+ * Like raftify_send_message, but delivers the Raft message to the first node that responds.
  *
- * message: in, an encoded eraftpb.Message of len bytes.
+ * message: an encoded eraftpb.Message of len bytes.
  * token, timeout_ms, error: as for raftify_client_propose.
- * Threads: any. Blocks: no. Errors, then without a COMPLETION: INVALID_ARGUMENT, OVERLOADED,
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
  *   CLOSED, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_send_message(struct raftify_client *client,
@@ -2031,48 +2032,47 @@ raftify_status raftify_client_send_message(struct raftify_client *client,
                                            struct raftify_error **error);
 
 /**
- * Gives up a request of this client that nobody waits for any more: the client does not send it
- * again. Its COMPLETION comes as always, with RAFTIFY_ERR_CLOSED unless there is an answer
- * already. A request that was sent before may still be carried out. In a session it is not carried
- * out any more once a later command has been.
+ * Withdraws a request whose result you no longer need. The client stops retrying it. It still gets its
+ * COMPLETION, with RAFTIFY_ERR_CLOSED unless it has already been answered. A request that was already
+ * sent may still take effect. In a session, it can no longer be applied once a later command has been.
  *
- * token: of the request; one that is not under way is ignored.
+ * token: the request's token; ignored if it is not pending.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: ABI 1.
  */
 raftify_status raftify_client_withdraw(struct raftify_client *client, uint64_t token, struct raftify_error **error);
 
 /**
- * Frees the client; NULL is ignored. Pending requests end with RAFTIFY_ERR_CLOSED, then CLOSED
- * comes.
+ * Frees the client; NULL is ignored. Pending requests complete with RAFTIFY_ERR_CLOSED, and the CLOSED
+ * record follows.
  *
- * Threads: any; not inside a callback. Blocks: until CLOSED is in the queue, at most 2 s.
- * Returns: 0; CLOSED if it was freed before; TIMEOUT if CLOSED had not come: the handle is gone;
- *   REENTRANT inside a callback: then nothing was done; FORKED in a forked child: the handle is
- *   gone. Since: ABI 1.
+ * Threads: any; not inside a callback. Blocks: until CLOSED is in the queue, for at most 2 s.
+ * Returns: 0 on success. CLOSED if the client was already freed. TIMEOUT if the CLOSED record did not
+ *   arrive in time; the handle is invalid. REENTRANT inside a callback; the call has no effect. FORKED
+ *   in a forked child; the handle is invalid. Since: ABI 1.
  */
 raftify_status raftify_client_free(struct raftify_client *client);
 
 /**
- * Shows the contents of the log in a directory, as JSON: {"identity",
+ * Returns the contents of the log in a data directory, as JSON: {"identity",
  * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "first_index", "last_index",
  * "entries":[{"index","term","type","kind","time_us","proposer",
  * "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
  *
- * "kind" is "command" for the program's own entries, otherwise "founding", "record_directory",
+ * "kind" is "command" for the application's own entries, otherwise "founding", "record_directory",
  * "reserve_id", "open_session", "close_session", "roll_call", "membership", "empty" or "unknown".
- * "time_us" and "proposer" are null where raft itself appended the entry. "session" is null where
- * no client sent the entry in a session.
+ * "time_us" and "proposer" are null for entries that Raft itself appended. "session" is null unless a
+ * client sent the entry in a session.
  *
- * The function only reads and takes no lock: a node may run in that directory meanwhile.
+ * This function is read-only and takes no lock, so you can call it while the node is running.
  *
- * dir: a node's directory, or a log_dir that holds exactly one; UTF-8, borrowed for the call.
- * from: index of the first entry to show; 0: the first there is.
- * limit: how many at most; "next_index" says where to go on, or is null.
+ * dir: a data directory, or a log_dir that contains exactly one; UTF-8, borrowed for the call.
+ * from: the index of the first entry to return, or 0 to start at the oldest entry.
+ * limit: the maximum number of entries. "next_index" is the index to continue from, or null.
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY,
+ * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY,
  *   CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
  */
 raftify_status raftify_inspect(const char *dir,
@@ -2084,52 +2084,53 @@ raftify_status raftify_inspect(const char *dir,
                                struct raftify_error **error);
 
 /**
- * Reads all of a node's directory, or of a backup, and says whether it is whole. Only reads, and
- * takes no lock: a node may run in that directory meanwhile.
+ * Reads an entire data directory or backup, and reports whether it is intact. This function is
+ * read-only and takes no lock, so you can call it while the node is running.
  *
- * The JSON has {"kind": "directory" or "backup", "whole", "problems": [texts]}, and as far as they can
- * be read "index" and "term" of the last entry, "time_us", "cluster_id", "incarnation", "voters",
- * "learners", "members": {id: addr} and "version". A backup also has "size", "sessions" and "head": the
- * first value of a state that begins as MessagePack's bin 32, in hexadecimal, or null. A directory also
- * has "node_id", "commit", "snapshot": {"index", "size"} or null, and "notes": [texts].
+ * The JSON always has {"kind": "directory" or "backup", "whole", "problems": [strings]}. If they are
+ * readable, it also has the last entry's "index" and "term", "time_us", "cluster_id", "incarnation",
+ * "voters", "learners", "members": {id: addr} and "version". A backup adds "size", "sessions" and "head".
+ * If the state starts with a MessagePack bin 32 value, "head" is that value in hexadecimal; otherwise it
+ * is null. A directory adds "node_id", "commit", "snapshot": {"index", "size"} or null, and
+ * "notes": [strings].
  *
- * path: a node's directory, a log_dir that holds exactly one, or a backup; UTF-8, borrowed for the
+ * path: a data directory, a log_dir that contains exactly one, or a backup; UTF-8, borrowed for the
  *   call.
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY (it is
- *   something else), FORMAT_TOO_NEW. Since: ABI 1.
+ * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY (the path is
+ *   none of these), FORMAT_TOO_NEW. Since: ABI 1.
  */
 raftify_status raftify_check(const char *path, size_t len, char **out, size_t *out_len, struct raftify_error **error);
 
 /**
- * Makes the directories `<into>/node-<id>` for the members of a new cluster. All of them have the state,
- * the sessions and the versions of a backup, or everything that the directory of a stopped node holds.
- * Every entry in that directory counts as committed from then on. `from` is only read.
+ * Creates the data directories `<into>/node-<id>` for the members of a new cluster. Each gets the state,
+ * sessions and versions from a backup, or the full contents of a stopped node's directory. Every entry
+ * in that directory is treated as committed from then on. `from` is not modified.
  *
- * The nodes of the old cluster are refused by the new one. If `from` is a directory, they end when they
- * come back and hear of the new cluster.
+ * The new cluster rejects nodes of the old one. If `from` is a directory, old nodes that come back stop
+ * when they learn of the new cluster.
  *
- * from: a backup, or a node's directory whose node does not run; UTF-8.
- * into: a directory that does not exist yet, or is empty; UTF-8.
- * peers: all members of the new cluster, at least one. They are voters.
- * node_id: 0: make the directories of all members. Otherwise only that of this one.
- * token: empty: a new cluster. Otherwise the "token" that an earlier call returned within a day, for
- *   another directory of the same cluster: from the same data and with the same peers. UTF-8.
- * skip: 0, or the index of a command to leave out of a node's directory: one at which the state machine
- *   of every node stops, again at each start. No state machine may have applied it; INVALID_CONFIG if the
- *   directory says that its own has, or if there is no command.
+ * from: a backup, or the data directory of a stopped node; UTF-8.
+ * into: a directory that is empty or does not exist yet; UTF-8.
+ * peers: all members of the new cluster, at least one. They become voters.
+ * node_id: the member whose directory to create, or 0 for all members.
+ * token: UTF-8; empty for a new cluster. To create another directory for the same cluster, pass the
+ *   "token" that an earlier call returned within the last day, with the same data and the same peers.
+ * skip: 0, or the index of a command to omit from a data directory. Use it for a command that stops
+ *   every node's state machine at each start. No state machine may have applied it. The call fails with
+ *   INVALID_CONFIG if the directory shows that its own did, or if there is no command at that index.
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free. JSON: {"directories",
  *   "token", "incarnation", "snapshot_index", "last_index", "last_term", "resume_index",
  *   "clock_behind", "unconfirmed"}. New entries come after "resume_index", which is derived from the system
- *   clock; "clock_behind" says that the data was ahead of that clock. "unconfirmed" counts the entries of
- *   which the old directory did not know that they were committed.
+ *   clock; "clock_behind" means that the data was ahead of that clock. "unconfirmed" is the number of
+ *   entries that the old directory did not know to be committed.
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: on the disk. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
- *   DIRECTORY_IN_USE, CORRUPT_DATA, FORMAT_TOO_NEW, STATE_DIVERGED, DISK_FULL, STORAGE: nothing is left
- *   behind. Since: ABI 1.
+ * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
+ *   DIRECTORY_IN_USE, CORRUPT_DATA, FORMAT_TOO_NEW, STATE_DIVERGED, DISK_FULL, STORAGE. A failed call
+ *   leaves no files behind. Since: ABI 1.
  */
 raftify_status raftify_rebuild(const char *from,
                                size_t from_len,
@@ -2146,26 +2147,26 @@ raftify_status raftify_rebuild(const char *from,
                                struct raftify_error **error);
 
 /**
- * Makes a directory of this library, `<log_dir>/node-<node_id>`, from one that the crate raftify
- * 0.1.x wrote. The snapshot and the entries of the old directory are taken over, and all of them
- * count as committed. This includes the entries above the stored commit index, which lags behind.
- * Only leftovers at the end of the log, which a later leader had replaced, are left out. Import
- * one directory of a cluster; the other members join with empty directories. The old directory is
- * only read.
+ * Creates the data directory `<log_dir>/node-<node_id>` from a directory written by the raftify 0.1.x
+ * crate. It copies the old snapshot and entries, and treats all of them as committed. That includes
+ * entries above the stored commit index, because that index lags. It drops only stale entries at the
+ * end of the log that a later leader had replaced. Import just one directory per cluster, and let the
+ * other members join with empty directories. The old directory is not modified.
  *
- * old: in, UTF-8 path of the old directory, whose node must not be running.
- * log_dir: in, UTF-8 path.
- * node_id: above 0.
- * raft_addr: in, UTF-8 host:port that others will dial.
- * cluster_id: in, UTF-8, as in the configuration that the node will be started with; len 0: the
- *   default.
- * peers: in, the members to be, this node or not; NULL if peer_count is 0.
- * out: out, owned JSON text {"directory", "snapshot", "first_index", "last_index", "term",
- *   "commands", "newly_committed", ...}: raftify_string_free.
- * out_len: out, its bytes without the final NUL; NULL allowed.
- * error: out, NULL allowed.
- * Threads: any. Blocks: for the disk. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
- *   DIRECTORY_IN_USE, CORRUPT_DATA, DISK_FULL, STORAGE: nothing is left behind. Since: ABI 1.
+ * old: UTF-8 path of the old directory. Its node must not be running.
+ * log_dir: UTF-8 path.
+ * node_id: greater than 0.
+ * raft_addr: the host:port that other members will connect to; UTF-8.
+ * cluster_id: UTF-8; must match the settings that the node will be started with. A length of 0 selects
+ *   the default.
+ * peers: the future members, with or without this node; NULL if peer_count is 0.
+ * out: receives JSON {"directory", "snapshot", "first_index", "last_index", "term", "commands",
+ *   "newly_committed", ...}; owned, free with raftify_string_free.
+ * out_len: optional; receives its length without the NUL.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
+ *   DIRECTORY_IN_USE, CORRUPT_DATA, DISK_FULL, STORAGE. A failed call leaves no files behind.
+ *   Since: ABI 1.
  */
 raftify_status raftify_import(const char *old,
                               size_t old_len,
@@ -2201,14 +2202,14 @@ raftify_status raftify_import(const char *old,
 void raftify_after_fork_in_child(void);
 
 /**
- * Returns the size and the field offsets of a public struct as this library was compiled. Bindings
- * compare them with their own. `which` is 0: raftify_event, 1: raftify_entry, 2: raftify_proposal,
+ * Returns the size and field offsets of a public struct in this build, so that bindings can check their
+ * own declarations. `which` is 0: raftify_event, 1: raftify_entry, 2: raftify_proposal,
  * 3: raftify_peer, 4: raftify_member_change, 5: raftify_machine, 6: raftify_outcome.
  *
- * out: borrowed for the call; gets up to `capacity` numbers: the size, then the offset of each
- *   field in its order.
- * Returns: how many numbers there are; 0 if there is no such struct.
- * Threads: any. Blocks: no. Errors: none; with `out` NULL nothing is written. Since: ABI 1.
+ * out: borrowed for the call; receives up to `capacity` numbers: the size, then the offset of each
+ *   field in declaration order.
+ * Returns: the total count of numbers, or 0 if there is no such struct.
+ * Threads: any. Blocks: no. Errors: none; if `out` is NULL, nothing is written. Since: ABI 1.
  */
 size_t raftify_struct_layout(uint32_t which, size_t *out, size_t capacity);
 
