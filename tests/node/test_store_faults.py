@@ -41,6 +41,7 @@ async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() ->
     assert "request 2" in str(applier.fault)
 
 
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="a batch never begins inside put() before Python 3.11")
 async def test_a_request_that_was_interrupted_on_its_way_counts_as_lost() -> None:
     """The handler of a signal raises when the batch is about to be begun."""
     store = Store(Clock())
