@@ -33,7 +33,8 @@ class Write:
     """One call that sets keys."""
 
     client: Client
-    begun_at: float
+    #: Positions in the sequence of all starts and ends. Times would not order those of one turn of the event loop.
+    begun_at: int
     ended_at: float = math.inf
     is_rejected: bool = False
     version: int = 0
@@ -121,7 +122,7 @@ class Dicts:
 
     def __init__(self, world: World) -> None:
         self.world, self.random, self.model = world, world.random, DictModel(world)
-        self.numbers = itertools.count(1)
+        self.numbers, self.events = itertools.count(1), itertools.count(1)
         self.operations = self.random.sample(
             [self._set_impatiently, self._update, self._delete, self._get, self._swap, self._transact, self._small], 4
         )
@@ -156,7 +157,7 @@ class Dicts:
     @contextmanager
     def _writing(self, client: Client) -> Iterator[tuple[int, Write]]:
         value = next(self.numbers)
-        write = self.model.writes[value] = Write(client, self.world.now)
+        write = self.model.writes[value] = Write(client, next(self.events))
         try:
             yield value, write
         except RaftError as error:
@@ -165,7 +166,7 @@ class Dicts:
             if not isinstance(error, Refused) or error.code != "changed":
                 raise
         finally:
-            write.ended_at = self.world.now
+            write.ended_at = next(self.events)
 
     def _ttl(self) -> float | None:
         return self.random.choice([None, None, 0.5, 3])
