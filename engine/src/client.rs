@@ -46,10 +46,10 @@ use crate::node::LogRecord;
 use crate::request::{Completion, InSession, Reply, Request, Timeout, Token};
 use crate::sys::runtime::Runtime;
 use crate::transport::connect::{connect, Patience};
-use crate::transport::dial::jitter;
-use crate::transport::home_cluster::ClientLink;
 use crate::transport::host_names::HostNames;
-use crate::transport::rpc_client::{ask, changes_nothing, Sent};
+use crate::transport::peer::dial::jitter;
+use crate::transport::rpc::client::{ask, changes_nothing, Sent};
+use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::tls::{Dialling, Tls};
 use crate::transport::{TlsFiles, Unreachable};
 

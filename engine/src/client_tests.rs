@@ -10,8 +10,8 @@ use super::*;
 use crate::config::Config;
 use crate::request::Ticket;
 use crate::sys::locks::lock;
-use crate::transport::test_ca::{write, Ca};
 use crate::transport::tests::run as in_runtime;
+use crate::transport::tls::test_ca::{write, Ca};
 use crate::transport::{AnswerSlot, Incoming, IntakeFile, SnapshotIntake, Transport, TransportConfig};
 use crate::wire::SnapshotHeader;
 

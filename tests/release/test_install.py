@@ -108,7 +108,7 @@ def test_manual_and_examples_are_installed_and_lead_to_each_other(prefix: Path, 
         there = {str(path.relative_to(manual)) for path in manual.rglob("*") if path.is_file()}
         assert {name for name in there if name.startswith(("docs/", "examples/"))} == sources
     # What only those need who change the library is in the sources alone.
-    absent = ("CONTRIBUTING.md", "benches/", "border/", "fuzz/", "interop/", "tests/")
+    absent = ("CONTRIBUTING.md", "benches/", "fuzz/", "interop/", "tests/")
     for page in manual.rglob("*.md"):
         for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", page.read_text(encoding="utf-8")):
             if not target.lstrip("./").startswith(absent):

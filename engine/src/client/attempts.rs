@@ -20,8 +20,8 @@ use super::{for_the_node, has_left, FOR_THE_ANSWER};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
-use crate::transport::dial::jitter;
-use crate::transport::rpc_client::{changes_nothing, Sent};
+use crate::transport::peer::dial::jitter;
+use crate::transport::rpc::client::{changes_nothing, Sent};
 
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use super::timed_out;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
-use crate::transport::backup::{fetch, NoBackup};
+use crate::transport::rpc::backup::{fetch, NoBackup};
 
 /// Writes a backup of the cluster to a new file, from the first configured address that provides one. Without a
 /// timeout, it continues as long as the node keeps responding.

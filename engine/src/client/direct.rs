@@ -13,8 +13,8 @@ use super::session_window::CommandSlot;
 use super::{for_the_node, Asking};
 use crate::error::Result;
 use crate::request::{Completion, Reply, Request, Token};
-use crate::transport::call_stream::{Answered, Asked};
-use crate::transport::rpc_client::Sent;
+use crate::transport::rpc::call_stream::{Answered, Asked};
+use crate::transport::rpc::client::Sent;
 
 /// The interval between checks for slow requests. A slow request gets its own task after one to two intervals.
 const LOOK: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use super::{command_once, see_through, timeout_of, Asking, ClientSink, Input, Pe
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::LogRecord;
 use crate::request::{Completion, Reply, Request, Timeout, Token};
-use crate::transport::call_stream::{Answered, Heard};
+use crate::transport::rpc::call_stream::{Answered, Heard};
 
 /// The maximum number of inputs to handle before checking for replies again.
 const INPUTS: usize = 1024;

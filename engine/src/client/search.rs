@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout, Instant};
 use super::cluster::Cluster;
 use crate::request::{Reply, Request};
 use crate::status::Status;
-use crate::transport::dial::jitter;
-use crate::transport::rpc_client::Sent;
+use crate::transport::peer::dial::jitter;
+use crate::transport::rpc::client::Sent;
 
 /// How long a request waits before other members are probed, and the minimum interval between a client's searches.
 /// The delay grows by 50% with each search, so that waiting clients do not overload a slow cluster.

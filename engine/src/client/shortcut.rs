@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::cluster::{Cluster, Route};
 use crate::address;
 use crate::sys::locks::lock;
-use crate::transport::dial::jitter;
+use crate::transport::peer::dial::jitter;
 use crate::transport::MembersWire;
 
 /// The jitter with which clients connect to a new leader.

@@ -1,7 +1,7 @@
 //! Dumps a log as JSON, even while its node is running. This module reads only with pread. It takes no lock, writes
 //! nothing, and never opens a lock file, since closing one would release the lock of a node in this process.
 //!
-//! Each engine has its own way to keep the result consistent (`lmdb_view`, `segment::inspect`). The small records
+//! Each engine has its own way to keep the result consistent (`lmdb::view`, `segment::inspect`). The small records
 //! come from a single point in time. Entries are read in batches, so they may be slightly newer.
 
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use raft::eraftpb::EntryType;
 use serde_json::{json, Value as Json};
 
 use super::files;
-use super::lmdb_view::LmdbView;
+use super::lmdb::view::LmdbView;
 use super::segment::{is_segment_log, SegmentView};
 use super::view::{Small, View};
 use crate::cluster::ClusterState;

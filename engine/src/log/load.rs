@@ -11,10 +11,10 @@ use std::path::Path;
 use raft::eraftpb::HardState;
 
 use super::files::{corrupt, too_new};
-use super::lmdb_file::PageFile;
-use super::lmdb_page::Value;
-use super::lmdb_pages;
-use super::lmdb_proof::Newest;
+use super::lmdb;
+use super::lmdb::file::PageFile;
+use super::lmdb::page::Value;
+use super::lmdb::proof::Newest;
 use super::record::{self, Bounds, Fault, Key, Meta};
 use crate::error::{Error, Result};
 use crate::log_state::{ClusterRecord, Identity, LogState, SnapshotMeta};
@@ -54,7 +54,7 @@ pub(crate) fn load(pages: &PageFile, newest: &Newest, deep: bool) -> Result<Load
         bytes: 0,
         foreign: false,
     };
-    lmdb_pages::check(pages, &newest.root, &mut |key, value| {
+    lmdb::pages::check(pages, &newest.root, &mut |key, value| {
         loader.record(pages, key, value, deep)?;
         Ok(ControlFlow::Continue(()))
     })?;

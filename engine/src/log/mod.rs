@@ -16,21 +16,6 @@ pub(crate) mod files;
 pub(crate) mod fuzzing;
 mod inspect;
 mod lmdb;
-mod lmdb_bounds;
-mod lmdb_changes;
-mod lmdb_env;
-mod lmdb_file;
-mod lmdb_format;
-mod lmdb_meta;
-mod lmdb_page;
-mod lmdb_pages;
-mod lmdb_proof;
-mod lmdb_reader;
-mod lmdb_shared;
-#[cfg(test)]
-mod lmdb_tests;
-mod lmdb_view;
-mod lmdb_writer;
 mod load;
 mod lock;
 mod locked_directories;
@@ -52,9 +37,9 @@ mod view;
 
 /// Reads LMDB files with pread, including those written by other applications.
 pub mod lmdb_reading {
-    pub use super::lmdb_file::PageFile;
-    pub use super::lmdb_meta::{Root, Tree};
-    pub use super::lmdb_pages::{database, scan};
+    pub use super::lmdb::file::PageFile;
+    pub use super::lmdb::meta::{Root, Tree};
+    pub use super::lmdb::pages::{database, scan};
 }
 
 pub use inspect::inspect;

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use super::files::DATA_FILE;
-use super::lmdb_file::PageFile;
-use super::lmdb_pages;
+use super::lmdb;
+use super::lmdb::file::PageFile;
 use crate::error::Result;
 
 /// The names of the two tables that raftify-py has in its LMDB file.
@@ -20,6 +20,6 @@ pub(crate) fn is_raftify_py(directory: &Path) -> bool {
 fn has_its_tables(directory: &Path) -> Result<bool> {
     let pages = PageFile::open(&directory.join(DATA_FILE))?;
     let root = pages.roots()?.newest;
-    let [entries, meta] = TABLES.map(|name| lmdb_pages::database(&pages, &root, name));
+    let [entries, meta] = TABLES.map(|name| lmdb::pages::database(&pages, &root, name));
     Ok(entries?.is_some() && meta?.is_some())
 }

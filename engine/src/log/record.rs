@@ -117,7 +117,7 @@ pub(crate) struct Bounds {
 pub(crate) struct Proof {
     /// LMDB's transaction id for the commit.
     pub txn: u64,
-    /// CRC32C of the pages that the commit wrote (see `lmdb_changes`).
+    /// CRC32C of the pages that the commit wrote (see `lmdb::changes`).
     pub pages: u32,
     /// CRC32C of the meta page of the commit before it.
     pub before: u32,

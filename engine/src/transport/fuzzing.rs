@@ -8,8 +8,10 @@ use prost::Message;
 use prost_raft::Message as _;
 use raft::eraftpb;
 
-use super::calls_codec::{self, Said};
-use super::{envelope, limits, rpc_codec};
+use super::envelope;
+use super::peer::limits;
+use super::rpc::calls_codec::{self, Said};
+use super::rpc::codec;
 use crate::core::types::raft_message::decode_message;
 use crate::core::IncomingMessage;
 use crate::fuzzing::{bounded, PER_BYTE, ROOM};
@@ -70,11 +72,11 @@ fn same_again<M: Message + Default + PartialEq + Debug>(bytes: &[u8]) {
 /// Checks the requests of clients, and the answers to them.
 pub fn calls(bytes: &[u8]) {
     let most = PER_BYTE * bytes.len() + ROOM;
-    if let Ok((request, _)) = bounded(most, || rpc_codec::decode_call(bytes)) {
-        assert_eq!(rpc_codec::decode_call(&rpc_codec::encode_call(&request, None)).unwrap().0, request);
+    if let Ok((request, _)) = bounded(most, || codec::decode_call(bytes)) {
+        assert_eq!(codec::decode_call(&codec::encode_call(&request, None)).unwrap().0, request);
     }
-    if let Ok(answer) = bounded(most, || rpc_codec::decode_answer(bytes)) {
-        assert_eq!(rpc_codec::decode_answer(&rpc_codec::encode_answer(&answer)).unwrap(), answer);
+    if let Ok(answer) = bounded(most, || codec::decode_answer(bytes)) {
+        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)).unwrap(), answer);
     }
 }
 

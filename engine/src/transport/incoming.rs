@@ -2,9 +2,9 @@
 
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
-use super::answer_slot::AnswerSlot;
 use super::config::Lane;
-use super::outgoing::Outgoing;
+use super::peer::outgoing::Outgoing;
+use super::rpc::answer_slot::AnswerSlot;
 use super::unreachable::Unreachable;
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};

@@ -17,7 +17,7 @@ use super::guard::Guard;
 use super::service::{RaftService, TransportShared};
 use super::socket::Socket;
 use super::tcp::Tcp;
-use super::tls_reason::{handshake, Side};
+use super::tls::reason::{handshake, Side};
 use crate::sys::descriptors::Inherited;
 
 /// The maximum number of concurrent streams per connection. Each unary `Call` uses one.

@@ -22,60 +22,36 @@
 //! These modules limit incoming traffic, from the outermost layer inwards. Most of the sizes are in `config`.
 //!
 //! - `connection_limiter`: the number of connections.
-//! - `limited_body`: the size of client calls, individually and in total, and the bytes that a peer sends before
+//! - `rpc::limited_body`: the size of client calls, individually and in total, and the bytes that a peer sends before
 //!   its handshake is accepted.
-//! - `calls_service`: the calls on a client's stream.
-//! - `answer_stream`: the replies that a client has not read.
+//! - `rpc::calls_service`: the calls on a client's stream.
+//! - `rpc::answer_stream`: the replies that a client has not read.
 //! - `service`: the number of streams, and the bytes of a peer's frames that the driver holds.
-//! - `limits`: the memory that a peer's message uses once decoded.
+//! - `peer::limits`: the memory that a peer's message uses once decoded.
 
-mod answer_budget;
-mod answer_slot;
-mod answer_stream;
-pub(crate) mod backup;
 mod bind;
-pub(crate) mod call_stream;
-mod calls_codec;
-mod calls_service;
-#[cfg(test)]
-mod calls_tests;
-pub(crate) mod client_connection;
 mod config;
 pub(crate) mod connect;
 mod connection_limiter;
-pub(crate) mod dial;
 mod envelope;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod guard;
-pub(crate) mod home_cluster;
 pub(crate) mod host_names;
 mod incoming;
-mod limited_body;
-pub mod limits;
 mod listen;
-mod outgoing;
-mod queue;
-mod raftify_py;
+pub mod peer;
 mod rejection_log;
-pub(crate) mod rpc_client;
-pub mod rpc_codec;
+pub mod rpc;
 pub(crate) mod sanitized_channel;
 mod service;
-mod snapshot;
 mod socket;
 #[cfg(test)]
 mod stream_tests;
 mod tcp;
 #[cfg(test)]
-pub(crate) mod test_ca;
-#[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod tls;
-mod tls_files;
-mod tls_reason;
-#[cfg(test)]
-mod tls_tests;
 mod unreachable;
 
 use std::collections::BTreeMap;
@@ -90,19 +66,20 @@ use crate::cluster::NodeId;
 use crate::error::Result;
 use crate::sys::locks::lock;
 use crate::wire::{Hello, SnapshotHeader};
-pub use answer_slot::AnswerSlot;
 pub use config::{Lane, TransportConfig, SERVICE};
 pub use incoming::{Incoming, Permit};
+pub use rpc::answer_slot::AnswerSlot;
 
 pub use crate::config::TlsFiles;
 pub use crate::core::types::raft_message::{decode_message, encode_entries, Encoded};
 use bind::Bound;
-pub use calls_codec::MembersWire;
-use dial::{Local, Slot, Target};
-pub use outgoing::{Outgoing, OutgoingKind};
+use peer::dial::{self, Local, Slot, Target};
+pub use peer::outgoing::{Outgoing, OutgoingKind};
+use peer::snapshot;
+pub use peer::snapshot::{IntakeFile, SnapshotIntake, SnapshotSource, CHUNK};
+pub use rpc::calls_codec::MembersWire;
 use service::TransportShared;
-pub use snapshot::{IntakeFile, SnapshotIntake, SnapshotSource, CHUNK};
-pub use tls_files::validate;
+pub use tls::files::validate;
 pub use unreachable::Unreachable;
 
 struct Peer {

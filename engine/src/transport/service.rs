@@ -1,5 +1,5 @@
 //! The server side of the gRPC methods: `Peer` and `Snapshot` for other nodes, `Call` and `Backup` for clients, and
-//! routing to `Calls` ([`super::calls_service`]). It is handwritten, with no generated code.
+//! routing to `Calls` ([`super::rpc::calls_service`]). It is handwritten, with no generated code.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -22,25 +22,25 @@ use tonic::server::{Grpc, NamedService};
 use tonic::{Response, Status, Streaming};
 use tower::Service;
 
-use super::answer_budget::{BookedBytes, Sending};
-use super::answer_slot::unanswered;
-use super::backup;
-use super::calls_codec::MembersWire;
-use super::calls_service::calls;
 use super::config::{
     refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, PEER, SERVICE, SMALL, SNAPSHOT,
 };
 use super::connection_limiter::SpareSlot;
 use super::envelope::{Envelope, OVERHEAD};
-use super::home_cluster::{NodeCluster, CLUSTER};
 use super::host_names::HostNames;
 use super::incoming::{Incoming, Permit};
-use super::limited_body::{overloaded, LimitedBody, PER_CALL};
-use super::limits;
-use super::raftify_py;
+use super::peer::limits;
+use super::peer::snapshot::{self, SnapshotIntake};
 use super::rejection_log::RejectionLog;
-use super::rpc_codec::{decode_call, encode_answer};
-use super::snapshot::{self, SnapshotIntake};
+use super::rpc::answer_budget::{BookedBytes, Sending};
+use super::rpc::answer_slot::unanswered;
+use super::rpc::backup;
+use super::rpc::calls_codec::MembersWire;
+use super::rpc::calls_service::calls;
+use super::rpc::codec::{decode_call, encode_answer};
+use super::rpc::home_cluster::{NodeCluster, CLUSTER};
+use super::rpc::limited_body::{overloaded, LimitedBody, PER_CALL};
+use super::rpc::raftify_py;
 use super::tls::{Dialling, News};
 use crate::cluster::{NodeId, Uid};
 use crate::error::{Error, ErrorCode, Result};

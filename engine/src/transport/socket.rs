@@ -12,7 +12,7 @@ use tonic::transport::server::Connected;
 use super::connection_limiter::SpareSlot;
 use super::guard::Guard;
 use super::tcp::Tcp;
-use super::tls_reason;
+use super::tls::reason;
 
 enum Carrier {
     Plain(Tcp),
@@ -54,7 +54,7 @@ impl Socket {
     fn first(&self, read: io::Result<&[u8]>) -> io::Result<()> {
         match (read?, &self.carrier) {
             ([], _) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it hung up")),
-            (bytes, Carrier::Plain(_)) if tls_reason::is_alert(bytes) => Err(io::Error::other(tls_reason::Expected)),
+            (bytes, Carrier::Plain(_)) if reason::is_alert(bytes) => Err(io::Error::other(reason::Expected)),
             _ => Ok(()),
         }
     }

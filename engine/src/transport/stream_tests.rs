@@ -16,7 +16,7 @@ use super::config::{Lane, TransportConfig, PEER, SNAPSHOT};
 use super::connect::{connect, Patience};
 use super::host_names::HostNames;
 use super::incoming::Incoming;
-use super::rpc_client::{ask, Sent};
+use super::rpc::client::{ask, Sent};
 use super::sanitized_channel::SanitizedChannel;
 use super::tests::{beside, greeting, header, run, sealed, settings, Host, Raw};
 use crate::error::{Committed, ErrorCode};

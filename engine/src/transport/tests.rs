@@ -18,7 +18,7 @@ use super::config::{connections_for, CALL, PEER, SNAPSHOT};
 use super::connect::{connect, Patience};
 use super::envelope::Envelope;
 use super::host_names::HostNames;
-use super::rpc_client::{ask, Sent};
+use super::rpc::client::{ask, Sent};
 use super::*;
 use crate::config::Config;
 use crate::error::{Error, ErrorCode};

@@ -1,0 +1,312 @@
+//! Outgoing streams to peers: connecting, the handshake, sending, and reconnecting with backoff.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::sync::{oneshot, watch, Notify};
+use tokio::time::{timeout, Instant};
+use tonic::client::Grpc;
+use tonic::Streaming;
+
+use super::limits;
+use super::queue::{LaneBody, LaneQueue};
+use crate::cluster::NodeId;
+use crate::sys::locks::lock;
+use crate::transport::config::{Lane, CONTROL_BYTES, PEER, SMALL};
+use crate::transport::connect::{chain, connect, of_status, Patience};
+use crate::transport::envelope::{Envelope, Parts, OVERHEAD};
+use crate::transport::incoming::Incoming;
+use crate::transport::sanitized_channel::SanitizedChannel;
+use crate::transport::service::TransportShared;
+use crate::transport::unreachable::Unreachable;
+use crate::wire::{Hello, StreamKind, Verdict, Welcome, PROTOCOL_VERSION};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Largest number of items in one lane's queue.
+const MAX_QUEUED: usize = 1 << 20;
+/// Largest number of bytes that a frame adds around its only item.
+const FRAME_OVERHEAD: usize = 64;
+
+/// The `Hello` template, and the directory id that the log records for each peer.
+pub type Greeting = (Hello, BTreeMap<NodeId, Vec<u8>>);
+
+/// The state that the tasks on the runtime's thread share.
+pub struct Local {
+    pub shared: Arc<TransportShared>,
+    pub hello: Mutex<Option<Greeting>>,
+    pub hello_set: Notify,
+}
+
+impl Local {
+    pub fn hello(&self, to: NodeId, kind: StreamKind) -> Option<Hello> {
+        let hello = lock(&self.hello);
+        let (template, recorded) = hello.as_ref()?;
+        let mut hello = template.clone();
+        hello.version = PROTOCOL_VERSION;
+        hello.node_id = self.shared.config.node_id;
+        hello.to = to;
+        hello.recorded = recorded.get(&to).cloned().unwrap_or_default();
+        hello.kind = kind.into();
+        Some(hello)
+    }
+}
+
+/// The queue of a lane's current stream, if there is one.
+pub type Slot = Arc<Mutex<Option<Arc<LaneQueue>>>>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub addr: String,
+    /// Incremented to force a reconnect.
+    pub dial: u64,
+}
+
+/// Returns a random time between half of `span` and all of it.
+pub fn jitter(span: Duration) -> Duration {
+    let part = getrandom::u32().unwrap_or(0) % 1024;
+    span / 2 + span / 2 * part / 1024
+}
+
+/// Returns the address to dial after `failed` failed attempts. Every second attempt uses the peer's alternative
+/// address, if it has one.
+fn place<'a>(addr: &'a str, elsewhere: Option<&'a String>, failed: u32) -> &'a str {
+    elsewhere.filter(|_| failed % 2 == 1).map_or(addr, String::as_str)
+}
+
+/// The time to wait before a peer is dialled again.
+struct Backoff(Duration);
+
+impl Backoff {
+    fn new() -> Self {
+        Backoff(BACKOFF_MIN)
+    }
+
+    /// Records that a session has ended. `connected` is whether the peer had accepted it. Only a long-lived session
+    /// resets the backoff, so that a peer that accepts and immediately disconnects is not dialled in a tight loop.
+    fn ended(&mut self, connected: bool, lasted: Duration) {
+        if connected && lasted > BACKOFF_MAX {
+            self.0 = BACKOFF_MIN;
+        }
+    }
+
+    /// Increases the backoff after a full wait.
+    fn waited(&mut self) {
+        self.0 = self.0.saturating_mul(2).min(BACKOFF_MAX);
+    }
+}
+
+/// Asks the driver whether to proceed with a peer that answered the handshake with `welcome`.
+pub async fn agree(shared: &TransportShared, peer: NodeId, kind: StreamKind, welcome: Welcome) -> Result<(), String> {
+    let refused = match Verdict::try_from(welcome.verdict) {
+        Ok(Verdict::Accepted) => None,
+        Ok(verdict) => Some(format!("refused: {verdict:?}: {}", welcome.reason)),
+        Err(_) => Some(format!("refused (number {} of a newer version): {}", welcome.verdict, welcome.reason)),
+    };
+    let (answer, answered) = oneshot::channel();
+    let _ = shared.incoming.send(Incoming::Welcomed { peer, kind, welcome, answer });
+    match (answered.await, refused) {
+        (_, Some(reason)) => Err(reason),
+        (Ok(true), None) => Ok(()),
+        _ => Err("this node does not want to send there".into()),
+    }
+}
+
+/// Keeps one lane to one peer connected until `target` is dropped or the node stops.
+pub async fn keep_dialling(
+    local: Arc<Local>,
+    peer: NodeId,
+    lane: Lane,
+    mut target: watch::Receiver<Target>,
+    slot: Slot,
+    poke: Arc<Notify>,
+) {
+    let shared = Arc::clone(&local.shared);
+    let mut stop = shared.stop.clone();
+    let mut backoff = Backoff::new();
+    let (mut known, mut failed) = (String::new(), 0u32);
+    loop {
+        let target_addr = target.borrow_and_update().addr.clone();
+        if target_addr != known {
+            (known, failed) = (target_addr, 0);
+        }
+        let addr = place(&known, shared.config.elsewhere.get(&peer), failed).to_owned();
+        let begun = Instant::now();
+        let end = tokio::select! {
+            why = session(&local, peer, lane, &addr, &slot) => Some(why),
+            changed = target.changed() => changed.is_ok().then(|| "to be dialled anew".into()),
+            () = poked_while_connecting(&slot, &poke) => {
+                // A connection attempt to a partitioned host may be stuck in TCP retransmission timers, even though
+                // the peer is reachable again.
+                finish(&shared, peer, lane, &slot, "the peer is there: to be dialled anew".into());
+                backoff = Backoff::new();
+                continue;
+            }
+            _ = stop.wait_for(|stop| *stop) => None,
+        };
+        let over = end.is_none();
+        let connected = finish(&shared, peer, lane, &slot, end.unwrap_or_else(|| "closing".into()));
+        if over {
+            return;
+        }
+        failed = failed.wrapping_add(u32::from(!connected));
+        backoff.ended(connected, begun.elapsed());
+        tokio::select! {
+            _ = tokio::time::sleep(jitter(backoff.0)) => backoff.waited(),
+            // The peer has dialled this node, so it can be reached.
+            _ = poke.notified() => backoff = Backoff::new(),
+            changed = target.changed() => match changed {
+                Ok(()) => backoff = Backoff::new(),
+                Err(_) => return,
+            },
+            _ = stop.wait_for(|stop| *stop) => return,
+        }
+    }
+}
+
+/// Returns when the peer has dialled this node while this node has no connection to it.
+async fn poked_while_connecting(slot: &Slot, poke: &Notify) {
+    loop {
+        poke.notified().await;
+        if lock(slot).is_none() {
+            return;
+        }
+    }
+}
+
+/// Cleans up after a session: hands back the items that were never sent, then reports that the lane
+/// is gone. Returns whether the lane had been connected.
+fn finish(shared: &TransportShared, peer: NodeId, lane: Lane, slot: &Slot, why: Unreachable) -> bool {
+    let (items, connected) = lock(slot).take().map(|queue| queue.close()).unwrap_or_default();
+    if !items.is_empty() {
+        let _ = shared.incoming.send(Incoming::NotSent { to: peer, lane, items });
+    }
+    let _ = shared.incoming.send(match connected {
+        true => Incoming::Disconnected { peer, lane, reason: why.reason },
+        false => Incoming::DialFailed { peer, lane, why },
+    });
+    connected
+}
+
+/// Runs one stream from connecting to its end. Returns why it ended.
+async fn session(local: &Local, peer: NodeId, lane: Lane, addr: &str, slot: &Slot) -> Unreachable {
+    match greet_and_send(local, peer, lane, addr, slot).await {
+        Ok(()) => "the peer ended the stream".into(),
+        Err(why) => why,
+    }
+}
+
+async fn greet_and_send(local: &Local, peer: NodeId, lane: Lane, addr: &str, slot: &Slot) -> Result<(), Unreachable> {
+    let shared = &local.shared;
+    let config = &shared.config;
+    let hello = loop {
+        let set = local.hello_set.notified();
+        match local.hello(peer, lane.kind()) {
+            Some(hello) => break hello,
+            None => set.await,
+        }
+    };
+    let channel = connect(addr, &shared.names, Patience::from(config), shared.dialling().await).await?;
+    let max_bytes = match lane {
+        Lane::Control => CONTROL_BYTES,
+        Lane::Bulk => config.max_inflight_bytes,
+    };
+    let queue = LaneQueue::new(max_bytes, MAX_QUEUED, config.max_frame.saturating_sub(FRAME_OVERHEAD));
+    // From here on the end of the session closes the queue. That ends the request body, which tonic
+    // holds.
+    *lock(slot) = Some(Arc::clone(&queue));
+    let body = LaneBody::new(Bytes::from(hello.encode_to_vec()), Arc::clone(&queue));
+    let mut answers = open(channel, PEER, body, config.hello_timeout).await?;
+    let welcome = next(&mut answers, config.hello_timeout.saturating_mul(2)).await?;
+    let welcome = limits::decode::<Welcome>(&welcome).map_err(|e| of_status(&e))?;
+    agree(shared, peer, lane.kind(), welcome).await?;
+    queue.open();
+    let _ = shared.incoming.send(Incoming::Connected { peer, lane });
+    loop {
+        match answers.message().await {
+            // No more messages are expected on this stream. Ignore any that a newer version sends.
+            Ok(Some(_)) => {}
+            Ok(None) => return Ok(()),
+            Err(status) => return Err(of_status(&status).into()),
+        }
+    }
+}
+
+/// Opens a stream in both directions with the method at `path`.
+pub async fn open<S, T>(
+    channel: SanitizedChannel,
+    path: &'static str,
+    body: S,
+    patience: Duration,
+) -> Result<Streaming<Bytes>, String>
+where
+    S: tokio_stream::Stream<Item = T> + Send + 'static,
+    T: Into<Parts> + Send + Sync + 'static,
+{
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(SMALL.saturating_add(OVERHEAD));
+    let path = PathAndQuery::from_static(path);
+    let opened = async {
+        grpc.ready().await.map_err(|e| chain(&e))?;
+        grpc.streaming(tonic::Request::new(body), path, Envelope::default()).await.map_err(|e| of_status(&e))
+    };
+    match timeout(patience, opened).await {
+        Ok(opened) => Ok(opened?.into_inner()),
+        Err(_) => Err(format!("no answer to the stream within {patience:?}")),
+    }
+}
+
+/// Waits for the next message of a stream on which the peer must answer.
+pub async fn next(stream: &mut Streaming<Bytes>, patience: Duration) -> Result<Bytes, String> {
+    match timeout(patience, stream.message()).await {
+        Ok(Ok(Some(message))) => Ok(message),
+        Ok(Ok(None)) => Err("the peer ended the stream".into()),
+        Ok(Err(status)) => Err(of_status(&status)),
+        Err(_) => Err(format!("nothing heard within {patience:?}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_that_cannot_be_reached_is_dialled_less_and_less_often_and_at_least_once_a_second() {
+        let mut backoff = Backoff::new();
+        let mut waits = Vec::new();
+        for _ in 0..7 {
+            backoff.ended(false, Duration::from_secs(60));
+            waits.push(backoff.0.as_millis());
+            backoff.waited();
+        }
+        assert_eq!(waits, [50, 100, 200, 400, 800, 1000, 1000]);
+        for wait in [BACKOFF_MIN, BACKOFF_MAX] {
+            assert!((wait / 2..=wait).contains(&jitter(wait)));
+        }
+    }
+
+    #[test]
+    fn a_peer_that_does_not_answer_is_dialled_at_its_other_address_by_turns() {
+        let elsewhere = "new:2".to_owned();
+        let dialled = |elsewhere| (0..4).map(|failed| place("h:2", elsewhere, failed)).collect::<Vec<_>>();
+        assert_eq!(dialled(Some(&elsewhere)), ["h:2", "new:2", "h:2", "new:2"]);
+        assert_eq!(dialled(None), ["h:2"; 4]);
+    }
+
+    #[test]
+    fn only_a_stream_that_has_lasted_makes_dialling_begin_anew() {
+        for (connected, lasted, waits) in [
+            (true, BACKOFF_MAX, 100), // the peer accepts the stream and hangs up at once
+            (true, BACKOFF_MAX + Duration::from_millis(1), 50),
+            (false, BACKOFF_MAX * 60, 100), // no answer for a long time
+        ] {
+            let mut backoff = Backoff::new();
+            backoff.waited();
+            backoff.ended(connected, lasted);
+            assert_eq!(backoff.0.as_millis(), waits, "{connected} {lasted:?}");
+        }
+    }
+}

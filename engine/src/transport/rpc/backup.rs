@@ -1,0 +1,266 @@
+//! Backups: a node streams an exact copy of a snapshot file, and a client writes it to disk.
+//!
+//! ```text
+//!  client ── BackupAsk ──► node: reads (the commit index is confirmed) ─► takes a snapshot at or behind that index
+//!         ◄─ Working … Data, Data … Whole, or Refused
+//! ```
+//!
+//! The backup therefore includes everything acknowledged before the call. Any member can provide it, not only the
+//! leader.
+//!
+//! A slow client delays no other work. Only a few chunks are buffered in memory, a client that stops reading is
+//! disconnected, and the file is read on blocking threads. A transfer keeps an obsolete snapshot file alive, but
+//! only while the disk has room for another one ([`crate::snapshots::SnapshotBytes`]).
+
+use std::future::Future;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::time::timeout;
+use tonic::client::Grpc;
+use tonic::Status;
+
+use super::client::failure;
+use super::codec::{error_from_wire, error_to_wire, ErrorWire};
+use super::home_cluster::{ClientLink, NodeCluster};
+use crate::checksum;
+use crate::error::{Error, ErrorCode, Result};
+use crate::log::SnapshotMeta;
+use crate::request::{Reply, Request, Timeout};
+use crate::snapshots::BackupFile;
+use crate::transport::config::{BACKUP, SMALL};
+use crate::transport::connect::chain;
+use crate::transport::envelope::{Envelope, OVERHEAD};
+use crate::transport::peer::limits;
+use crate::transport::peer::snapshot::{blocking, SnapshotSource, CHUNK, SIGN_OF_LIFE};
+use crate::transport::sanitized_channel::SanitizedChannel;
+use crate::transport::service::{ask, Inbound, TransportShared};
+
+/// The maximum number of backups that a node sends concurrently.
+pub const MOST: usize = 4;
+/// How many attempts to make if the snapshot is replaced by a newer one before it can be opened.
+const TRIES: usize = 10;
+/// The number of retries while waiting for a leader, and the delay between them.
+const ELECTION_TRIES: u32 = 20;
+const ELECTION_PAUSE: Duration = Duration::from_millis(500);
+/// How long a client waits for a silent node before it gives up.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// The request for a backup, the only message of the client.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct BackupAsk {
+    /// Time that the node may take for the snapshot, in milliseconds. `None` means the node's own
+    /// limits.
+    #[prost(uint64, optional, tag = "1")]
+    pub timeout_ms: Option<u64>,
+}
+
+/// A part of the node's answer.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct BackupPart {
+    #[prost(oneof = "BackupPartBody", tags = "1, 2, 3, 4")]
+    pub body: Option<BackupPartBody>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum BackupPartBody {
+    /// The snapshot is still being made.
+    #[prost(message, tag = "1")]
+    Working(()),
+    /// The next bytes of the snapshot's file.
+    #[prost(bytes = "bytes", tag = "2")]
+    Data(Bytes),
+    /// The file has ended. The CRC-32C of all its bytes.
+    #[prost(fixed32, tag = "3")]
+    Whole(u32),
+    /// The node has rejected or aborted the backup, for this reason.
+    #[prost(message, tag = "4")]
+    Refused(ErrorWire),
+}
+
+fn part(body: BackupPartBody) -> Bytes {
+    BackupPart { body: Some(body) }.encode_to_vec().into()
+}
+
+// ---- the node
+
+/// Sends a backup on a stream that a client has opened.
+pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
+    let asked = match timeout(stream.shared.config.hello_timeout, stream.stream.message()).await {
+        Ok(Ok(Some(message))) => limits::decode::<BackupAsk>(&message)?,
+        Ok(Ok(None)) => return Ok(()),
+        Ok(Err(status)) => return Err(status),
+        Err(_) => return Err(Status::deadline_exceeded("no request in time")),
+    };
+    if let Err(error) = send(stream, &asked).await? {
+        say(stream, part(BackupPartBody::Refused(error_to_wire(&error)))).await?;
+    }
+    Ok(())
+}
+
+/// Sends a backup. The inner error is a local failure, to be reported to the client.
+async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
+    let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
+        let text = format!("this node sends {MOST} backups already; ask another member, or try later");
+        return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));
+    };
+    let limit = asked.timeout_ms.map_or(Timeout::Default, |ms| Timeout::After(Duration::from_millis(ms)));
+    let (source, index) = match at_work(stream, newest(Arc::clone(&stream.shared), limit)).await? {
+        Ok(found) => found,
+        Err(error) => return Ok(Err(error)),
+    };
+    let (mut offset, mut crc) = (0u64, 0);
+    loop {
+        let from = Arc::clone(&source);
+        // Encode the message on the blocking thread too. Copying it here would stall network I/O.
+        let read = blocking(move || {
+            let mut data = vec![0; CHUNK];
+            let read = from.read_at(offset, &mut data).map_err(|e| {
+                Error::not_done(ErrorCode::Storage, format!("cannot read the snapshot at {offset}: {e}"))
+            })?;
+            data.truncate(read);
+            let crc = checksum::crc32c_append(crc, &data);
+            Ok((read, crc, part(BackupPartBody::Data(data.into()))))
+        });
+        match read.await {
+            Ok((0, ..)) => break,
+            Ok((read, sum, message)) => {
+                say(stream, message).await?;
+                (offset, crc) = (offset.saturating_add(read as u64), sum);
+            }
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    say(stream, part(BackupPartBody::Whole(crc))).await?;
+    stream.shared.say(slog::Level::Info, format!("a backup up to index {index} was sent, {offset} bytes"));
+    Ok(Ok(()))
+}
+
+/// Sends a message to the client, waiting while the send buffer is full.
+async fn say(stream: &Inbound, message: Bytes) -> Result<(), Status> {
+    match timeout(stream.shared.config.snapshot_stall, stream.answers.send(Ok(message))).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err(Status::aborted("the client has gone")),
+        Err(_) => Err(Status::aborted("the client took no byte for too long")),
+    }
+}
+
+/// Waits for `work`, sending periodic keepalives to the client.
+async fn at_work<T>(stream: &Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        tokio::select! {
+            done = &mut work => return Ok(done),
+            () = stream.answers.closed() => return Err(Status::aborted("the client has gone")),
+            () = tokio::time::sleep(SIGN_OF_LIFE) => say(stream, part(BackupPartBody::Working(()))).await?,
+        }
+    }
+}
+
+/// Returns the commit index as of this call. Waits if the cluster is electing a leader.
+async fn committed(shared: &TransportShared, limit: Timeout) -> Result<u64> {
+    let mut left = ELECTION_TRIES;
+    loop {
+        match ask(shared, Request::Read, limit).await {
+            Ok(Reply::ReadIndex(index)) => return Ok(index),
+            Ok(_) => return Err(strange()),
+            Err(error) if error.retryable() && left > 0 => left = left.saturating_sub(1),
+            Err(error) => return Err(error),
+        }
+        tokio::time::sleep(ELECTION_PAUSE).await;
+    }
+}
+
+/// Opens a local snapshot that includes everything acknowledged before this call, and returns it with its index.
+async fn newest(shared: Arc<TransportShared>, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>, u64)> {
+    let index = committed(&shared, limit).await?;
+    for _ in 0..TRIES {
+        let Reply::Snapshot(info) = ask(&shared, Request::Snapshot, limit).await? else { return Err(strange()) };
+        let (intake, path) = (Arc::clone(&shared.intake), PathBuf::from(&info.path));
+        if info.index >= index {
+            if let Some(source) = blocking(move || intake.own(&path)).await? {
+                return Ok((source, info.index));
+            }
+        }
+        // A newer snapshot has already replaced it.
+    }
+    let text = "this node takes snapshots faster than one can be opened; ask another member, or try later";
+    Err(Error::not_done(ErrorCode::SnapshotFailed, text))
+}
+
+fn strange() -> Error {
+    Error::not_done(ErrorCode::Internal, "the node's answer to itself makes no sense; please report this")
+}
+
+// ---- the client
+
+/// Why a backup failed.
+pub enum NoBackup {
+    /// The local file cannot be written, so trying another node would not help.
+    Here(Error),
+    /// The node did not provide a backup.
+    There(Error),
+}
+
+/// Downloads a backup of the client's cluster into `file`. `channel` is connected to the node at `addr`.
+pub async fn fetch(
+    client: &ClientLink,
+    addr: &str,
+    channel: SanitizedChannel,
+    limit: Option<Duration>,
+    mut file: BackupFile,
+) -> Result<SnapshotMeta, NoBackup> {
+    let there = |code, text: String| NoBackup::There(Error::not_done(code, text));
+    let broken = |status: Status| {
+        match status.code() {
+        tonic::Code::Unimplemented => there(
+            ErrorCode::ConnectionFailed,
+            format!("what listens at {addr} gives no backups: it is of an older version, or no node of this library; update it, or ask another member"),
+        ),
+        _ => NoBackup::There(failure(addr, &status, false)),
+    }
+    };
+    let timeout_ms = limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
+    let message = Bytes::from(BackupAsk { timeout_ms }.encode_to_vec());
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(SMALL.saturating_add(OVERHEAD));
+    let opened = async {
+        grpc.ready().await.map_err(|e| Status::unavailable(chain(&e)))?;
+        let body = tonic::Request::new(tokio_stream::once(message));
+        grpc.streaming(body, PathAndQuery::from_static(BACKUP), Envelope::default()).await
+    };
+    let silent = || there(ErrorCode::Timeout, format!("{addr}: nothing heard for {SILENCE:?}"));
+    let answers = timeout(SILENCE, opened).await.map_err(|_| silent())?.map_err(broken)?;
+    client.admit(addr, NodeCluster::told_in(answers.metadata())).map_err(|why| there(why.code, why.reason))?;
+    let mut answers = answers.into_inner();
+    loop {
+        let Some(message) = timeout(SILENCE, answers.message()).await.map_err(|_| silent())?.map_err(broken)? else {
+            return Err(there(
+                ErrorCode::ConnectionFailed,
+                format!("{addr}: the node ended before the backup was whole"),
+            ));
+        };
+        match BackupPart::decode(message).ok().and_then(|part| part.body) {
+            Some(BackupPartBody::Working(())) => {}
+            Some(BackupPartBody::Data(data)) => {
+                let written = blocking(move || file.write(&data).map(|()| file)).await;
+                file = written.map_err(NoBackup::Here)?;
+            }
+            Some(BackupPartBody::Whole(crc)) => {
+                return blocking(move || file.finish(crc)).await.map_err(|error| match error.code {
+                    // Another node may have an intact file.
+                    ErrorCode::CorruptData | ErrorCode::SnapshotFailed => NoBackup::There(error),
+                    _ => NoBackup::Here(error),
+                });
+            }
+            Some(BackupPartBody::Refused(error)) => return Err(NoBackup::There(error_from_wire(error))),
+            None => {
+                let text = format!("{addr}: the node's answer is not known here; it may be of a newer version");
+                return Err(there(ErrorCode::ConnectionFailed, text));
+            }
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The server side of the `Calls` method. It reads a client's calls from one stream and passes them to the driver.
+//! Replies return on the opposite stream ([`super::answer_stream`]).
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::body::Body;
+use tonic::server::Grpc;
+use tonic::{Response, Status, Streaming};
+use tower::Service;
+
+use super::answer_slot::AnswerSlot;
+use super::answer_stream::{AnswerStream, AnswersBody, NotOpened};
+use super::calls_codec::{decode_calls, encode_members, Said};
+use super::limited_body::{overloaded, PER_CALL};
+use crate::error::{Error, ErrorCode, Result};
+use crate::protobuf_fields::Malformed;
+use crate::request::{Request, Timeout};
+use crate::transport::config::{refuse, CALLS_MESSAGE, OPEN_CALLS};
+use crate::transport::envelope::{Envelope, OVERHEAD};
+use crate::transport::incoming::Incoming;
+use crate::transport::service::{refuse_spare, HttpAnswer, TransportShared};
+
+/// A node redirects clients to the leader only while its call streams use at most `1 / SENT_ON` of its connection
+/// limit. Further clients share this node's connection to the leader, which could not accept them all directly.
+const SENT_ON: usize = 8;
+
+/// Serves a call stream if a slot is free. Otherwise the client falls back to `Call`.
+pub async fn calls(shared: Arc<TransportShared>, request: http::Request<Body>) -> HttpAnswer {
+    if let Some(refused) = refuse_spare(&shared, &request) {
+        return refused;
+    }
+    let Ok(slot) = Arc::clone(&shared.call_streams).try_acquire_owned() else {
+        return refuse(ErrorCode::Overloaded, "this node has as many streams of calls as it takes").into_http();
+    };
+    let service = CallsService { shared, slot: Some(slot) };
+    Grpc::new(Envelope::default())
+        .max_decoding_message_size(CALLS_MESSAGE.saturating_add(OVERHEAD))
+        .streaming(service, request)
+        .await
+}
+
+struct CallsService {
+    shared: Arc<TransportShared>,
+    slot: Option<OwnedSemaphorePermit>,
+}
+
+impl Service<tonic::Request<Streaming<Bytes>>> for CallsService {
+    type Response = Response<AnswersBody>;
+    type Error = Status;
+    type Future = std::future::Ready<Result<Self::Response, Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
+        let Some(slot) = self.slot.take() else { return std::future::ready(Err(Status::internal("served already"))) };
+        let shared = Arc::clone(&self.shared);
+        let answers = AnswerStream::new(Arc::clone(&shared.calls), shared.answers_share, slot);
+        let reader = CallReader { shared, calls: request.into_inner(), answers: Arc::clone(&answers) };
+        tokio::spawn(reader.run());
+        std::future::ready(Ok(Response::new(AnswersBody(answers))))
+    }
+}
+
+/// Sends the member list to a client, initially and after each change.
+async fn name_members(shared: &TransportShared, answers: &AnswerStream) -> Infallible {
+    let mut news = shared.members.subscribe();
+    loop {
+        let mut members = news.borrow_and_update().clone();
+        if !members.addrs.is_empty() {
+            let streams = shared.config.max_connections.saturating_sub(shared.call_streams.available_permits());
+            if streams > shared.config.max_connections / SENT_ON {
+                members.leader.clear();
+            }
+            answers.name_members(encode_members(members));
+        }
+        if news.changed().await.is_err() {
+            pending::<()>().await;
+        }
+    }
+}
+
+struct CallReader {
+    shared: Arc<TransportShared>,
+    calls: Streaming<Bytes>,
+    answers: Arc<AnswerStream>,
+}
+
+impl CallReader {
+    async fn run(mut self) {
+        let mut stop = self.shared.stop.clone();
+        let (answers, stall) = (Arc::clone(&self.answers), self.shared.config.snapshot_stall);
+        let shared = Arc::clone(&self.shared);
+        answers.end(tokio::select! {
+            end = self.read() => end,
+            never = name_members(&shared, &answers) => match never {},
+            () = answers.stalled(stall) => Err(Status::aborted("the answers are not read")),
+            _ = stop.wait_for(|stop| *stop) => Err(Status::unavailable("the node is closing")),
+        });
+    }
+
+    async fn read(&mut self) -> Result<(), Status> {
+        loop {
+            self.answers.room().await;
+            let Some(message) = self.calls.message().await? else { return Ok(()) };
+            decode_calls(&message, &mut |said| match said {
+                Said::Call { number, bytes, call } => self.take(number, bytes, call),
+                Said::Withdrawn { number } => {
+                    self.answers.withdrawn(number);
+                    Ok(())
+                }
+            })
+            .map_err(|_| Status::invalid_argument("the calls are not well formed"))?;
+        }
+    }
+
+    /// Passes a call to the driver, or replies with a rejection, in which case it was definitely not executed.
+    /// Returning an error ends the stream.
+    fn take(&self, number: u64, bytes: usize, call: Result<(Request, Timeout)>) -> Result<(), Malformed> {
+        let refuse = |error| {
+            self.answers.answer(number, &Err(error), None);
+            Ok(())
+        };
+        match self.answers.open(number) {
+            Ok(()) => {}
+            Err(NotOpened::Twice) => return Err(Malformed),
+            Err(NotOpened::TooMany) => {
+                let text = format!("{OPEN_CALLS} calls of this client are under way already; try later");
+                return refuse(Error::not_done(ErrorCode::Overloaded, text));
+            }
+        }
+        let (request, timeout) = match call {
+            Ok(call) => call,
+            Err(error) => return refuse(error),
+        };
+        let share = u32::try_from(bytes).unwrap_or(u32::MAX).saturating_add(PER_CALL);
+        let Ok(booked) = Arc::clone(&self.shared.calls).try_acquire_many_owned(share) else {
+            return refuse(Error::not_done(ErrorCode::Overloaded, overloaded().message()));
+        };
+        let answer = AnswerSlot::numbered(&self.answers, number, booked);
+        if let Err(unsent) = self.shared.incoming.send(Incoming::Call { request, timeout, answer }) {
+            // The driver has ended, and the slot is dropped with the call.
+            drop(unsent);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! A client's connection to one node. Calls are multiplexed over the `Calls` stream. The unary `Call` method is
+//! used for older nodes that lack `Calls`, and for calls that are too large for the stream.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::call_stream::{Asked, CallStream};
+use super::client::{ask, Sent};
+use super::home_cluster::ClientLink;
+use crate::error::Result;
+use crate::request::{Reply, Request, Token};
+use crate::transport::sanitized_channel::SanitizedChannel;
+use crate::transport::unreachable::Unreachable;
+
+#[derive(Clone)]
+pub struct ClientConnection {
+    channel: SanitizedChannel,
+    stream: Option<CallStream>,
+}
+
+impl ClientConnection {
+    /// Opens the call stream on this connection, if the node at `addr` supports it. `client` receives the outcomes
+    /// of [`Self::submit`] and the member list. Returns an error if the node does not respond within `patience`, or
+    /// belongs to a different cluster. No request has been sent in that case.
+    pub async fn open(
+        channel: SanitizedChannel,
+        addr: &str,
+        patience: Duration,
+        client: ClientLink,
+    ) -> Result<Self, Unreachable> {
+        let opened = timeout(patience, CallStream::open(channel.clone(), addr, client)).await;
+        let stream = opened.map_err(|_| Unreachable::from(format!("{addr}: no answer within {patience:?}")))??;
+        Ok(ClientConnection { channel, stream })
+    }
+
+    pub fn has_stream(&self) -> bool {
+        self.stream.is_some()
+    }
+
+    /// Whether the stream of calls is open, as far as is known.
+    pub fn is_open(&self) -> bool {
+        self.stream.as_ref().is_some_and(|stream| !stream.has_ended())
+    }
+
+    /// Sends a request once and returns the answer, as [`ask`] does.
+    pub async fn ask(&self, addr: &str, request: &Request, timeout: Option<Duration>, sent: &Sent) -> Result<Reply> {
+        if let Some(asked) = self.stream.as_ref().and_then(|stream| stream.ask(request, timeout, sent)) {
+            return asked.outcome(addr, request).await;
+        }
+        ask(addr, self.channel.clone(), request, timeout, sent).await
+    }
+
+    /// Sends a request without a task, and returns its number on the stream. `None` means that it was not sent; the
+    /// caller can use `ask` instead.
+    pub fn submit(&self, token: Token, request: &Request, timeout: Option<Duration>) -> Option<u64> {
+        self.stream.as_ref()?.submit(token, request, timeout)
+    }
+
+    /// Hands a request from [`Self::submit`] over to a task. Returns `None` if its outcome is already queued for
+    /// the client.
+    pub fn adopt(&self, number: u64) -> Option<Asked> {
+        self.stream.as_ref()?.adopt(number)
+    }
+}

@@ -1,0 +1,17 @@
+//! Traffic between clients and nodes: calls, replies and backups, on both sides of the connection.
+
+pub(super) mod answer_budget;
+pub(super) mod answer_slot;
+mod answer_stream;
+pub(crate) mod backup;
+pub(crate) mod call_stream;
+pub(super) mod calls_codec;
+pub(super) mod calls_service;
+#[cfg(test)]
+mod calls_tests;
+pub(crate) mod client;
+pub(crate) mod client_connection;
+pub mod codec;
+pub(crate) mod home_cluster;
+pub(super) mod limited_body;
+pub(super) mod raftify_py;
