@@ -213,8 +213,8 @@ class ApplyError(RaftError):
 
 
 #: The number of characters of a refusal that are sent, and how many of them code and data may have.
-_REFUSAL_LIMIT: Final = 4000
-_FACTS_LIMIT: Final = 3000
+_MAX_REFUSAL_CHARS: Final = 4000
+_MAX_DETAILS_CHARS: Final = 3000
 
 
 class Refused(ApplyError):
@@ -262,16 +262,16 @@ class Refused(ApplyError):
         if code is not None or data is not None:
             told = {name: value for name, value in (("code", code), ("data", data)) if value is not None}
             self._line = msgspec.json.encode(ordered(told)).decode()
-            if len(self._line) > _FACTS_LIMIT:
+            if len(self._line) > _MAX_DETAILS_CHARS:
                 raise ValueError(
-                    f"a refusal's code and data may have {_FACTS_LIMIT} characters as JSON, not {len(self._line)}"
+                    f"a refusal's code and data may have {_MAX_DETAILS_CHARS} characters as JSON, not {len(self._line)}"
                 )
             self.data = msgspec.json.decode(self._line).get("data")
 
     def _said(self) -> str:
         """Returns as much of the text as is sent."""
         text = str(getattr(self, "text", self))
-        return text[: _REFUSAL_LIMIT - len(self._line)]
+        return text[: _MAX_REFUSAL_CHARS - len(self._line)]
 
     def to_text(self) -> str:
         """Returns the text that is sent. `apply_error` makes the same refusal of it."""
@@ -298,7 +298,11 @@ class Refused(ApplyError):
         attributes = facts["attributes"] = {}
         self._set_line_if_it_fits(facts)
         for name, value in vars(self).copy().items():
-            if name not in _NOT_SENT and not name.startswith("__") and not (value is None and name in _FACTS):
+            if (
+                name not in _UNSENT_ATTRIBUTES
+                and not name.startswith("__")
+                and not (value is None and name in _BASE_ATTRIBUTES)
+            ):
                 attributes[name] = value
                 if not self._set_line_if_it_fits(facts):
                     del attributes[name]
@@ -308,7 +312,7 @@ class Refused(ApplyError):
             line = msgspec.json.encode(ordered(facts)).decode()
         except (TypeError, ValueError, OverflowError, RecursionError):
             return False
-        if len(line) > _FACTS_LIMIT:
+        if len(line) > _MAX_DETAILS_CHARS:
             return False
         self._line = line
         return True
@@ -321,8 +325,8 @@ class Refused(ApplyError):
 
 
 #: The attributes of a `Refused` that are sent another way, or that the receiving side sets.
-_NOT_SENT: Final = frozenset(("committed", "retryable", "index", "type_name", "text", "code", "data", "_line"))
-_FACTS: Final = frozenset(vars(RaftError()))
+_UNSENT_ATTRIBUTES: Final = frozenset(("committed", "retryable", "index", "type_name", "text", "code", "data", "_line"))
+_BASE_ATTRIBUTES: Final = frozenset(vars(RaftError()))
 
 
 def _subclasses(kind: type[Refused]) -> list[type[Refused]]:
@@ -482,7 +486,7 @@ DecodingError = ApplyError
 SnapshotError = SnapshotFailed
 RestoreError = MachineFailed
 
-_BY_CODE: dict[int, type[RaftError]] = {
+_CLASS_BY_CODE: dict[int, type[RaftError]] = {
     -1: InvalidConfig,
     -2: InvalidArgument,
     -3: NotLeader,
@@ -527,7 +531,7 @@ def error_from_json(source: str | bytes | Mapping[str, Any]) -> RaftError:
             read = None
         facts = read if isinstance(read, dict) else {"message": repr(source)}
     code = facts.get("code")
-    kind = _BY_CODE.get(code, RaftError) if isinstance(code, int) else RaftError
+    kind = _CLASS_BY_CODE.get(code, RaftError) if isinstance(code, int) else RaftError
     make: Callable[..., RaftError] = apply_error if kind is ApplyError else kind
     return make(
         str(facts.get("message") or facts.get("name") or kind.__name__),

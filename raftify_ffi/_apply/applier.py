@@ -54,7 +54,7 @@ from .scheduler import TURN_ENTRIES, TURN_SECONDS, Turns
 from .snapshotter import Snapshotter
 
 #: How many exceptions are kept for local proposers to look up.
-_KEPT_EXCEPTIONS: Final = 1024
+_MAX_KEPT_EXCEPTIONS: Final = 1024
 
 
 class MachineStopped(Exception):
@@ -386,7 +386,7 @@ class Applier:
                 return text
         if wanted and (token or len(self._waiters)):
             self.raised[index] = error
-            if len(self.raised) > _KEPT_EXCEPTIONS:
+            if len(self.raised) > _MAX_KEPT_EXCEPTIONS:
                 self.raised.popitem(last=False)
         return text
 

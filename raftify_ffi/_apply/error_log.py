@@ -11,7 +11,7 @@ import logging
 from typing import Final
 
 #: The interval between log lines, in seconds.
-_PERIOD: Final = 60.0
+_LOG_INTERVAL_S: Final = 60.0
 
 
 class Refusals:
@@ -43,7 +43,7 @@ class Refusals:
             self.count(index, text)
             return
         self._log = log
-        self._timer = asyncio.get_running_loop().call_later(_PERIOD, self._sum_up)
+        self._timer = asyncio.get_running_loop().call_later(_LOG_INTERVAL_S, self._sum_up)
         log.info(
             "%s: apply raised at index %d, which is the command's outcome on every node, and its proposer's answer: %s "
             "(more of them are counted; DEBUG has each, with its traceback)",
@@ -57,7 +57,7 @@ class Refusals:
         """Logs the number of failures, and keeps counting if there were any."""
         self._timer = None
         if self._count and self._log is not None:
-            self._timer = asyncio.get_running_loop().call_later(_PERIOD, self._sum_up)
+            self._timer = asyncio.get_running_loop().call_later(_LOG_INTERVAL_S, self._sum_up)
             self._say()
 
     def _say(self) -> None:

@@ -20,12 +20,12 @@ from typing import Any, Final
 from .._errors import FormatTooNew, WrongDirectory
 
 #: The base class of exception groups, which do not exist before Python 3.11.
-_GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
+_EXCEPTION_GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
 
 #: Errors from a full, broken or missing disk or system resource. These are local faults even when they only caused
 #: another exception in the store. Other errnos are not: a missing file may be one that the command named, and `raise
 #: KeyError(name)` the intended reply.
-_NO_COMMANDS: Final = frozenset(
+_RESOURCE_ERRNOS: Final = frozenset(
     getattr(errno, name)
     for name in ("EDQUOT", "EIO", "EMFILE", "ENFILE", "ENODEV", "ENOMEM", "ENOSPC", "ENXIO", "EROFS", "ESTALE")
     if hasattr(errno, name)
@@ -33,15 +33,15 @@ _NO_COMMANDS: Final = frozenset(
 
 #: System errors caused by a value rather than a disk, and so identical on every node. For example,
 #: `datetime.fromtimestamp(10**18, utc)` fails with EOVERFLOW.
-_OF_A_VALUE: Final = frozenset(
+_VALUE_ERRNOS: Final = frozenset(
     getattr(errno, name) for name in ("EDOM", "EILSEQ", "ENAMETOOLONG", "EOVERFLOW", "ERANGE") if hasattr(errno, name)
 )
 
 #: SQLite's result codes (PERM to CANTOPEN, PROTOCOL, NOLFS, NOTADB) for disk and system faults, and for a file locked
 #: by another process.
-_SQLITE_CODES: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 22, 26})
+_SQLITE_FAULT_CODES: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 22, 26})
 #: The messages of those errors. Before Python 3.11, SQLite exceptions carry no code.
-_SQLITE_TEXTS: Final = (
+_SQLITE_FAULT_MESSAGES: Final = (
     "access permission denied",
     "attempt to write a readonly database",
     "database disk image is malformed",
@@ -70,7 +70,7 @@ def _is_of_this_node(error: BaseException, itself: bool) -> bool:
     while one is not None and id(one) not in seen:
         if _no_command_does_that(one) or (itself and _says_the_system(one)):
             return True
-        if isinstance(one, _GROUP) and any(_is_of_this_node(part, itself) for part in one.exceptions):
+        if isinstance(one, _EXCEPTION_GROUP) and any(_is_of_this_node(part, itself) for part in one.exceptions):
             return True
         seen.add(id(one))
         # `raise OSError("what went wrong") from error` merely restates its cause, so treat the cause as if it had been
@@ -83,7 +83,7 @@ def _is_of_this_node(error: BaseException, itself: bool) -> bool:
 def _says_the_system(error: BaseException) -> bool:
     # Check that `errno` is an int: `PermissionError("not yours", "ann")` stores "not yours" in it.
     return isinstance(error, (MemoryError, asyncio.CancelledError)) or (
-        isinstance(error, OSError) and isinstance(error.errno, int) and error.errno not in _OF_A_VALUE
+        isinstance(error, OSError) and isinstance(error.errno, int) and error.errno not in _VALUE_ERRNOS
     )
 
 
@@ -93,11 +93,11 @@ def _no_command_does_that(error: BaseException) -> bool:
     if isinstance(error, (FormatTooNew, WrongDirectory)):
         return True  # a `Replicated` store found a log from a newer release or another application
     if isinstance(error, OSError):
-        return isinstance(error.errno, int) and error.errno in _NO_COMMANDS
+        return isinstance(error.errno, int) and error.errno in _RESOURCE_ERRNOS
     code = getattr(error, "sqlite_errorcode", None)
     if isinstance(code, int):
-        return code & 0xFF in _SQLITE_CODES
-    return type(error).__module__ == "sqlite3" and str(error).startswith(_SQLITE_TEXTS)
+        return code & 0xFF in _SQLITE_FAULT_CODES
+    return type(error).__module__ == "sqlite3" and str(error).startswith(_SQLITE_FAULT_MESSAGES)
 
 
 def _came_from(error: BaseException) -> BaseException | None:

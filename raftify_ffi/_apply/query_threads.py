@@ -35,23 +35,23 @@ if TYPE_CHECKING:
     from .scheduler import Turns
 
 #: The advice included in messages about slow queries.
-ADVICE: Final = "let it return what it needs from the state, and work on that where it is asked"
+SLOW_QUERY_ADVICE: Final = "let it return what it needs from the state, and work on that where it is asked"
 #: How long the event loop blocks on a thread, in seconds. Most queries finish within this time.
-_TURN: Final = 0.005
-#: A query faster than `_QUICK` runs on the event loop if it is repeated within `_SOON`, since the state is unlikely to
-#: have changed enough to make it slow. Both are in seconds.
-_QUICK: Final = 0.0005
-_SOON: Final = 1.0
-#: A query that blocked the event loop for `_HELD` is kept off it for `_BANNED`. Both are in seconds.
-_HELD: Final = 0.1
-_BANNED: Final = 600.0
+_BLOCKING_WAIT_S: Final = 0.005
+#: A query faster than `_FAST_QUERY_S` runs on the event loop if it is repeated within `_REPEAT_WINDOW_S`, since the
+#: state is unlikely to have changed enough to make it slow.
+_FAST_QUERY_S: Final = 0.0005
+_REPEAT_WINDOW_S: Final = 1.0
+#: A query that blocked the event loop for `_LOOP_STALL_S` is kept off it for `_LOOP_BAN_S`. Both are in seconds.
+_LOOP_STALL_S: Final = 0.1
+_LOOP_BAN_S: Final = 600.0
 #: The maximum number of queries whose speed is remembered, and the maximum size of each in bytes.
-_KNOWN: Final = 4096
-_KNOWN_SIZE: Final = 200
+_MAX_TIMED_QUERIES: Final = 4096
+_MAX_TIMED_QUERY_BYTES: Final = 200
 #: Queries that take at least this many seconds are logged.
-_SLOW: Final = 1.0
+_SLOW_QUERY_S: Final = 1.0
 #: The maximum number of threads. Further queries are queued.
-_THREADS: Final = 8
+_MAX_THREADS: Final = 8
 
 
 #: A query function. It calls its argument, if not None, once it has finished reading the state.
@@ -204,14 +204,14 @@ class QueryThreads:
         if self._stopped:
             raise self._closed()
         known = self._quick.get(key)
-        if known is not None and 0.0 <= (begun := time.monotonic()) - known < _SOON:
+        if known is not None and 0.0 <= (begun := time.monotonic()) - known < _REPEAT_WINDOW_S:
             try:
                 return work(None)
             finally:
                 took = time.monotonic() - begun
                 self._note(name, key, begun, took)
-                if took >= _HELD:
-                    self._quick[key] = begun + _BANNED
+                if took >= _LOOP_STALL_S:
+                    self._quick[key] = begun + _LOOP_BAN_S
         query = Query(work, name, key)
         if self._one_by_one and not self._line and (thread := self._free_thread()):
             self._one_by_one = False
@@ -262,7 +262,7 @@ class QueryThreads:
     def _free_thread(self) -> _Thread | None:
         if self._idle:
             return self._idle.pop()
-        if self._threads == _THREADS:
+        if self._threads == _MAX_THREADS:
             return None
         try:
             thread = _Thread(partial(tell, self._loop, self._ended))
@@ -275,7 +275,7 @@ class QueryThreads:
         """Passes queries to the thread, and waits briefly for it to finish."""
         line = deque(queries)
         # Do not block the event loop while another thread is busy.
-        turn = 0.0 if self._works(thread) else _TURN
+        turn = 0.0 if self._works(thread) else _BLOCKING_WAIT_S
         thread.begin(line)
         ended = False
         back: set[Query] = set()
@@ -351,14 +351,14 @@ class QueryThreads:
     def _note(self, name: Callable[[], str], key: Key, begun: float, seconds: float) -> None:
         """Records how long a query took."""
         if self._quick.get(key, begun) <= begun:
-            if seconds < _QUICK and len(key[1]) <= _KNOWN_SIZE:
-                if len(self._quick) >= _KNOWN:
+            if seconds < _FAST_QUERY_S and len(key[1]) <= _MAX_TIMED_QUERY_BYTES:
+                if len(self._quick) >= _MAX_TIMED_QUERIES:
                     self._quick.clear()
                 self._quick[key] = begun
             else:
                 self._quick.pop(key, None)
-        if seconds >= _SLOW:
-            self._warn("node %d: the query %s has taken %.1f s; " + ADVICE, name(), seconds)
+        if seconds >= _SLOW_QUERY_S:
+            self._warn("node %d: the query %s has taken %.1f s; " + SLOW_QUERY_ADVICE, name(), seconds)
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 
@@ -391,10 +391,12 @@ class QueryThreads:
             if self._give_up(query):
                 name = query.name()
                 self._warn(
-                    "node %d: commands have waited %.1f s for the query %s, and go on without its answer; " + ADVICE,
+                    "node %d: commands have waited %.1f s for the query %s, and go on without its answer; " + SLOW_QUERY_ADVICE,
                     self._patience, name,
                 )  # fmt: skip
-                text = f"{name} was given up, because commands waited for it on node {self._node_id}; {ADVICE}"
+                text = (
+                    f"{name} was given up, because commands waited for it on node {self._node_id}; {SLOW_QUERY_ADVICE}"
+                )
                 _fail(query.future, Refused(text, code="raftify.given_up", committed=False))
 
     def _warn(self, text: str, *values: object) -> None:

@@ -18,7 +18,7 @@ from .._ffi.pointer import Pointer
 #: The header of an outcome for `raftify_apply_told_packed`: index, failed, len. The payload follows.
 OUTCOME: Final = struct.Struct("<QII")
 #: The maximum length of an exception message sent to other nodes.
-_TEXT_LIMIT: Final = 4096
+_MAX_MESSAGE_CHARS: Final = 4096
 
 
 def text_of(error: BaseException) -> str:
@@ -26,7 +26,7 @@ def text_of(error: BaseException) -> str:
         text = str(error)
     except Exception:
         text = "(its text cannot be made)"
-    return f"{type(error).__qualname__}: {text}"[:_TEXT_LIMIT]
+    return f"{type(error).__qualname__}: {text}"[:_MAX_MESSAGE_CHARS]
 
 
 class Answers:

@@ -15,9 +15,9 @@ from .._ffi.pointer import Pointer
 from .._model.store import contiguous_bytes
 from .._util.threads import in_thread
 
-CHUNK: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 #: How long a store's iterator may run before yielding to the event loop, in seconds.
-TURN: Final = 0.01
+YIELD_INTERVAL_S: Final = 0.01
 
 Chunks = bytes | Iterator[Any] | AsyncIterator[Any]
 
@@ -48,9 +48,9 @@ def _write_now(node: Pointer, request: int, data: bytes) -> None:
     # collector crashes the process when it finds such a traceback in a cycle (seen with CPython 3.10.13, 3.11.7 and
     # 3.12.1, but not 3.13.0).
     start_of = ffi.from_buffer("uint8_t[]", data)
-    for start in range(0, len(data), CHUNK):
+    for start in range(0, len(data), CHUNK_BYTES):
         with node as raw:
-            call(lib.raftify_snapshot_chunk, raw, request, start_of + start, min(CHUNK, len(data) - start))
+            call(lib.raftify_snapshot_chunk, raw, request, start_of + start, min(CHUNK_BYTES, len(data) - start))
 
 
 async def close(chunks: Chunks) -> None:
@@ -79,7 +79,7 @@ async def write(node: Pointer, request: int, chunks: Chunks) -> None:
         if len(gathered) >= least and gathered:
             data, gathered = bytes(gathered), bytearray()
             await in_thread(lambda: _write_now(node, request, data))
-        elif time.monotonic() - begun < TURN:
+        elif time.monotonic() - begun < YIELD_INTERVAL_S:
             return
         else:
             # An async iterator that never suspends would also block the event loop.
@@ -89,18 +89,18 @@ async def write(node: Pointer, request: int, chunks: Chunks) -> None:
     if isinstance(chunks, AsyncIterator):
         async for part in chunks:
             gathered += _chunk(part)
-            await pass_on(CHUNK)
+            await pass_on(CHUNK_BYTES)
     else:
         for part in chunks:
             gathered += _chunk(part)
-            await pass_on(CHUNK)
+            await pass_on(CHUNK_BYTES)
     await pass_on(1)
 
 
 def _read_at(node: Pointer, request: int, offset: int, buffer: Any) -> int:
     count = ffi.new("size_t *")
     with node as raw:
-        call(lib.raftify_restore_read, raw, request, offset, buffer, CHUNK, count)
+        call(lib.raftify_restore_read, raw, request, offset, buffer, CHUNK_BYTES, count)
     return int(count[0])
 
 
@@ -122,7 +122,7 @@ class Reader:
         self._node = node
         self._request = request
         self._offset = 0
-        self._buffer = ffi.new("uint8_t[]", CHUNK)
+        self._buffer = ffi.new("uint8_t[]", CHUNK_BYTES)
 
     def __iter__(self) -> Iterator[bytes]:
         return self

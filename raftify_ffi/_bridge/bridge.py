@@ -30,7 +30,7 @@ from typing import Any, Final, TypeVar
 from .._errors import Closed, Forked, RaftError
 from .._ffi.event_queue import Answer, Queue, Record
 from .._ffi.library import call, ffi, lib
-from .._util.threads import EXIT_TIMEOUT, in_thread, start_daemon, start_daemon_or_run
+from .._util.threads import EXIT_TIMEOUT_S, in_thread, start_daemon, start_daemon_or_run
 from .completions import TOKENS, Waiters
 from .cross_loop import OtherLoop, OtherLoops, gone
 from .open_node import Opening
@@ -38,7 +38,7 @@ from .routing import Source, Sources
 
 T = TypeVar("T")
 
-_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
+_EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 
 
 class Bridge:
@@ -95,7 +95,7 @@ class Bridge:
             while records:
                 record = records.popleft()
                 token, index, term, data, source, kind, status, count, _ = record
-                if kind == _COMPLETION and token != 0:
+                if kind == _EVENT_COMPLETION and token != 0:
                     failure = None if status == 0 else partial(sources.failure, source, status, data)
                     # A query reply is the only completion that has a count.
                     waiters.complete(token, Answer(data, index, term) if count else data, failure)
@@ -271,7 +271,7 @@ class Bridge:
             self._end_waiters()
             self._others.end()
         if all(freed):
-            self._free(EXIT_TIMEOUT)
+            self._free(EXIT_TIMEOUT_S)
         return len(users)
 
     def _end_once(self) -> bool:

@@ -20,11 +20,11 @@ from .._util.threads import tell
 T = TypeVar("T")
 
 #: The interval, in seconds, at which a calling loop checks its calls and whether the home loop is still open.
-_LOOK: Final = 0.5
+_POLL_INTERVAL_S: Final = 0.5
 #: The minimum interval between checks, in seconds. Each check scans all calls, and deadlines may be close together.
-_REST: Final = 0.02
+_MIN_POLL_INTERVAL_S: Final = 0.02
 #: How long the home loop has to answer a ping, in seconds.
-_PATIENCE: Final = 0.25
+_PING_TIMEOUT_S: Final = 0.25
 
 
 def stands_still(home: asyncio.AbstractEventLoop, seconds: float, committed: bool | None) -> RaftTimeout:
@@ -65,7 +65,7 @@ class OtherLoop:
         #: When the outstanding ping was sent to the home loop, or None.
         self._asked: float | None = None
         self._looked = loop.time()
-        self._next_look = self._looked + _LOOK
+        self._next_look = self._looked + _POLL_INTERVAL_S
         self._timer = loop.call_at(self._next_look, self._look)
 
     def limit(self, call: asyncio.Future[Any], seconds: float | None, committed: bool | None = None) -> None:
@@ -81,12 +81,12 @@ class OtherLoop:
         """Returns whether the home loop answers a ping."""
         sign: asyncio.Future[None] = self.loop.create_future()
         tell(self._home, tell, self.loop, _resolve, sign, None)
-        done, _ = await asyncio.wait([sign], timeout=_PATIENCE)
+        done, _ = await asyncio.wait([sign], timeout=_PING_TIMEOUT_S)
         return bool(done)
 
     def _look_at(self, when: float) -> None:
         self._timer.cancel()
-        self._next_look = max(when, self._looked + _REST)
+        self._next_look = max(when, self._looked + _MIN_POLL_INTERVAL_S)
         self._timer = self.loop.call_at(self._next_look, self._look)
 
     def _look(self) -> None:
@@ -99,11 +99,11 @@ class OtherLoop:
         if overdue and self._asked is None:
             self._asked = now
             tell(self._home, self._sign)
-        elif overdue and self._asked is not None and now - self._asked >= _PATIENCE:
+        elif overdue and self._asked is not None and now - self._asked >= _PING_TIMEOUT_S:
             for _, seconds, committed, call in overdue:
                 call.set_exception(stands_still(self._home, seconds, committed))
-        ends = min((call[0] for call in calls if call[0] > now), default=now + _LOOK)
-        self._look_at(min(ends, now + (_PATIENCE if overdue else _LOOK)))
+        ends = min((call[0] for call in calls if call[0] > now), default=now + _POLL_INTERVAL_S)
+        self._look_at(min(ends, now + (_PING_TIMEOUT_S if overdue else _POLL_INTERVAL_S)))
 
     def _sign(self) -> None:
         """Answers the ping. Called on the home loop."""

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from .bridge import Bridge
 
 #: The maximum number of bytes to concatenate for one call. Beyond this, copying costs more than it saves.
-_JOINED_BYTES: Final = 4 << 20
-_CANCELLED: Final = methodcaller("cancelled")
+_MAX_JOINED_BYTES: Final = 4 << 20
+_IS_CANCELLED: Final = methodcaller("cancelled")
 
 assert ffi.sizeof("raftify_proposal") == 24  # three u64: token, data, len (`library.py` has checked the layout)
 
@@ -68,7 +68,7 @@ def _withdraw_from_client(client: Pointer, tokens: array[int]) -> None:
 
 
 #: A node's plain proposals.
-FROM_NODE: Final = Way(lib.raftify_propose, lib.raftify_propose_row, _withdraw_from_node, _JOINED_BYTES)
+FROM_NODE: Final = Way(lib.raftify_propose, lib.raftify_propose_row, _withdraw_from_node, _MAX_JOINED_BYTES)
 #: A node's at-most-once commands.
 ONCE_FROM_NODE: Final = Way(lib.raftify_propose_in_session, lib.raftify_propose_in_session_row, _withdraw_from_node)
 #: A client's plain proposals.
@@ -163,7 +163,7 @@ class Outbox:
             self._timer.begin(last.future if isinstance(last, Batch) else last)
         if not batches:
             timeouts, futures, commands = zip(*waiting)
-            if timeouts.count(timeouts[0]) == len(timeouts) and not any(map(_CANCELLED, futures)):
+            if timeouts.count(timeouts[0]) == len(timeouts) and not any(map(_IS_CANCELLED, futures)):
                 self._submit_part((futures, commands), timeouts[0])
                 return
         # Skip cancelled proposals.

@@ -11,7 +11,7 @@ import atexit
 import os
 
 from .._ffi.library import lib
-from .._util.threads import EXIT_TIMEOUT, forget_all, join_all
+from .._util.threads import EXIT_TIMEOUT_S, forget_all, join_all
 from .bridge import Bridge
 from .completions import TOKENS
 
@@ -46,7 +46,7 @@ def _at_exit() -> None:
     """
     for bridge in list(_bridges.values()):
         bridge.abandon()
-    join_all(EXIT_TIMEOUT)
+    join_all(EXIT_TIMEOUT_S)
 
 
 def _after_fork_in_child() -> None:

@@ -15,7 +15,7 @@ from .._ffi import logs
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
 
-_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
+_EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
 
 
 class Source(Protocol):
@@ -56,7 +56,7 @@ class Sources:
                 owner.on_record(record)
             elif self._starting:
                 self._unclaimed.setdefault(source, []).append(record)
-            elif kind == _LOG:
+            elif kind == _EVENT_LOG:
                 logs.hand_over(record[3])
         except Exception as error:
             # One failing record must not block the others.

@@ -45,7 +45,7 @@ from .connection import Connection
 from .inherited_calls import call_command
 
 #: The library's default deadline for a client's calls, in seconds.
-_DEFAULT_TIMEOUT: Final = 5.0
+_DEFAULT_TIMEOUT_S: Final = 5.0
 
 
 class RaftServiceClient:
@@ -131,7 +131,7 @@ class RaftServiceClient:
         return self._open()
 
     async def _outbox(self, what: str, *, once: bool = False) -> Outbox:
-        return (await self._checked_connection(what)).outbox(_DEFAULT_TIMEOUT, once=once)
+        return (await self._checked_connection(what)).outbox(_DEFAULT_TIMEOUT_S, once=once)
 
     async def _request(self, what: str, function: Any, *arguments: Any) -> Any:
         """Sends one request to the engine and returns its reply. The last of `arguments` is the deadline in
@@ -148,7 +148,7 @@ class RaftServiceClient:
             with contextlib.suppress(RaftError):  # the client was closed, which also ends the call
                 pointer.call(lib.raftify_client_withdraw, token)
 
-        return await connection.bridge.request(submit, span(arguments[-1], _DEFAULT_TIMEOUT), withdraw)
+        return await connection.bridge.request(submit, span(arguments[-1], _DEFAULT_TIMEOUT_S), withdraw)
 
     # ---- shutdown
     # --------------------------------------------------------------------------------------------------------
@@ -216,16 +216,16 @@ class RaftServiceClient:
         if isinstance(method, Query):
             question = question_of(method, args, kwargs, self._versions, path)
             try:
-                answer = await answer_to(self._ask, question, None, seconds(timeout, _DEFAULT_TIMEOUT))
+                answer = await answer_to(self._ask, question, None, seconds(timeout, _DEFAULT_TIMEOUT_S))
             except RaftTimeout as error:
                 raise late_query(error, method) from None
             return question.read(answer.data)
-        return await call_command(self, path, method, args, kwargs, seconds(timeout, _DEFAULT_TIMEOUT))
+        return await call_command(self, path, method, args, kwargs, seconds(timeout, _DEFAULT_TIMEOUT_S))
 
     async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
         """Proposes a command that is applied at most once, however often it is retried."""
         if self._abandoned:
-            timeout = await self._abandoned.wait(seconds(timeout, _DEFAULT_TIMEOUT))
+            timeout = await self._abandoned.wait(seconds(timeout, _DEFAULT_TIMEOUT_S))
         outbox = None
         if not (self._close_was_called or self._connection is None or inside_store()):
             outbox = self._connection.once_outboxes.here()
@@ -316,7 +316,7 @@ class RaftServiceClient:
         return self._watch(question_of(what, args, kwargs, self._versions))
 
     def _watch(self, question: Question[Any]) -> Watch[Any]:
-        return Watch(self._ask, question, _DEFAULT_TIMEOUT)
+        return Watch(self._ask, question, _DEFAULT_TIMEOUT_S)
 
     @property
     def members(self) -> MemberChanges:

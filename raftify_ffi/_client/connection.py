@@ -21,12 +21,12 @@ from .._ffi.logs import hand_over
 from .._ffi.pointer import Pointer
 from .._model.native_config import NativeConfig
 from .._util.latch import Latch
-from .._util.threads import EXIT_TIMEOUT, in_thread, start_daemon_or_run, tell
+from .._util.threads import EXIT_TIMEOUT_S, in_thread, start_daemon_or_run, tell
 
-_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
-_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
+_EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
+_EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
 #: When another event loop closes the client, how many seconds it waits before checking that the home loop is running.
-_PATIENCE: Final = 0.5
+_HOME_LOOP_CHECK_S: Final = 0.5
 
 
 class Connection:
@@ -79,7 +79,7 @@ class Connection:
         other = self.bridge.watch(asyncio.get_running_loop())
         while True:
             try:
-                await self.ended.wait(None if other is None else _PATIENCE)
+                await self.ended.wait(None if other is None else _HOME_LOOP_CHECK_S)
                 return
             except asyncio.TimeoutError:
                 if other is not None and not await other.home_runs():
@@ -91,7 +91,7 @@ class Connection:
         `ended`.
         """
         if self.pointer is not None:
-            self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT)
+            self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT_S)
 
     def _free(self) -> None:
         if not self.closed and self.pointer is not None:
@@ -114,9 +114,9 @@ class Connection:
     # ---- a source of the bridge --------------------------------------------------------------------------------------------------------
 
     def on_record(self, record: Record) -> None:
-        if record[5] == _LOG:
+        if record[5] == _EVENT_LOG:
             hand_over(record[3])
-        elif record[5] == _CLOSED and self.pointer is not None:
+        elif record[5] == _EVENT_CLOSED and self.pointer is not None:
             self.bridge.sources.detach(self.pointer.number)
             self._over()
 
@@ -125,11 +125,11 @@ class Connection:
 
     def close_hard(self) -> bool:
         self.closed = True
-        freed = self.pointer is None or self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT)
+        freed = self.pointer is None or self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT_S)
         if self._freeing is threading.current_thread():
             freed = False  # the garbage collector has called this in the middle of `_free_pointer`
         elif self._freeing is not None:
-            self._freeing.join(EXIT_TIMEOUT)
+            self._freeing.join(EXIT_TIMEOUT_S)
             freed = freed and not self._freeing.is_alive()
         self.ended.set(None)
         return freed

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .client import RaftServiceClient
 
 #: The error codes for a call that names the wrong class. The command has not run.
-_WRONG_CLASS: Final = ("raftify.wrong_call", "raftify.version")
+_WRONG_CLASS_CODES: Final = ("raftify.wrong_call", "raftify.version")
 
 
 async def call_command(
@@ -51,7 +51,7 @@ async def call_command(
             return await call_client(client, method, arguments, named, limit)
         return await call_client_at(client, path, method, arguments, named, limit)
     except Refused as error:
-        if error.code not in _WRONG_CLASS or not isinstance(method, Command):
+        if error.code not in _WRONG_CLASS_CODES or not isinstance(method, Command):
             raise
         start = await _look_up(client, method, place, deadline, error)
     client._inherited.keep((method, place), start, len(place))

@@ -23,7 +23,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from .._bridge import registry  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
 from .._errors import Closed
 from .._util.latch import Latch
-from .._util.threads import EXIT_TIMEOUT, start_daemon, tell
+from .._util.threads import EXIT_TIMEOUT_S, start_daemon, tell
 
 
 class Closable(Protocol):
@@ -34,7 +34,7 @@ T = TypeVar("T")
 C = TypeVar("C", bound=Closable)
 
 #: How many seconds pending calls have to finish after the close that ends them.
-_GRACE: Final = 1.0
+_CLOSE_GRACE_S: Final = 1.0
 
 #: The threads that are still running. A forked child keeps its parent's entries here permanently, so that no finalizer
 #: touches their event loops.
@@ -206,7 +206,7 @@ class LoopThread(Generic[C]):
         for task in tasks:
             task.cancel()
         if tasks:
-            await asyncio.wait(tasks, timeout=_GRACE)
+            await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
 
     def _begin(self, call: ThreadCall[Any]) -> None:
         if self._takes_calls:
@@ -229,18 +229,18 @@ class LoopThread(Generic[C]):
         self._takes_calls = False
         # Closing has ended whatever the calls were waiting for, so their tasks need only a few loop iterations.
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-            _, late = await asyncio.wait(tasks, timeout=_GRACE)
+            _, late = await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
 
 
 def _at_exit() -> None:
-    """Closes everything at process exit, gracefully if that is possible within `EXIT_TIMEOUT`."""
+    """Closes everything at process exit, gracefully if that is possible within `EXIT_TIMEOUT_S`."""
     threads = [thread for thread in list(_living) if thread.belongs_here()]
     for thread in threads:
         thread.end_with_program()
-    deadline = time.monotonic() + EXIT_TIMEOUT
+    deadline = time.monotonic() + EXIT_TIMEOUT_S
     for thread in threads:
         thread.join(max(0.0, deadline - time.monotonic()))
 

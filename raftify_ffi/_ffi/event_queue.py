@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from .._util.threads import EXIT_TIMEOUT, start_daemon, tell
+from .._util.threads import EXIT_TIMEOUT_S, start_daemon, tell
 from .library import call, ffi, lib
 
 #: token, index, term, data, source, kind, status, count, version
@@ -39,14 +39,14 @@ def query_arguments(query: bytes, known: Answer | None) -> tuple[Any, ...]:
     return query, len(query), known.index, ffi.new("uint64_t *", known.digest)
 
 
-_BATCH: Final = 512
-_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
+_MAX_BATCH_EVENTS: Final = 512
+_EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 #: The layout of `raftify_event`, as checked by `library.py`: token, index, term, data, len, source, kind, status,
 #: count, and the value of `raftify_event_version`.
-_EVENT: Final = struct.Struct("=QQQQQQiiII")
-assert _EVENT.size == ffi.sizeof("raftify_event")
+_EVENT_STRUCT: Final = struct.Struct("=QQQQQQiiII")
+assert _EVENT_STRUCT.size == ffi.sizeof("raftify_event")
 
-_BYTES: Final = ffi.typeof("char *")
+_CHAR_POINTER: Final = ffi.typeof("char *")
 
 
 class Queue:
@@ -56,7 +56,7 @@ class Queue:
         self._loop = loop
         #: Called on the event loop when records are available. It must call `take`.
         self._on_readable = on_readable
-        self._events = ffi.new("raftify_event[]", _BATCH)
+        self._events = ffi.new("raftify_event[]", _MAX_BATCH_EVENTS)
         self._view = ffi.buffer(self._events)
         self._stopped = False
         #: A thread that waits for records if the event loop cannot watch a file descriptor (the Windows proactor loop).
@@ -81,12 +81,12 @@ class Queue:
         As a fast path, results that precede all other records resolve their futures in `pending` directly.
         """
         unpack, cast, append, proposer = ffi.unpack, ffi.cast, records.append, pending.pop
-        count = lib.raftify_queue_drain(self.raw, self._events, _BATCH)
-        for token, index, term, data, size, source, kind, status, number, version in _EVENT.iter_unpack(
-            self._view[: count * _EVENT.size]
+        count = lib.raftify_queue_drain(self.raw, self._events, _MAX_BATCH_EVENTS)
+        for token, index, term, data, size, source, kind, status, number, version in _EVENT_STRUCT.iter_unpack(
+            self._view[: count * _EVENT_STRUCT.size]
         ):
-            payload = unpack(cast(_BYTES, data), size) if size else b""
-            if kind == _COMPLETION and status == 0 and not (number or records):
+            payload = unpack(cast(_CHAR_POINTER, data), size) if size else b""
+            if kind == _EVENT_COMPLETION and status == 0 and not (number or records):
                 try:
                     proposer(token).set_result(payload)
                     continue
@@ -123,7 +123,7 @@ class Queue:
         """
         if self._thread is None:
             return True
-        self._thread.join(EXIT_TIMEOUT)
+        self._thread.join(EXIT_TIMEOUT_S)
         return not self._thread.is_alive()
 
     def free(self) -> None:

@@ -19,12 +19,12 @@ from .._util.escape import escape, escape_traceback
 
 TRACE: Final = 5
 #: How often a node checks its loggers for a changed level, in seconds.
-LEVEL_LOOK: Final = 1.0
+LEVEL_POLL_INTERVAL_S: Final = 1.0
 
 #: Loggers, keyed by the component that a record comes from.
 Loggers = Mapping[str, logging.Logger]
 
-_LEVELS: Final = {
+_LEVEL_BY_NAME: Final = {
     "trace": TRACE,
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -35,12 +35,12 @@ _LEVELS: Final = {
     "critical": logging.CRITICAL,
     "crit": logging.CRITICAL,
 }
-_PACKAGE: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_PACKAGE_DIR: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 
 def _escape_record(record: logging.LogRecord) -> bool:
     """A logging filter that escapes control characters in the message and traceback of this package's records."""
-    if not record.pathname.startswith(_PACKAGE) or record.pathname == legacy_loggers.__file__:
+    if not record.pathname.startswith(_PACKAGE_DIR) or record.pathname == legacy_loggers.__file__:
         return True  # the application's own record, on a logger that it shares with a node
     try:
         message = record.getMessage()
@@ -58,13 +58,13 @@ def _escaping(logger: logging.Logger) -> logging.Logger:
     return logger
 
 
-_TARGETS: Final[Loggers] = {
+_LOGGER_BY_TARGET: Final[Loggers] = {
     name: _escaping(logging.getLogger(f"raftify.{name}")) for name in ("raft", "storage", "transport")
 }
-raft_log: Final = _TARGETS["raft"]
+raft_log: Final = _LOGGER_BY_TARGET["raft"]
 
 #: Maps levels to the methods of an application's logger: the minimum level, and the method names to try in order.
-_METHODS: Final = (
+_METHODS_BY_LEVEL: Final = (
     (logging.CRITICAL, ("fatal", "critical")),
     (logging.ERROR, ("error",)),
     (logging.WARNING, ("warn", "warning")),
@@ -86,7 +86,7 @@ class _ToProgram(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            names = next(names for level, names in _METHODS if record.levelno >= level)
+            names = next(names for level, names in _METHODS_BY_LEVEL if record.levelno >= level)
             next(method for name in names if callable(method := getattr(self._logger, name, None)))(self.format(record))
         except Exception:
             self.handleError(record)
@@ -97,39 +97,39 @@ def loggers_of(given: Any) -> Loggers:
     if isinstance(given, Slogger):
         given = given.logger
     if isinstance(given, logging.Logger):
-        return _TARGETS if given.name == "raftify" else dict.fromkeys(_TARGETS, _escaping(given))
+        return _LOGGER_BY_TARGET if given.name == "raftify" else dict.fromkeys(_LOGGER_BY_TARGET, _escaping(given))
     if not callable(getattr(given, "info", None)):
         if given is not None:
             raft_log.warning("%r has no method info(): it is no logger, and the log goes to `logging`", given)
-        return _TARGETS
+        return _LOGGER_BY_TARGET
     # Keep this logger outside the `logging` hierarchy. Otherwise lines that the application writes through its own
     # logger would appear twice.
-    own = logging.Logger("raftify", min(logging.INFO, _lowest(_TARGETS)))
+    own = logging.Logger("raftify", min(logging.INFO, _lowest(_LOGGER_BY_TARGET)))
     own.addHandler(_ToProgram(given))
-    return dict.fromkeys(_TARGETS, _escaping(own))
+    return dict.fromkeys(_LOGGER_BY_TARGET, _escaping(own))
 
 
 def _lowest(loggers: Loggers) -> int:
     return min(logger.getEffectiveLevel() for logger in loggers.values())
 
 
-def level_name(loggers: Loggers = _TARGETS) -> str:
+def level_name(loggers: Loggers = _LOGGER_BY_TARGET) -> str:
     """Returns the library's name for the lowest level enabled on any of the loggers.
 
     Records below that level are never passed to Python.
     """
     level = _lowest(loggers)
     for name in ("trace", "debug", "info", "warning", "error", "critical"):
-        if level <= _LEVELS[name]:
+        if level <= _LEVEL_BY_NAME[name]:
             return name
     return "off"
 
 
-def hand_over(record: bytes, loggers: Loggers = _TARGETS) -> None:
+def hand_over(record: bytes, loggers: Loggers = _LOGGER_BY_TARGET) -> None:
     """Passes one JSON record from the queue to its logger, with `node_id` and `term` in `extra`."""
     facts = json.loads(record)
     logger = loggers.get(str(facts.get("target")), loggers["raft"])
-    level = _LEVELS.get(str(facts.get("level")).lower(), logging.INFO)
+    level = _LEVEL_BY_NAME.get(str(facts.get("level")).lower(), logging.INFO)
     if logger.isEnabledFor(level):
         logger.log(
             level, "%s", facts.get("message", ""), extra={"node_id": facts.get("node_id"), "term": facts.get("term")}
@@ -140,7 +140,7 @@ def hand_over(record: bytes, loggers: Loggers = _TARGETS) -> None:
 def shown_on_stderr() -> Iterator[None]:
     """Prints node logs at INFO and above to stderr, unless the application has configured logging itself."""
     logger = logging.getLogger("raftify")
-    if any(target.hasHandlers() for target in _TARGETS.values()):
+    if any(target.hasHandlers() for target in _LOGGER_BY_TARGET.values()):
         yield
         return
     handler = logging.StreamHandler()

@@ -56,11 +56,11 @@ _CHANGEABLE: Final = (
     "trailing_entries",
 )
 #: The settings that are implemented in Python, and unknown to the engine.
-_OF_PYTHON: Final = ("on_apply_error", "replace_lost_voters")
+_PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters")
 #: The minimum number of election timeouts for which a voter must be silent before it may be replaced.
-_ELECTIONS: Final = 10
+_MIN_SILENT_ELECTIONS: Final = 10
 #: The default election timeout, in ticks.
-_ELECTION_TICK: Final = 10
+_DEFAULT_ELECTION_TICKS: Final = 10
 
 APPLY_ERROR_POLICIES: Final = ("reply", "stop")
 
@@ -211,8 +211,8 @@ class Config:
         self.to_native()
         if self.replace_lost_voters is not None:
             checked("replace_lost_voters", "seconds", self.replace_lost_voters)
-            ticks = self.settings().get("election_tick", _ELECTION_TICK)
-            least = _ELECTIONS * ticks * self.tick_interval
+            ticks = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
+            least = _MIN_SILENT_ELECTIONS * ticks * self.tick_interval
             if self.replace_lost_voters < least:
                 raise invalid(
                     "replace_lost_voters",
@@ -224,7 +224,7 @@ class Config:
         """Returns `hung_program`, or its default: three election timeouts."""
         if self.hung_program is not None:
             return self.hung_program
-        ticks: int = self.settings().get("election_tick", _ELECTION_TICK)
+        ticks: int = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
         return 3 * ticks * self.tick_interval
 
     def settings(self) -> dict[str, Any]:
@@ -246,7 +246,7 @@ class Config:
         other.validate()
         before, after = self.settings(), other.settings()
         changed = [name for name in {**before, **after} if before.get(name) != after.get(name)]
-        changed += [name for name in _OF_PYTHON if getattr(self, name) != getattr(other, name)]
+        changed += [name for name in _PYTHON_ONLY_SETTINGS if getattr(self, name) != getattr(other, name)]
         for name in changed:
             if name not in _CHANGEABLE:
                 raise invalid(

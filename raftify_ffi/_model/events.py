@@ -1,7 +1,7 @@
 """The events that `raft.events()` yields. Each iterator has its own bounded queue, and starts with the current status.
 
-The engine sends each event as JSON, and `_MAKERS` converts it to an object. An event that is not listed there becomes
-an `UnknownEvent`.
+The engine sends each event as JSON, and `_EVENT_FACTORIES` converts it to an object. An event that is not listed there
+becomes an `UnknownEvent`.
 """
 
 from __future__ import annotations
@@ -178,7 +178,7 @@ def _members(facts: dict[str, Any]) -> Event:
     return MembersChanged(facts["index"], tuple(facts["voters"]), tuple(facts["learners"]), addresses)
 
 
-_MAKERS: Final[Mapping[str, Callable[[dict[str, Any]], Event]]] = {
+_EVENT_FACTORIES: Final[Mapping[str, Callable[[dict[str, Any]], Event]]] = {
     "leader_changed": lambda facts: LeaderChanged(facts["term"], facts["leader_id"]),
     "role_changed": lambda facts: RoleChanged(facts["term"], Role(facts["role"])),
     "members_changed": _members,
@@ -199,7 +199,7 @@ _MAKERS: Final[Mapping[str, Callable[[dict[str, Any]], Event]]] = {
 def event_from_json(text: bytes) -> Event:
     facts = json.loads(text)
     try:
-        return _MAKERS[facts["event"]](facts)
+        return _EVENT_FACTORIES[facts["event"]](facts)
     except (AttributeError, KeyError, TypeError, ValueError, OverflowError):
         return UnknownEvent(facts)
 

@@ -10,7 +10,7 @@ from .._errors import InvalidConfig
 from .._ffi.logs import raft_log
 
 #: A first component that was meant to be expanded: `~user/`, `$HOME/` or `${HOME}/`.
-_UNEXPANDED: Final = re.compile(r"(~[^/]*|\$[A-Za-z_{][^/]*)/")
+_UNEXPANDED_PREFIX: Final = re.compile(r"(~[^/]*|\$[A-Za-z_{][^/]*)/")
 
 
 def expand_path(setting: str, path: str | os.PathLike[str], *, holding: str | None = None) -> str:
@@ -23,7 +23,7 @@ def expand_path(setting: str, path: str | os.PathLike[str], *, holding: str | No
     """
     given = os.fsdecode(path)
     expanded = os.path.expanduser(given)
-    unexpanded = _UNEXPANDED.match(expanded)
+    unexpanded = _UNEXPANDED_PREFIX.match(expanded)
     if expanded == given and not unexpanded:
         return given
     literal = given if holding is None else os.path.join(given, holding)

@@ -16,7 +16,7 @@ from .store import Applied, placed
 #: The fields of a `raftify_entry` that every `apply` needs: index, offset, len, wanted, token.
 ENTRY: Final = struct.Struct("=Q16xQIIQ")
 #: The fields of a `raftify_entry` that an `Applied` needs: index, term, time_us.
-_PLACE: Final = struct.Struct("=QQQ24x")
+_ENTRY_POSITION: Final = struct.Struct("=QQQ24x")
 
 
 class ApplyRequest(NamedTuple):
@@ -66,19 +66,19 @@ def commands_of(table: bytes, data: bytes, held_index: int, version: int, format
 
 
 def _places(table: bytes, held_index: int, version: int, format: int) -> Iterator[Applied]:
-    if _PLACE.unpack_from(table)[0] > held_index:
+    if _ENTRY_POSITION.unpack_from(table)[0] > held_index:
         # Equivalent to `Applied(…)`, but saves one call.
         new, kind = tuple.__new__, placed(version, False, format)
-        return (new(kind, (index, term, time_us / 1e6)) for index, term, time_us in _PLACE.iter_unpack(table))
+        return (new(kind, (index, term, time_us / 1e6)) for index, term, time_us in _ENTRY_POSITION.iter_unpack(table))
     return (
         placed(version, index <= held_index, format)(index, term, time_us / 1e6)
-        for index, term, time_us in _PLACE.iter_unpack(table)
+        for index, term, time_us in _ENTRY_POSITION.iter_unpack(table)
     )
 
 
 def term_of(index: int, table: bytes) -> int | None:
     """Returns the term of the entry with this index in the table, or None if the table does not
     have it."""
-    rows = range(len(table) // _PLACE.size)
-    at = bisect_left(rows, index, key=lambda row: _PLACE.unpack_from(table, row * _PLACE.size)[0])
-    return int(_PLACE.unpack_from(table, at * _PLACE.size)[1]) if at < len(rows) else None
+    rows = range(len(table) // _ENTRY_POSITION.size)
+    at = bisect_left(rows, index, key=lambda row: _ENTRY_POSITION.unpack_from(table, row * _ENTRY_POSITION.size)[0])
+    return int(_ENTRY_POSITION.unpack_from(table, at * _ENTRY_POSITION.size)[1]) if at < len(rows) else None

@@ -24,10 +24,10 @@ T_co = TypeVar("T_co", covariant=True)
 Ask = Callable[[bytes, Answer | None, Timeout], Awaitable[Answer]]
 
 #: The duration of one long poll in seconds, after which a node replies that nothing has changed.
-_SPAN: Final = 30.0
+_LONG_POLL_S: Final = 30.0
 #: The minimum and maximum retry backoff, in seconds.
-_SOON: Final = 0.05
-_LATER: Final = 1.0
+_MIN_BACKOFF_S: Final = 0.05
+_MAX_BACKOFF_S: Final = 1.0
 
 
 class Question(Protocol[T_co]):
@@ -65,10 +65,10 @@ async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit
         try:
             return await ask(question.write(), known, left)
         except Refused as error:
-            if not question.asks_again(error) or (left is not None and left <= _SOON):
+            if not question.asks_again(error) or (left is not None and left <= _MIN_BACKOFF_S):
                 raise
             if error.retryable:
-                await asyncio.sleep(_SOON)  # the cluster is being bootstrapped
+                await asyncio.sleep(_MIN_BACKOFF_S)  # the cluster is being bootstrapped
 
 
 class Watch(AsyncIterator[T], Generic[T]):
@@ -90,22 +90,24 @@ class Watch(AsyncIterator[T], Generic[T]):
         return self
 
     async def __anext__(self) -> T:
-        known, pause = self._known, _SOON
+        known, pause = self._known, _MIN_BACKOFF_S
         while True:
             try:
-                answer = await answer_to(self._ask, self._question, known, self._timeout if known is None else _SPAN)
+                answer = await answer_to(
+                    self._ask, self._question, known, self._timeout if known is None else _LONG_POLL_S
+                )
             except RaftError as error:
                 if not error.retryable or isinstance(error, (Closed, Refused)):
                     raise
-                if known is None and pause == _SOON:  # the address may be wrong
+                if known is None and pause == _MIN_BACKOFF_S:  # the address may be wrong
                     text = "a watch is waiting for the cluster, and keeps retrying: %s"
                     raft_log.warning(text, error, extra={"node_id": None, "term": None})
                 await asyncio.sleep(pause)
-                pause = min(2 * pause, _LATER)
+                pause = min(2 * pause, _MAX_BACKOFF_S)
                 continue
             if known is None or answer.digest != known.digest:
                 return self._take(answer)
-            pause = _SOON
+            pause = _MIN_BACKOFF_S
 
     def _take(self, answer: Answer) -> T:
         value = self._question.read(answer.data)

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from .raft import Raft
 
 #: The minimum interval between two checks of the alarms, in seconds.
-_REST: Final = 0.01
+_MIN_POLL_INTERVAL_S: Final = 0.01
 #: The fraction of its delay by which an alarm may be late, because the delay starts at the next report.
-_LATE: Final = 0.1
+_MAX_LATE_FRACTION: Final = 0.1
 #: The maximum interval between reports while alarms are set, in seconds, unless a tenth of the time to the next alarm
 #: is longer. A new leader does not know how much time has passed since the last report.
-_UNTOLD: Final = 10.0
+_MAX_REPORT_INTERVAL_S: Final = 10.0
 #: The retry delay after a failure, in seconds.
-_AGAIN: Final = 1.0
+_RETRY_DELAY_S: Final = 1.0
 
 
 async def keep_time(raft: Raft[Any], machine: Machine) -> None:
@@ -48,7 +48,7 @@ async def keep_time(raft: Raft[Any], machine: Machine) -> None:
         except RaftError as error:
             place = {"node_id": raft.node_id, "term": begun_in}
             raft_log.debug("node %d: alarms wait: %s", raft.node_id, error, extra=place)
-            await asyncio.sleep(_AGAIN)
+            await asyncio.sleep(_RETRY_DELAY_S)
 
 
 async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> None:
@@ -66,12 +66,12 @@ async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> N
                 await _pass_time(raft, machine, names, term, now)
             if when is not None:
                 looks.append(when)
-        wait = max(_REST, min(looks) - (time.monotonic() - begun)) if looks else None
+        wait = max(_MIN_POLL_INTERVAL_S, min(looks) - (time.monotonic() - begun)) if looks else None
         try:
             await within_seconds(wait, machine.alarmed.wait())
         except asyncio.TimeoutError:
             continue
-        await asyncio.sleep(_REST)  # batch alarms that are set in quick succession
+        await asyncio.sleep(_MIN_POLL_INTERVAL_S)  # batch alarms that are set in quick succession
 
 
 async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], term: int, now: float) -> None:
@@ -99,8 +99,10 @@ def _when(
     alarms = alarms_at(machine.state, names)
     left, when = alarms.next(), None
     if left is not None:
-        when = min(left, max(_UNTOLD, _LATE * left)) + (alarms.told if alarms.term == term else 0.0)
+        when = min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left)) + (
+            alarms.told if alarms.term == term else 0.0
+        )
     if alarms.fresh:
-        counting = noticed.setdefault(names, now) + _LATE * alarms.shortest
+        counting = noticed.setdefault(names, now) + _MAX_LATE_FRACTION * alarms.shortest
         when = counting if when is None else min(when, counting)
     return when

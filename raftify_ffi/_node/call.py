@@ -7,7 +7,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .._apply.query_threads import ADVICE, Work
+from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
 from .._errors import InvalidArgument, RaftTimeout, Refused
 from .._ffi.timeouts import Timeout, seconds
 from .._replicated.calls import Path, check_method, with_active_version
@@ -123,7 +123,9 @@ async def _ask(raft: Raft[Any], ask: Work, key: tuple[str, bytes], timeout: Time
     def end() -> None:
         if not answer.done():
             answer.set_exception(
-                RaftTimeout(f"{key[0]} has not ended within {limit:g} s on {node.name}; {ADVICE}", committed=False)
+                RaftTimeout(
+                    f"{key[0]} has not ended within {limit:g} s on {node.name}; {SLOW_QUERY_ADVICE}", committed=False
+                )
             )
 
     # `asyncio.wait_for` would cost as much as a typical query.

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from .raft import Raft
 
 #: The delay before the initial state is proposed again, in seconds.
-_AGAIN: Final = 0.1
+_RETRY_DELAY_S: Final = 0.1
 
 
 async def found(raft: Raft[Any], machine: Machine) -> None:
@@ -92,7 +92,7 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
         if said and said != machine.obstacle:
             machine.obstacle = said
             raft_log.error("node %d: %s", raft.node_id, said, extra={"node_id": raft.node_id, "term": None})
-        await asyncio.sleep(_AGAIN)
+        await asyncio.sleep(_RETRY_DELAY_S)
 
 
 def _rejection(machine: Machine) -> InvalidConfig:

@@ -29,7 +29,7 @@ from .._bridge.proposals import Outboxes
 from .._errors import ApplyError, Closed, MachineFailed, RaftError, Removed, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
-from .._ffi.logs import LEVEL_LOOK, hand_over, level_name, loggers_of
+from .._ffi.logs import LEVEL_POLL_INTERVAL_S, hand_over, level_name, loggers_of
 from .._ffi.pointer import Pointer
 from .._model.config import Config
 from .._model.events import event_from_json
@@ -39,20 +39,20 @@ from .._model.status import Role
 from .._model.store import StoreMethods
 from .._model.store_requests import ApplyRequest, RestoreRequest, SnapshotRequest
 from .._telemetry.tracing import ApplySpans
-from .._util.threads import EXIT_TIMEOUT, in_thread, tell
+from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .requests import NodeCalls
 
-_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
-_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
-_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
-_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
-_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
-_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
-_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
-_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
+_EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
+_EVENT_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
+_EVENT_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
+_EVENT_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
+_EVENT_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
+_EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
+_EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
+_EVENT_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
 
 #: How many extra seconds to wait for the engine after the deadline of a close.
-_CLOSE_SLACK: Final = 2.0
+_CLOSE_SLACK_S: Final = 2.0
 
 
 class RunningNode(NodeCalls):
@@ -169,7 +169,7 @@ class RunningNode(NodeCalls):
             except RaftError:
                 return  # the node has stopped
             self._level = level
-        self.home.call_later(LEVEL_LOOK, self._follow_levels)
+        self.home.call_later(LEVEL_POLL_INTERVAL_S, self._follow_levels)
 
     async def _applied_index(self) -> int | None:
         """Returns the applied index of a durable store, or None for a store that starts empty."""
@@ -279,31 +279,31 @@ class RunningNode(NodeCalls):
 
     def on_record(self, record: Record) -> None:
         token, index, _, data, _, kind, status, count, version = record
-        if kind == _LOG:
+        if kind == _EVENT_LOG:
             hand_over(data, self._loggers)
             return
         applier = self.applier
         if applier is None:
             return
-        if kind == _APPLY:
+        if kind == _EVENT_APPLY:
             # The record ends with the format if the store supports more than one.
             format = int.from_bytes(data[-4:], "little") if self._methods.format > 1 else 1
             applier.put(ApplyRequest(token, count, data, version, index, format), self.bridge.turn)
-        elif kind == _QUERY:
+        elif kind == _EVENT_QUERY:
             assert self._queries is not None
             if count and self._methods.watched is not None:
                 self._methods.watched.add(token, data)
             self._queries.put(token, data)
-        elif kind == _NOTICE:
+        elif kind == _EVENT_NOTICE:
             self.events.publish(event_from_json(data))
             self._progress.set()
-        elif kind == _SNAPSHOT:
+        elif kind == _EVENT_SNAPSHOT:
             applier.put(SnapshotRequest(token, index), self.bridge.turn)
-        elif kind == _RESTORE:
+        elif kind == _EVENT_RESTORE:
             applier.put(RestoreRequest(token, index), self.bridge.turn)
-        elif kind == _CLOSED:
+        elif kind == _EVENT_CLOSED:
             self._on_closed(error_from_json(data or {"code": status}) if status != 0 else None)
-        elif kind == _COMPLETION and status == 0:
+        elif kind == _EVENT_COMPLETION and status == 0:
             self.addr = json.loads(data)["addr"]
             if not self._ready.done():
                 self._ready.set_result(None)
@@ -331,7 +331,7 @@ class RunningNode(NodeCalls):
         except RaftError:
             return  # the node has already stopped
         if timeout_ms != -1:
-            wait = (timeout_ms / 1000 if timeout_ms >= 0 else self._grace) + _CLOSE_SLACK
+            wait = (timeout_ms / 1000 if timeout_ms >= 0 else self._grace) + _CLOSE_SLACK_S
             tell(self.home, lambda: self.home.call_later(wait, self._on_closed, None))
 
     def _on_closed(self, error: RaftError | None) -> None:
@@ -446,7 +446,7 @@ class RunningNode(NodeCalls):
         said = f"{self.name}: closed without the event loop on which it was started, which stands still"
         self._loggers["raft"].warning(said, extra={"node_id": self.node_id, "term": None})
         if self._pointer is not None:
-            self._pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT)
+            self._pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
         self._over_without_home()
 
     def close_hard(self) -> bool:
@@ -459,7 +459,7 @@ class RunningNode(NodeCalls):
                     lib.raftify_node_close(node, 0)
             except RaftError:
                 pass
-            freed = pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT)
+            freed = pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
         if self.applier is not None and self.applier.turns.threads is not None:
             self.applier.turns.threads.end_threads()
         self._over_without_home()

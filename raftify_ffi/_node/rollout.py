@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from .raft import Raft
 
 #: The delay before a failed snapshot is retried, in seconds.
-_AGAIN: Final = 1.0
+_RETRY_DELAY_S: Final = 1.0
 
 
 async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
@@ -53,7 +53,7 @@ async def _tend_state(raft: Raft[Any], node: RunningNode, machine: Machine) -> N
             except RaftError as error:
                 raft_log.debug("node %d: %s", raft.node_id, error, extra={"node_id": raft.node_id, "term": None})
                 machine.snapshot_is_due.set()
-                await asyncio.wait([ended], timeout=_AGAIN)
+                await asyncio.wait([ended], timeout=_RETRY_DELAY_S)
             due = asyncio.ensure_future(machine.snapshot_is_due.wait())
     finally:
         due.cancel()

@@ -22,7 +22,7 @@ from .wait_reason import awaited
 S = TypeVar("S")
 
 #: The interval between checks of what the node is waiting for, in seconds.
-_LOOK: Final = 1.0
+_POLL_INTERVAL_S: Final = 1.0
 
 
 def run(
@@ -190,7 +190,7 @@ async def _tell_unknown_name(raft: Raft[Any]) -> None:
     """Logs a warning if startup is slow because the node's own host name does not resolve. It may resolve soon, as in a
     new container, so startup keeps retrying for a while.
     """
-    await asyncio.sleep(_LOOK)
+    await asyncio.sleep(_POLL_INTERVAL_S)
     host, _, port = (raft.config.listen_addr or raft.addr).rpartition(":")
     try:
         await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), int(port))
@@ -244,7 +244,7 @@ async def _ready(raft: Raft[Any], nodes: Peers) -> None:
     ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
     try:
         while True:
-            await asyncio.wait([ready], timeout=_LOOK)
+            await asyncio.wait([ready], timeout=_POLL_INTERVAL_S)
             if not ready.done():
                 reason = awaited(raft.status, nodes)
             elif (error := ready.exception()) is None:
@@ -254,7 +254,7 @@ async def _ready(raft: Raft[Any], nodes: Peers) -> None:
             else:
                 # For example, a node whose application is too old for the cluster still stores entries and votes.
                 reason = str(error)
-                await asyncio.sleep(_LOOK)
+                await asyncio.sleep(_POLL_INTERVAL_S)
                 ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
             if reason == seen and reason != told:
                 told = reason

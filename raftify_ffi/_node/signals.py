@@ -10,7 +10,7 @@ from collections.abc import Callable
 from types import FrameType, TracebackType
 from typing import Any, Final, NoReturn
 
-_HANDLED: Final = (signal.SIGINT, signal.SIGTERM)
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 class EndSignals:
@@ -26,7 +26,7 @@ class EndSignals:
     """
 
     def __init__(self, *others: int) -> None:
-        self._handled = (*_HANDLED, *others)
+        self._handled = (*_STOP_SIGNALS, *others)
         #: The first signal received, or None.
         self.first: int | None = None
         self._on_first: Callable[[], object] | None = None

@@ -31,16 +31,16 @@ if TYPE_CHECKING:
     from .raft import Raft
 
 #: The longest poll interval in seconds, and the minimum number of polls within the configured period.
-_LOOK: Final = 1.0
-_LOOKS: Final = 10
+_MAX_POLL_INTERVAL_S: Final = 1.0
+_MIN_POLLS: Final = 10
 #: A member is healthy if it was heard from within this many poll intervals.
-_HEALTHY: Final = 3
+_HEALTHY_WITHIN_POLLS: Final = 3
 #: The maximum number of entries by which a learner may lag.
-_UP_TO_DATE: Final = 100
+_MAX_LAG_ENTRIES: Final = 100
 #: How many seconds a healthy voter has to reply.
-_PATIENCE: Final = 2.0
+_STATUS_TIMEOUT_S: Final = 2.0
 #: The retry delay after a failed replacement, in seconds.
-_AGAIN: Final = 30.0
+_RETRY_DELAY_S: Final = 30.0
 
 
 class Replacement(NamedTuple):
@@ -55,7 +55,7 @@ class LostVoters:
 
     def __init__(self, limit: float) -> None:
         self._limit = limit
-        self.look_every = min(_LOOK, limit / _LOOKS)
+        self.look_every = min(_MAX_POLL_INTERVAL_S, limit / _MIN_POLLS)
         self._last = 0.0
         self._silent: dict[int, float] = {}
 
@@ -76,14 +76,16 @@ class LostVoters:
         learners = [
             (peer.lag, node)
             for node, peer in status.peers.items()
-            if node in status.learners and self._heard(peer) and peer.lag is not None and peer.lag <= _UP_TO_DATE
+            if node in status.learners and self._heard(peer) and peer.lag is not None and peer.lag <= _MAX_LAG_ENTRIES
         ]
         if not lost or not learners or len(lost) + len(healthy) < len(voters):
             return None
         return Replacement(max(lost, key=lambda node: self._silent[node]), min(learners)[1], healthy)
 
     def _heard(self, peer: PeerStatus) -> bool:
-        return peer.connected and peer.last_seen is not None and peer.last_seen < _HEALTHY * self.look_every
+        return (
+            peer.connected and peer.last_seen is not None and peer.last_seen < _HEALTHY_WITHIN_POLLS * self.look_every
+        )
 
 
 async def replace_lost_voters(raft: Raft[Any], node: RunningNode, limit: float) -> None:
@@ -95,7 +97,7 @@ async def replace_lost_voters(raft: Raft[Any], node: RunningNode, limit: float) 
             await asyncio.wait([ended], timeout=lost.look_every)
             found = None if ended.done() else lost.look(node.status(), time.monotonic())
             if found is not None and not await _replace(raft, node, found, limit):
-                await asyncio.wait([ended], timeout=min(_AGAIN, limit))
+                await asyncio.wait([ended], timeout=min(_RETRY_DELAY_S, limit))
     finally:
         ended.cancel()
 
@@ -131,7 +133,7 @@ async def _who_is_connected(raft: Raft[Any], status: Status, found: Replacement)
 
     for witness in found.witnesses:
         async with RaftServiceClient.connect(status.peers[witness].addr, tls=raft.config.tls) as client:
-            peer = (await client.status(timeout=_PATIENCE)).peers.get(found.voter)
+            peer = (await client.status(timeout=_STATUS_TIMEOUT_S)).peers.get(found.voter)
         if peer is not None and peer.connected:
             return witness
     return None

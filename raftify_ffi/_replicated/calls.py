@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 WatchPart = Callable[[Query[Any, Any, Any], tuple[Any, ...], dict[str, Any]], "Watch[Any]"]
 
 #: The maximum number of characters of a path to quote in a message.
-_SHOWN: Final = 200
+_MAX_PATH_CHARS: Final = 200
 
 
 class Path:
@@ -35,7 +35,7 @@ class Path:
 
     def __init__(self, path: tuple[object, ...]) -> None:
         text = ", ".join(map(repr, path))
-        self._text = f"at({text if len(text) <= _SHOWN else f'{text[:_SHOWN]}…'})"
+        self._text = f"at({text if len(text) <= _MAX_PATH_CHARS else f'{text[:_MAX_PATH_CHARS]}…'})"
         if not path:
             raise InvalidArgument('at(): it has the name of a part, as in at("locks"), and a key where there are many')
         try:

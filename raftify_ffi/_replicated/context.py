@@ -14,7 +14,7 @@ from .formats import NEWEST_FORMAT
 from .random import EntryRandom
 
 #: The only attribute name that the library reserves in a user's class.
-OURS: Final = "raft"
+RESERVED_ATTRIBUTE: Final = "raft"
 
 
 class Moment:
@@ -108,12 +108,12 @@ def share(moment: Moment, state: object) -> None:
     """Makes all parts of a state share one context, so that they see the same command."""
     for value in vars(state).values():
         for part in value.values() if type(value) is dict else (value,):
-            theirs = getattr(part, OURS, None)
+            theirs = getattr(part, RESERVED_ATTRIBUTE, None)
             if not isinstance(theirs, Moment):
                 break  # the field holds no parts
             if theirs is not moment:
                 moment.index, moment.now = max(moment.index, theirs.index), max(moment.now, theirs.now)
-                part.__dict__[OURS] = moment
+                part.__dict__[RESERVED_ATTRIBUTE] = moment
             share(moment, part)
 
 

@@ -18,7 +18,7 @@ from .._util.introspect import signature
 from .codec.annotations import Kind, fixed_parts
 from .codec.validation import check_shape
 from .codec.values import Codec
-from .context import OURS, RUNNING, Moment
+from .context import RESERVED_ATTRIBUTE, RUNNING, Moment
 from .formats import Added
 from .signature import Signature, look_at
 
@@ -124,7 +124,7 @@ class Part:
     def blank(self, moment: Moment) -> Any:
         """Creates a part without calling `__init__`. The caller sets its fields."""
         one = object.__new__(self.cls)
-        one.__dict__[OURS] = moment
+        one.__dict__[RESERVED_ATTRIBUTE] = moment
         return one
 
     def first(self, moment: Moment) -> Any:

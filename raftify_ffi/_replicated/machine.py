@@ -27,7 +27,7 @@ from .._model.call_format import EncodedCall, read_call
 from .._model.store import Applied, StoreMethods
 from .._util.latch import Latch
 from .class_checks import enums_of, problems_of, problems_of_upgrade
-from .context import OURS, RUNNING, Moment, share
+from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
@@ -43,9 +43,9 @@ from .versions import Versions
 from .watch_index import Watched
 
 #: How many seconds snapshot work may run before it yields to the event loop.
-_TURN: Final = 0.004
+_YIELD_INTERVAL_S: Final = 0.004
 #: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
-_SMALL: Final = 4096
+_MAX_COPY_BYTES: Final = 4096
 
 
 class Machine:
@@ -80,7 +80,7 @@ class Machine:
         self.versions = Versions.first(self.interfaces)
         self._moment = Moment()
         self._moment._format = 1
-        state.__dict__[OURS] = self._moment
+        state.__dict__[RESERVED_ATTRIBUTE] = self._moment
         share(self._moment, state)
         self._attributes = len(state.__dict__)
         self._watched = Watched(self, self._moment)
@@ -148,7 +148,7 @@ class Machine:
             size = name_at + entry[name_at] - 0x9F
             signature = self._beginnings.get(entry[:size])
             if signature is not None:
-                arguments = entry[size:] if len(entry) < _SMALL else memoryview(entry)[size:]
+                arguments = entry[size:] if len(entry) < _MAX_COPY_BYTES else memoryview(entry)[size:]
                 return self._run(signature, arguments, entry, applied)
         if not self.has_begun or entry.startswith(ROW):
             return self._begin(entry, applied)
@@ -212,7 +212,7 @@ class Machine:
     ) -> bytes:
         state, moment = self.state, self._moment
         attributes = state.__dict__
-        if attributes[OURS] is not moment:
+        if attributes[RESERVED_ATTRIBUTE] is not moment:
             raise self._taken()
         moment.index, moment._term, moment.now = applied
         moment._entry = entry
@@ -267,7 +267,7 @@ class Machine:
         """
         state, known = self.state.__dict__, self.interface.attributes
         # Queries on other threads may add attributes concurrently.
-        strays = [name for name in list(state) if name not in known and name != OURS]
+        strays = [name for name in list(state) if name not in known and name != RESERVED_ATTRIBUTE]
         for name in strays:
             state.pop(name, None)
         self._attributes = len(state)
@@ -338,7 +338,7 @@ class Machine:
             return old
         state = self._object(new)
         attributes = state.__dict__
-        for name in attributes.keys() - {OURS}:
+        for name in attributes.keys() - {RESERVED_ATTRIBUTE}:
             del attributes[name]  # set by `__init__` on this node only
         if has_upgrade(new.cls):
             state.upgrade(old)
@@ -348,7 +348,7 @@ class Machine:
                 attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
         for name, default in new.layout.defaults(1).items():
             attributes.setdefault(name, getattr(old, name, default))  # `upgrade` cannot know the library's fields
-        if wrong := sorted((attributes.keys() - {OURS}) ^ new.attributes):
+        if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
             what = "sets no" if wrong[0] in new.attributes else "sets an undeclared"
             raise AttributeError(
                 f"{new.name}.upgrade {what} {wrong[0]}; the cluster goes on with version {self.interface.version}"
@@ -374,7 +374,7 @@ class Machine:
                 return state
         kind: Any = interface.cls
         state = kind.__new__(kind)
-        state.__dict__[OURS] = self._moment
+        state.__dict__[RESERVED_ATTRIBUTE] = self._moment
         return state
 
     def _enter(self, interface: Interface, state: Any) -> None:
@@ -450,7 +450,7 @@ class Machine:
             raft_log.warning("%s", text, extra={"node_id": None, "term": None})
 
     async def _rest(self) -> None:
-        if time.monotonic() - self._rested > _TURN:
+        if time.monotonic() - self._rested > _YIELD_INTERVAL_S:
             await asyncio.sleep(0)
             self._rested = time.monotonic()
 

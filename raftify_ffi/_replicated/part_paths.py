@@ -15,10 +15,10 @@ from .replicated import Interface
 from .signature import Signature
 
 #: The maximum number of characters of a name to quote in a message.
-_SHOWN: Final = 60
+_MAX_NAME_CHARS: Final = 60
 #: The maximum number of methods that `Recent` caches, and the longest path that it caches, in bytes.
-_KEPT: Final = 4096
-_KEPT_SIZE: Final = 100
+_MAX_CACHED_METHODS: Final = 4096
+_MAX_CACHED_PATH_BYTES: Final = 100
 
 _read_path: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 
@@ -75,7 +75,7 @@ def _no_part(interface: Interface, where: str, above: str, name: str) -> str:
     if f"{above}{name}" in interface.fields:
         return f"{where}.{name} is a plain field, and no part that has commands"
     there = [one for one, whose in interface.places() if one in interface.parts and whose == above.rstrip(".")]
-    return f"{where} has no part {name[:_SHOWN]!a}; it has {', '.join(sorted(there)) or 'none. A part is a field such as `locks: kit.Leases`'}"
+    return f"{where} has no part {name[:_MAX_NAME_CHARS]!a}; it has {', '.join(sorted(there)) or 'none. A part is a field such as `locks: kit.Leases`'}"
 
 
 class PartMethod(NamedTuple):
@@ -138,7 +138,7 @@ class Recent(dict[Any, Any]):
 
     def keep(self, key: object, found: object, size: int) -> None:
         """Caches a result. `size` is the length of the path in bytes."""
-        if size <= _KEPT_SIZE:
-            if len(self) >= _KEPT:
+        if size <= _MAX_CACHED_PATH_BYTES:
+            if len(self) >= _MAX_CACHED_METHODS:
                 self.clear()
             self[key] = found

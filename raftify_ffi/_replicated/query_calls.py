@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from .._apply.query_threads import ADVICE
+from .._apply.query_threads import SLOW_QUERY_ADVICE
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
 from .._model.store import command_bytes
 from .._model.watch import Plain, Question
@@ -108,7 +108,7 @@ def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
     """Returns the error for a query that timed out. It names the query, and adds advice if a node had received it."""
     if type(error) is not RaftTimeout:
         return error  # there was no leader
-    advice = f"; {ADVICE}" if "has not answered" in str(error) else ""
+    advice = f"; {SLOW_QUERY_ADVICE}" if "has not answered" in str(error) else ""
     return RaftTimeout(f"{signature_of(method).where}: {error}{advice}", retryable=error.retryable)
 
 

@@ -17,7 +17,7 @@ from .._errors import InvalidConfig
 from .codec.annotations import Kind
 from .codec.generics import filled, home_of, open_parameters, types_given
 from .codec.hints import enclosing_names, field_hints, method_hints
-from .context import OURS, RUNNING, Moment, MomentAlone
+from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
 from .formats import NEWEST_FORMAT, Added, without_marker
 from .layout import Field, Layout, Part, rows
 from .methods import Command, Method
@@ -111,7 +111,7 @@ class Declared(NamedTuple):
 
 
 #: The classes whose fields are currently being inspected.
-_LOOKING: Final[list[type[Any]]] = []
+_CLASSES_BEING_INSPECTED: Final[list[type[Any]]] = []
 
 
 def _layout_of(cls: type[Any]) -> Layout:
@@ -119,16 +119,16 @@ def _layout_of(cls: type[Any]) -> Layout:
     yet."""
     declared: Declared = cls.__raftify__
     if not declared.layouts:
-        if cls in _LOOKING:
+        if cls in _CLASSES_BEING_INSPECTED:
             raise TypeError(
                 f"{cls.__name__} is a part of itself, so that its state would have no end; keep all of them in one dict, and name those "
                 "below by their keys"
             )
-        _LOOKING.append(cls)
+        _CLASSES_BEING_INSPECTED.append(cls)
         try:
             declared.layouts.append(_look_into(cls, declared.names))
         finally:
-            _LOOKING.pop()
+            _CLASSES_BEING_INSPECTED.pop()
         declared.names.clear()
     return declared.layouts[0]
 
@@ -139,7 +139,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             f"{cls.__name__} leaves {parameters[0]} open; derive a class that says what it is, as in `class Numbers({cls.__name__}[int])`"
         )
     hints, given = field_hints(cls, names), types_given(cls)
-    if OURS in hints:
+    if RESERVED_ATTRIBUTE in hints:
         raise _ours(cls)
     fields: dict[str, Kind] = {}
     parts: dict[str, Part] = {}
@@ -237,7 +237,7 @@ def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
 
 def _ours(cls: type[Any]) -> TypeError:
     return TypeError(
-        f"{cls.__name__}.{OURS} is the library's: in commands it has now, index and random; choose another name"
+        f"{cls.__name__}.{RESERVED_ATTRIBUTE} is the library's: in commands it has now, index and random; choose another name"
     )
 
 
@@ -305,7 +305,7 @@ class Replicated:
             raise TypeError(f"class {kind}: the name {LIBRARY!r} is the library's in the log; choose another one")
         if before is not None:
             _check_before(cls, name, version, before)
-        if OURS in cls.__dict__:
+        if RESERVED_ATTRIBUTE in cls.__dict__:
             raise _ours(cls)
         for attribute, method in _methods_of(cls).items():
             if method.owner is None:
@@ -327,14 +327,14 @@ class Replicated:
     @property
     def raft(self) -> Moment:
         """The context of the running command, which is identical on every node: `now`, `index` and `random`."""
-        moment: Moment = self.__dict__[OURS]
+        moment: Moment = self.__dict__[RESERVED_ATTRIBUTE]
         return moment
 
     if not TYPE_CHECKING:  # hidden because type checkers would accept any arguments, and editors would lose the class
 
         def __new__(cls, *arguments, **named):
             self = super().__new__(cls)
-            self.__dict__[OURS] = RUNNING.moment or MomentAlone()
+            self.__dict__[RESERVED_ATTRIBUTE] = RUNNING.moment or MomentAlone()
             return self
 
 
@@ -423,7 +423,7 @@ def _home_that_sets(cls: type[Any], field: str) -> str:
 
 def check_fields(state: Any, interface: Interface) -> None:
     """Raises `InvalidConfig` unless `__init__` set exactly the declared fields."""
-    have, want = state.__dict__.keys() - {OURS}, interface.attributes
+    have, want = state.__dict__.keys() - {RESERVED_ATTRIBUTE}, interface.attributes
     kind = interface.cls.__name__
     if more := sorted(have - want):
         raise InvalidConfig(

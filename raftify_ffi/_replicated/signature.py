@@ -20,11 +20,15 @@ from .codec.values import Codec, answering, has_offsets, is_exact
 _encode: Final = msgpack.Encoder().encode
 _values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter
-_TAKEN: Final = (_Parameter.POSITIONAL_ONLY, _Parameter.POSITIONAL_OR_KEYWORD, _Parameter.KEYWORD_ONLY)
+_SUPPORTED_PARAMETER_KINDS: Final = (
+    _Parameter.POSITIONAL_ONLY,
+    _Parameter.POSITIONAL_OR_KEYWORD,
+    _Parameter.KEYWORD_ONLY,
+)
 #: How many calls of a query are checked for changes to the state.
-_LOOKS: Final = 100
+_MAX_CHECKED_CALLS: Final = 100
 #: The types of fields that grow and shrink in place.
-_SIZED: Final = frozenset((dict, list, set))
+_RESIZABLE_TYPES: Final = frozenset((dict, list, set))
 
 
 class Signature:
@@ -47,7 +51,7 @@ class Signature:
         self._signature = inspect.signature(function)
         _, *parameters = self._signature.parameters.values()
         for one in parameters:
-            if one.kind not in _TAKEN:
+            if one.kind not in _SUPPORTED_PARAMETER_KINDS:
                 raise TypeError(
                     f"{where}: {one} has no names for its arguments, by which they are sent; name each, or take a list or a dict"
                 )
@@ -92,7 +96,7 @@ class Signature:
         #: Decodes a result.
         self.result = Codec(result).read_result
         #: How many more calls are checked for state changes when it runs as a query.
-        self._looks_left = _LOOKS
+        self._looks_left = _MAX_CHECKED_CALLS
 
     def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         """Encodes the arguments of a call. Raises `InvalidArgument` for invalid ones, before anything is sent."""
@@ -197,7 +201,7 @@ class Signature:
 
 def _size(field: Any) -> int:
     """Returns the length of a field that is a collection, otherwise 0."""
-    return len(field) if type(field) in _SIZED else 0
+    return len(field) if type(field) in _RESIZABLE_TYPES else 0
 
 
 def _check_default(where: str, default: object, annotation: Any) -> None:

@@ -30,14 +30,14 @@ from .versions import Versions
 
 _MAGIC: Final = "raftify"
 #: The keys that the head of a state always has.
-_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
+_REQUIRED_HEAD_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
 #: The number of references copied in one step, which takes about a millisecond.
-_COPIED: Final = 20_000
+_REFERENCES_PER_STEP: Final = 20_000
 #: The equivalent for values that are spread over many parts.
-_COPIED_LEAVES: Final = 4_000
+_LEAVES_PER_STEP: Final = 4_000
 
 #: The last value of each state.
-_END: Final = row(msgpack.encode(None))
+_END_MARKER: Final = row(msgpack.encode(None))
 
 
 def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
@@ -59,7 +59,7 @@ def head_of(state: bytes) -> dict[str, Any]:
         raise FormatTooNew(
             f"the state was written by a later release of raftify_ffi (format {read[1]}, and this one knows {NEWEST_FORMAT}); install that release"
         )
-    if len(read) != 3 or not isinstance(read[2], dict) or not read[2].keys() >= _KEYS:
+    if len(read) != 3 or not isinstance(read[2], dict) or not read[2].keys() >= _REQUIRED_HEAD_KEYS:
         raise ValueError("its head is not whole")
     return {**read[2], "format": max(read[1], 1)}
 
@@ -72,7 +72,7 @@ def whole(interface: Interface, state: Any, changes: dict[str, str] | None = Non
     read_back = ReadBack(interface, "initial", {} if changes is None else changes)
     versions = Versions.first(in_format(versions_of(interface.cls), 1))
     fields = (_now(read_back, field, state) for field in interface.fields.values())
-    return head(interface, 0, 0.0, versions) + b"".join(chain.from_iterable(fields)) + _END
+    return head(interface, 0, 0.0, versions) + b"".join(chain.from_iterable(fields)) + _END_MARKER
 
 
 def _now(read_back: ReadBack, field: Field, state: Any) -> Iterator[bytes]:
@@ -124,9 +124,9 @@ async def _copied(value: Any, rest: Rest) -> Iterator[Any]:
     values: deque[tuple[Any, ...]] = deque()
     mine = iter(value)
     theirs = iter(value.values()) if type(value) is dict else iter(())
-    while part := tuple(islice(mine, _COPIED)):
+    while part := tuple(islice(mine, _REFERENCES_PER_STEP)):
         keys.append(part)
-        values.append(tuple(islice(theirs, _COPIED)))
+        values.append(tuple(islice(theirs, _REFERENCES_PER_STEP)))
         if gc.isenabled():
             # The garbage collector scans a new tuple once, and never again if it holds only numbers and strings.
             # Without this call, it would scan all the tuples in one long pause.
@@ -139,13 +139,13 @@ async def _copied(value: Any, rest: Rest) -> Iterator[Any]:
 async def _copied_leaves(interface: Interface, field: Field, state: Any, rest: Rest) -> Iterator[Leaf]:
     """Returns an iterator over a copy of a field's values in all parts."""
     copies: deque[tuple[Leaf, ...]] = deque()
-    step, size, most = list[Leaf](), 0, Pace(_COPIED_LEAVES, _COPIED_LEAVES)
+    step, size, most = list[Leaf](), 0, Pace(_LEAVES_PER_STEP, _LEAVES_PER_STEP)
     container = field.own.container
     for leaf in leaves(interface, field, state):
         for part, items in cut(field, leaf, most) if type(leaf[1]) is container else ((leaf[1], 1),):
             step.append((leaf[0], part))
             size += items
-            if size >= _COPIED_LEAVES:
+            if size >= _LEAVES_PER_STEP:
                 copies.append(tuple(step))
                 step, size = [], 0
                 if gc.isenabled():
@@ -167,7 +167,7 @@ async def _all(first: bytes, fields: Iterable[Iterable[bytes]], rest: Rest) -> A
         for piece in field:
             yield piece
             await rest()
-    yield _END
+    yield _END_MARKER
 
 
 class Reading:
@@ -215,7 +215,7 @@ class Reading:
             return
         if self._ended:
             raise ValueError("it goes on after its end")
-        if row == _END:
+        if row == _END_MARKER:
             self._ended = True
             return
         name, raw = msgpack.decode(row[5:], type=tuple[str, msgspec.Raw])

@@ -18,10 +18,10 @@ from .replicated import Interface
 #: The first byte of every row.
 ROW: Final = b"\xc6"
 #: The target duration of the work between two yields to the event loop, in seconds.
-_STEP: Final = 0.004
+_YIELD_INTERVAL_S: Final = 0.004
 #: The maximum number of items in a piece, and in a piece whose items are loaded one by one.
-_MOST: Final = 1 << 16
-_MOST_OF_PARTS: Final = 1 << 12
+_MAX_CHUNK_ITEMS: Final = 1 << 16
+_MAX_CHUNK_PARTS: Final = 1 << 12
 
 _encode: Final = msgpack.Encoder().encode
 
@@ -31,16 +31,16 @@ Leaf = tuple[tuple[Any, ...], Any]
 
 
 class Pace:
-    """Adapts the number of items per piece, so that a piece takes no longer than `_STEP` to encode."""
+    """Adapts the number of items per piece, so that a piece takes no longer than `_YIELD_INTERVAL_S` to encode."""
 
     def __init__(self, most: int, first: int = 16) -> None:
         self.count = first
         self._most = most
 
     def took(self, seconds: float) -> None:
-        if seconds > _STEP:
+        if seconds > _YIELD_INTERVAL_S:
             self.count = max(1, self.count // 2)
-        elif seconds < _STEP / 4:
+        elif seconds < _YIELD_INTERVAL_S / 4:
             self.count = min(self._most, self.count * 2)
 
 
@@ -79,7 +79,7 @@ def _parts(kind: type, items: Iterator[Any], pace: Pace) -> Iterator[Any]:
 
 def pieces(read_back: ReadBack, field: Field, kind: type, items: Iterator[Any]) -> Iterator[bytes]:
     """Yields the pieces of a field that is a container of type `kind`."""
-    pace = Pace(_MOST)
+    pace = Pace(_MAX_CHUNK_ITEMS)
     for part in _parts(kind, items, pace):
         if len(part) < pace.count:
             yield _piece(read_back, field, part)  # it is the last one
@@ -145,7 +145,7 @@ def cut(field: Field, leaf: Leaf, pace: Pace) -> Iterator[tuple[Any, int]]:
 
 def pieces_of_parts(read_back: ReadBack, field: Field, values: Iterable[Leaf]) -> Iterator[bytes]:
     """Yields the pieces of a field that is inside a dict of parts."""
-    pace = Pace(_MOST_OF_PARTS)
+    pace = Pace(_MAX_CHUNK_PARTS)
     piece: dict[Any, Any] = {}
     size, is_first = 0, True
     for leaf in values:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .layout import Part
 
 #: The maximum number of alarms that fire in one command, which blocks the application while it runs.
-_TOGETHER: Final = 1000
+_MAX_ALARMS_PER_COMMAND: Final = 1000
 
 
 class Alarms(Replicated):
@@ -97,7 +97,7 @@ class Alarms(Replicated):
             heappush(self.heap, (self.times[name], name))
         if counting and self.fresh:
             self.shortest = min(seconds for _, seconds in self.fresh.values())
-        if len(self.heap) > 2 * len(self.times) + _TOGETHER:
+        if len(self.heap) > 2 * len(self.times) + _MAX_ALARMS_PER_COMMAND:
             self.heap = [(time, name) for name, time in self.times.items()]
             heapify(self.heap)
 
@@ -158,7 +158,7 @@ class Timed(Replicated):
         """Advances the clock of the alarms. Only the leader proposes this command."""
         self.alarms.pass_time(term, at, seen)
         failure: Exception | None = None
-        for _ in range(_TOGETHER):
+        for _ in range(_MAX_ALARMS_PER_COMMAND):
             if (name := self.alarms.ringing()) is None:
                 break
             try:

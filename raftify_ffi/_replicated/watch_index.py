@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .machine import Machine
 
 #: The maximum number of registered queries. It exceeds a node's limit on concurrent watches.
-_MOST: Final = 20_000
+_MAX_QUERIES: Final = 20_000
 
 #: Identifies a query whose changes are reported: the part, the query's name and its arguments.
 Key = tuple[Any, ...]
@@ -53,7 +53,7 @@ class Watched:
 
     def add(self, token: int, data: bytes) -> None:
         """Registers a query from the engine. Called before the query runs."""
-        if self._count >= _MOST:
+        if self._count >= _MAX_QUERIES:
             self.forget()
         if self._moment._changed is None:
             self._moment._changed = set()

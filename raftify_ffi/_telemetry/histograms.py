@@ -18,11 +18,11 @@ from typing import Any, Final, NamedTuple
 from .._errors import RaftError
 
 #: The upper bounds of the buckets, in seconds. The library's own histograms use the same bounds.
-BOUNDS: Final = (
+BUCKET_BOUNDS_S: Final = (
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
 )  # fmt: skip
 #: The minimum interval between sampled proposals on one event loop, in seconds.
-_BETWEEN: Final = 0.001
+_SAMPLE_INTERVAL_S: Final = 0.001
 _USUAL_FAILURES: Final = ("LeadershipLost", "NoLeader", "Overloaded", "RaftTimeout")
 
 
@@ -32,7 +32,7 @@ class Durations(NamedTuple):
     #: The count in each bucket, not cumulative. The last bucket holds the durations above all bounds.
     counts: Sequence[int]
     seconds: float
-    bounds: Sequence[float] = BOUNDS
+    bounds: Sequence[float] = BUCKET_BOUNDS_S
 
 
 class Histogram:
@@ -43,12 +43,12 @@ class Histogram:
     def __init__(self) -> None:
         # Reentrant, because a signal handler may read the metrics in the middle of an update.
         self._lock = threading.RLock()
-        self._counts = [0] * (len(BOUNDS) + 1)
+        self._counts = [0] * (len(BUCKET_BOUNDS_S) + 1)
         self._seconds = 0.0
 
     def observe(self, seconds: float) -> None:
         with self._lock:
-            self._counts[bisect_left(BOUNDS, seconds)] += 1
+            self._counts[bisect_left(BUCKET_BOUNDS_S, seconds)] += 1
             self._seconds += seconds
 
     def read(self) -> Durations:
@@ -92,7 +92,7 @@ class ProposeTimer:
         """Called with the last future of each loop iteration. Does nothing if the previous sample is too recent."""
         now = time.monotonic()
         if now >= self._next:
-            self._next = now + _BETWEEN
+            self._next = now + _SAMPLE_INTERVAL_S
             future.add_done_callback(partial(self._end, now))
 
     def _end(self, begun: float, future: asyncio.Future[Any]) -> None:

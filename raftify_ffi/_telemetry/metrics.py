@@ -13,7 +13,7 @@ from .histograms import Durations
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 #: The help text of each histogram. The metrics are named `raftify_<key>_duration_seconds`.
-_DURATIONS: Final = {
+_HISTOGRAM_HELP: Final = {
     "propose": "The time from a call of this program until its outcome is known.",
     "commit": "The time from the append of an entry to its commit, on the leader.",
     "sync": "The time of a write to the log with its sync.",
@@ -81,7 +81,7 @@ def metrics_of(
         [("", f'peer="{peer}"', its.lag) for peer, its in peers if its.lag is not None],
     )  # fmt: skip
     for name, its in (durations or {}).items():
-        page.add_histogram(f"{name}_duration_seconds", _DURATIONS[name], its)
+        page.add_histogram(f"{name}_duration_seconds", _HISTOGRAM_HELP[name], its)
     page.add(
         "failed_calls_total", "counter", "The calls of this program that failed, by the class of the error.",
         [("", f'error="{error}"', count) for error, count in sorted((failures or {}).items())],

@@ -23,7 +23,7 @@ from .._model.store_requests import ENTRY
 
 Attributes = Mapping[str, str | int]
 
-_BYTES: Final = (bytes, bytearray, memoryview)
+_BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 
 
 def trace_proposals(
@@ -54,7 +54,7 @@ def _traced(
         with tracer.start_as_current_span(f"raftify {_name(command)}", kind=kind, attributes=attributes) as span:
             if spans is None or command is None:
                 return await propose(*args, **kwargs)
-            one = isinstance(command, _BYTES)
+            one = isinstance(command, _BYTES_TYPES)
             commands = [command] if one else list(command)  # `propose_many` takes an iterator, too
             proposal = spans.expect(commands, span)
             try:
@@ -104,7 +104,7 @@ class ApplySpans:
 
     def expect(self, commands: list[Any], call: Any) -> _Proposal:
         """Registers commands that are about to be proposed within the span `call`."""
-        proposal = _Proposal([bytes(command) for command in commands if isinstance(command, _BYTES)], call)
+        proposal = _Proposal([bytes(command) for command in commands if isinstance(command, _BYTES_TYPES)], call)
         for command in proposal.commands:
             self._under_way.setdefault(command, deque()).append(proposal)
         return proposal

@@ -11,17 +11,17 @@ import traceback
 from typing import Final
 
 #: C0 and C1 controls, Unicode line separators, bidirectional overrides and isolates, and lone surrogates.
-_UNSAFE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_UNSAFE_CHARACTERS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
 def escape(text: str, *, keep: str = "") -> str:
     """Returns the text with control characters written as in a Python string, except for those in `keep`."""
-    return _UNSAFE.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
+    return _UNSAFE_CHARACTERS.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
 
 
 def escape_json(document: str) -> str:
     """Returns an equivalent JSON document in which the control characters that JSON allows are escaped too."""
-    return _UNSAFE.sub(lambda found: found[0] if found[0] == "\n" else f"\\u{ord(found[0]):04x}", document)
+    return _UNSAFE_CHARACTERS.sub(lambda found: found[0] if found[0] == "\n" else f"\\u{ord(found[0]):04x}", document)
 
 
 def escape_traceback(error: BaseException) -> str:

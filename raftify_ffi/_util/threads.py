@@ -23,19 +23,21 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T")
 
 #: How long process exit waits for threads that are inside the library, in seconds.
-EXIT_TIMEOUT: Final = 2.0
+EXIT_TIMEOUT_S: Final = 2.0
 
 _running: set[threading.Thread] = set()
 
 #: The signals that these threads leave unblocked: those raised by a fault in the thread itself, and those used by
 #: profilers.
-_NOT_BLOCKED: Final = {"SIGABRT", "SIGBUS", "SIGFPE", "SIGILL", "SIGPROF", "SIGSEGV", "SIGSYS", "SIGTRAP"}
-_BLOCKED: Final = {number for number in signal.valid_signals() if getattr(number, "name", "") not in _NOT_BLOCKED}
+_UNBLOCKED_SIGNAL_NAMES: Final = {"SIGABRT", "SIGBUS", "SIGFPE", "SIGILL", "SIGPROF", "SIGSEGV", "SIGSYS", "SIGTRAP"}
+_BLOCKED_SIGNALS: Final = {
+    number for number in signal.valid_signals() if getattr(number, "name", "") not in _UNBLOCKED_SIGNAL_NAMES
+}
 
 
 def _take_no_signals() -> None:
     if sys.platform != "win32":
-        signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED_SIGNALS)
 
 
 @contextlib.contextmanager

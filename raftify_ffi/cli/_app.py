@@ -143,10 +143,10 @@ def _show_version(context: click.Context, _parameter: click.Parameter, asked: bo
 
 
 #: Each line of the table keeps its place by the \\b, which click would otherwise give up.
-_EXIT_CODES = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.text}" for code in ExitCode)])
+_EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.text}" for code in ExitCode)])
 
 
-@click.group(cls=Tree, context_settings={"help_option_names": ["-h", "--help"]}, epilog=_EXIT_CODES)
+@click.group(cls=Tree, context_settings={"help_option_names": ["-h", "--help"]}, epilog=_EXIT_CODES_HELP)
 @click.option("--debug", is_flag=True, help="On failure, show the Python traceback too.")
 @click.option("--tls-cert", metavar="FILE", envvar="RAFTIFY_TLS_CERT", help="Certificate to show to the nodes (PEM).")
 @click.option("--tls-key", metavar="FILE", envvar="RAFTIFY_TLS_KEY", help="Private key of that certificate (PEM).")

@@ -20,7 +20,7 @@ from ._exit import CliError, ExitCode, code_of, one_line
 from ._import import parse_peers
 
 #: The seconds within which a node has to accept the connection, if no deadline is given.
-_CONNECT = 5.0
+_CONNECT_TIMEOUT_S = 5.0
 
 
 def add_to(app: click.Group, snapshot: click.Group) -> None:
@@ -73,7 +73,9 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
     addrs = _cluster.split_addrs([addr])
 
     def save(path: str) -> SnapshotInfo:
-        return _cluster.change(addrs, timeout or _CONNECT, lambda client: client.backup(path, timeout=timeout))
+        return _cluster.change(
+            addrs, timeout or _CONNECT_TIMEOUT_S, lambda client: client.backup(path, timeout=timeout)
+        )
 
     if file == "-":
         _backup_streams.write_to_stdout(save)

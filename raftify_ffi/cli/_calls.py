@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 #: The seconds between two tries while the cluster is being founded.
-_AGAIN: Final = 0.05
+_RETRY_DELAY_S: Final = 0.05
 
 
 class Typed(NamedTuple):
@@ -109,9 +109,9 @@ async def _until(timeout: float, ask: Callable[[float], Awaitable[T]]) -> T:
         try:
             return await ask(left)
         except Refused as error:
-            if not error.retryable or left <= _AGAIN:
+            if not error.retryable or left <= _RETRY_DELAY_S:
                 raise
-        await asyncio.sleep(_AGAIN)
+        await asyncio.sleep(_RETRY_DELAY_S)
 
 
 def _entry(cls: str, version: int, name: str, arguments: dict[str, Any], path: bytes) -> bytes:

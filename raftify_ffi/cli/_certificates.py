@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 #: The name of the certificate for programs that are no nodes, such as `raftify_cli`.
 CLIENT: Final = "client"
 CA_DAYS: Final = 3650
-_HOST: Final = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,62}))*")
+_HOST_NAME_PATTERN: Final = re.compile(
+    r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,62}))*"
+)
 
 
 def _wrong(reason: str) -> CliError:
@@ -52,7 +54,7 @@ def _host(text: str, host: str) -> str:
         return str(ipaddress.ip_address(plain))
     except ValueError:
         pass
-    if not _HOST.fullmatch(host):
+    if not _HOST_NAME_PATTERN.fullmatch(host):
         port = "; leave out the port" if re.search(r":\d+$", host) else ""
         raise _wrong(f"{text}: {host!r} is neither a host name nor an IP address{port}")
     return host.lower()

@@ -41,7 +41,7 @@ class CliError(Exception):
 
 #: The exit codes of the library's errors, the most special class first. The classes are given by
 #: name, because the library may be imported later than this table.
-_CODES: tuple[tuple[str, ExitCode], ...] = (
+_EXIT_CODE_BY_ERROR: tuple[tuple[str, ExitCode], ...] = (
     ("NoLeader", ExitCode.UNHEALTHY),
     ("RaftTimeout", ExitCode.TIMEOUT),
     ("LeadershipLost", ExitCode.TIMEOUT),
@@ -61,7 +61,7 @@ _CODES: tuple[tuple[str, ExitCode], ...] = (
 def code_of(error: BaseException) -> ExitCode:
     """Returns the exit code for an error of the library."""
     names = {base.__name__ for base in type(error).__mro__}
-    return next((code for name, code in _CODES if name in names), ExitCode.FAILURE)
+    return next((code for name, code in _EXIT_CODE_BY_ERROR if name in names), ExitCode.FAILURE)
 
 
 def one_line(error: BaseException) -> str:

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from ..kit import Shared
 
 #: The name of the token in the program's environment.
-_TOKEN: Final = "RAFTIFY_TOKEN"
+_TOKEN_VARIABLE: Final = "RAFTIFY_TOKEN"
 #: The seconds within which a node has to accept the first connection.
-_CONNECT: Final = 5.0
+_CONNECT_TIMEOUT_S: Final = 5.0
 #: The address of a node that is started without any.
-_ALONE: Final = "1=127.0.0.1:7001"
+_DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
 
 
 def add_to(app: click.Group) -> None:
@@ -44,7 +44,7 @@ def add_to(app: click.Group) -> None:
     "--peers",
     multiple=True,
     metavar="ID=HOST:PORT,...",
-    help=f"All nodes, this one too. They are the same on each machine.  [default: {_ALONE}]",
+    help=f"All nodes, this one too. They are the same on each machine.  [default: {_DEFAULT_PEERS}]",
 )
 @click.option(
     "--log-dir",
@@ -80,7 +80,7 @@ def _serve(node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str 
     config.tls = _cluster.chosen_tls() or config.tls
     if not peers and not config.initial_peers:
         _check_default_peers(config.log_dir, node_id)
-        peers = (_ALONE,)
+        peers = (_DEFAULT_PEERS,)
     run(kit.SharedState(), nodes=parse_peers(peers) or None, node_id=node_id, config=config)
 
 
@@ -100,10 +100,10 @@ def _check_default_peers(log_dir: str, node_id: int) -> None:
             continue  # the node reports a damaged directory of its own when it starts
         stored_id, members = found["identity"]["node_id"], found["membership"]["members"]
         addr = members.get(str(stored_id))
-        if addr and f"{stored_id}={addr}" != _ALONE:
+        if addr and f"{stored_id}={addr}" != _DEFAULT_PEERS:
             peers = ",".join(f"{member}={members[member]}" for member in sorted(members, key=int))
             raise CliError(
-                f"{directory} holds node {stored_id} at {addr}, but --peers defaults to {_ALONE}; to start that node, "
+                f"{directory} holds node {stored_id} at {addr}, but --peers defaults to {_DEFAULT_PEERS}; to start that node, "
                 f"add --id {stored_id} --peers {peers}; for a new cluster, use another --log-dir",
                 ExitCode.USAGE,
             )
@@ -200,7 +200,7 @@ def _with_program(
 
         async def run(token: int) -> int:
             try:
-                return await signals.run(program, {_TOKEN: str(token)})
+                return await signals.run(program, {_TOKEN_VARIABLE: str(token)})
             except asyncio.CancelledError:
                 _render.line(f"{program[0]} was killed, because it may run elsewhere by now", err=True)
                 if {signal.SIGINT, signal.SIGTERM} & {*signals.received}:
@@ -209,7 +209,7 @@ def _with_program(
 
         with signals:
             try:
-                await _cluster.first_alive(addrs, _CONNECT)
+                await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
                 from .. import kit
 
                 async with kit.connect(*addrs, tls=_cluster.chosen_tls()) as shared:

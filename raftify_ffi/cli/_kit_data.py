@@ -22,7 +22,7 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 #: The seconds within which a node has to accept the first connection.
-_CONNECT: Final = 5.0
+_CONNECT_TIMEOUT_S: Final = 5.0
 
 #: Options come before ADDR, so that values such as `-5` need no quoting.
 _typed: Final[dict[str, Any]] = {"context_settings": {"allow_interspersed_args": False}}
@@ -44,7 +44,7 @@ def _ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
     addrs = _cluster.split_addrs([addr])
 
     async def connected() -> T:
-        alive = await _cluster.first_alive(addrs, _CONNECT)
+        alive = await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
         from .. import kit
 
         async with kit.connect(*alive, tls=_cluster.chosen_tls()) as shared:

@@ -19,8 +19,8 @@ from ._exit import CliError, ExitCode
 _ENTRY_KEYS = ("entries", "next_index")
 #: The columns of an entry in the order in which people read them. The payload is last, because its
 #: width has no limit.
-_COLUMNS = ("index", "term", "kind", "type", "size", "data")
-_PARTS = ("identity", "hard_state", "snapshot", "membership")
+_ENTRY_COLUMNS = ("index", "term", "kind", "type", "size", "data")
+_METADATA_ORDER = ("identity", "hard_state", "snapshot", "membership")
 
 
 def report(directory: str, start: int, limit: int) -> dict[str, Any]:
@@ -116,7 +116,9 @@ def _print(found: Mapping[str, Any], what: str) -> None:
     if what != "logs":
         metadata = {key: value for key, value in found.items() if key not in _ENTRY_KEYS}
         plain = {key: value for key, value in metadata.items() if not isinstance(value, Mapping)}
-        for key in sorted(metadata, key=lambda key: _PARTS.index(key) if key in _PARTS else len(_PARTS)):
+        for key in sorted(
+            metadata, key=lambda key: _METADATA_ORDER.index(key) if key in _METADATA_ORDER else len(_METADATA_ORDER)
+        ):
             if isinstance(metadata[key], Mapping):
                 console.print(_render.fields(key.replace("_", " "), metadata[key]))
         if plain:
@@ -126,7 +128,7 @@ def _print(found: Mapping[str, Any], what: str) -> None:
         if not entries:
             console.print("No entries in this range: a snapshot may cover them (describe metadata shows its index).")
             return
-        columns = [column for column in _COLUMNS if column in entries[0]]
+        columns = [column for column in _ENTRY_COLUMNS if column in entries[0]]
         # The payload is always cut, because one large value would push everything else off the
         # screen.
         rows = [[_render.short(v) if c == "data" else v for c in columns for v in [entry.get(c)]] for entry in entries]

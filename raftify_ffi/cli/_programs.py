@@ -18,7 +18,7 @@ from typing import Final
 
 from ._exit import CliError, ExitCode
 
-_GUARD: Final = str(Path(__file__).with_name("_guard.py"))
+_GUARD_SCRIPT: Final = str(Path(__file__).with_name("_guard.py"))
 
 
 def typed_program(program: Sequence[str]) -> tuple[str, ...]:
@@ -48,7 +48,7 @@ async def run_program(
     try:
         try:
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-I", "-S", _GUARD, str(reading), *program,
+                sys.executable, "-I", "-S", _GUARD_SCRIPT, str(reading), *program,
                 env={**os.environ, **(environment or {})},
                 stdin=None if data is None else asyncio.subprocess.PIPE,
                 pass_fds=(reading,),

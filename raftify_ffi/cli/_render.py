@@ -21,7 +21,7 @@ from .._util.escape import escape, escape_json
 from ._decode import TABLE_WIDTH
 
 #: A width that no table reaches.
-UNLIMITED = 10_000
+UNLIMITED_WIDTH = 10_000
 
 #: For commands whose output is JSON in any case. They take the option like all others.
 json_option = click.option(
@@ -150,7 +150,7 @@ class Fitted:
             kept = [at for at, name in enumerate(self._columns) if name not in self._spare[:count]]
             rows = [[row[at] for at in kept] for row in self._rows]
             made = table(None, [self._columns[at] for at in kept], rows, narrow=True)
-            if Measurement.get(console, options.update(width=UNLIMITED), made).maximum <= options.max_width:
+            if Measurement.get(console, options.update(width=UNLIMITED_WIDTH), made).maximum <= options.max_width:
                 break
         yield made
 

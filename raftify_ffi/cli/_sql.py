@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..kit._sqlite import Rows
 
 #: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
-_NARROW: Final = 12
+_MIN_COLUMN_CHARS: Final = 12
 
 
 def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
@@ -80,7 +80,7 @@ def _print(rows: Rows) -> None:
     plain = [_calls.plain(row) for row in rows]
     table = _render.table(None, rows.columns, plain)
     whole = Measurement.get(console, console.options.update(max_width=1 << 20), table).maximum
-    if plain and whole > console.width and len(rows.columns) * _NARROW > console.width:
+    if plain and whole > console.width and len(rows.columns) * _MIN_COLUMN_CHARS > console.width:
         for number, row in enumerate(plain, start=1):
             console.print(
                 _render.table(f"row {number}", ("column", "value"), list(zip(rows.columns, row, strict=True)))

@@ -16,11 +16,11 @@ from ._exit import CliError, ExitCode, code_of, one_line
 
 #: The seconds after which a silent member no longer counts as up. A process that is stopped keeps
 #: its connections, so these alone do not show it.
-SILENCE: Final = 5.0
+MAX_SILENCE_S: Final = 5.0
 #: An address that took so many seconds to give no answer has not refused: it was silent.
-SLOW: Final = 0.2
+MIN_UNRESPONSIVE_S: Final = 0.2
 #: The seconds after which a voter that nobody hears of should be replaced.
-LONG: Final = 600.0
+REPLACE_AFTER_S: Final = 600.0
 #: How long `status` waits for members to catch up. `health` waits for its whole timeout.
 _STATUS_CATCH_UP_S: Final = 2.0
 _POLL_INTERVAL_S: Final = 0.1
@@ -162,7 +162,7 @@ class View:
     def _hears(self, peer: Mapping[str, Any]) -> bool:
         """Returns whether the leader hears from that member. If the member was silent when it was
         asked from here, the leader must have heard from it since."""
-        limit = self.asked.get(str(peer.get("addr")), SILENCE)
+        limit = self.asked.get(str(peer.get("addr")), MAX_SILENCE_S)
         return bool(peer.get("connected")) and (peer.get("last_seen") or 0.0) < limit
 
     def up(self) -> set[int]:
@@ -245,7 +245,7 @@ class View:
             return []
         voters, refused = set(newest["voters"]), self.refused()
         missing = sorted(voters - self.up())
-        silent = {node: since for node in missing if (since := self._silence(node)) >= LONG}
+        silent = {node: since for node in missing if (since := self._silence(node)) >= REPLACE_AFTER_S}
         if newest["leader_id"] is None or self._lacks_majority():
             return _without_majority(silent) if 2 * len(silent) >= len(voters) else []
         found = []
@@ -301,7 +301,7 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
         except Exception as error:  # the failure of one node becomes a row of the table, and does not end the command
             text = one_line(error)
             failure = CliError(text if addr in text else f"{addr}: {text}", code_of(error))
-        if time.monotonic() - begun[addr] >= SLOW:
+        if time.monotonic() - begun[addr] >= MIN_UNRESPONSIVE_S:
             silent.add(addr)
         return failure
 

@@ -23,9 +23,9 @@ from ._status import View, explained, look, rows_of
 from ._watch_keys import Keys
 
 #: The seconds between two looks. A node that takes longer to answer is shown as unreachable.
-INTERVAL: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 #: The number of changes that stay on the screen.
-CHANGES: Final = 8
+MAX_SHOWN_CHANGES: Final = 8
 
 
 class History:
@@ -39,7 +39,7 @@ class History:
         #: The entries that each node has applied in a second, and those that the cluster has committed.
         self.applied: dict[int, float] = {}
         self.committed: float | None = None
-        self.changes: deque[str] = deque(maxlen=CHANGES)
+        self.changes: deque[str] = deque(maxlen=MAX_SHOWN_CHANGES)
 
     def add(self, view: View, now: float, clock: str) -> None:
         """Takes a look at the cluster. `now` is a time in seconds, `clock` the same for people."""
@@ -126,14 +126,14 @@ async def _watch(addrs: Sequence[str], timeout: float) -> None:
             clock = time.strftime("%H:%M:%S")
             history.add(view, time.monotonic(), clock)
             keys.view, shown = view, frame(view, history, clock)
-            looking = asyncio.ensure_future(look_later(addrs, view, min(timeout, INTERVAL), INTERVAL))
+            looking = asyncio.ensure_future(look_later(addrs, view, min(timeout, POLL_INTERVAL_S), POLL_INTERVAL_S))
             while not (keys.ended or looking.done()):
                 live.update(screen(shown, keys, console.width), refresh=True)
                 await keys.wait(looking)
                 if keys.outdated:
                     keys.outdated = False
                     looking.cancel()
-                    looking = asyncio.ensure_future(look_later(addrs, view, min(timeout, INTERVAL), 0))
+                    looking = asyncio.ensure_future(look_later(addrs, view, min(timeout, POLL_INTERVAL_S), 0))
             if keys.ended:
                 looking.cancel()
                 await asyncio.wait([looking])

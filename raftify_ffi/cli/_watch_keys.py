@@ -19,7 +19,7 @@ from ._status import View
 #: new leader, if it is known.
 HandOver = Callable[[int | None], Awaitable[int | None]]
 
-_KEYS: Final = "t hands the leadership over, q ends this"
+_KEYS_HELP: Final = "t hands the leadership over, q ends this"
 
 
 class Keys:
@@ -46,7 +46,7 @@ class Keys:
             asked = f"Who is to lead? {others}, or t for any of them; Esc changes nothing. {self._typed}"
             return Text(asked.rstrip(), style="bold")
         text = Text(f"{printable(self._said)}\n" if self._said else "", style="bold")
-        return text.append(_KEYS, style="dim not bold")
+        return text.append(_KEYS_HELP, style="dim not bold")
 
     def press(self, key: str) -> None:
         """Does what the key is for."""

@@ -14,7 +14,7 @@ from .._model.peers import Peers
 from ._enums import ReadOnlyOption
 
 #: The defaults that the accessors return for unset options (docs/reference/settings.md). All others default to 0.
-_DEFAULTS: Final[Mapping[str, Any]] = {
+_OPTION_DEFAULTS: Final[Mapping[str, Any]] = {
     "election_tick": 10,
     "heartbeat_tick": 2,
     "max_size_per_msg": 1 << 20,
@@ -96,7 +96,7 @@ def _set(config: RaftConfig, name: str, value: object) -> None:
 def _accessors(name: str) -> None:
     def get(self: RaftConfig) -> Any:
         value = getattr(self, name)
-        return _DEFAULTS.get(name, 0) if value is None else value
+        return _OPTION_DEFAULTS.get(name, 0) if value is None else value
 
     def set_(self: RaftConfig, value: Any) -> None:
         _set(self, name, value)

@@ -10,7 +10,7 @@ from ._cluster import Cluster
 from ._process import NodeProcess
 
 #: The minimum and maximum delay between steps, in seconds.
-PAUSE: Final = (2.0, 4.0)
+DELAY_RANGE_S: Final = (2.0, 4.0)
 
 
 class Chaos:
@@ -33,7 +33,7 @@ class Chaos:
         cluster = self._cluster
         if not self.is_on or time.monotonic() < self._next or any(node.state == "starting" for node in cluster.nodes):
             return
-        self._next = time.monotonic() + random.uniform(*PAUSE)
+        self._next = time.monotonic() + random.uniform(*DELAY_RANGE_S)
         whole = [node for node in cluster.nodes if cluster.is_whole(node)]
         broken = [node for node in cluster.nodes if node not in whole]
         if whole and len(broken) < (len(cluster.nodes) - 1) // 2:

@@ -15,10 +15,10 @@ from raftify_ffi.testing._links import Links
 
 from ._process import NodeProcess
 
-FOUNDERS: Final = (1, 2, 3)
-MOST_NODES: Final = 7
+INITIAL_NODES: Final = (1, 2, 3)
+MAX_NODES: Final = 7
 #: The timeout for a membership change or a leadership transfer, in seconds.
-PATIENCE: Final = 30.0
+CHANGE_TIMEOUT_S: Final = 30.0
 
 
 class CannotDo(Exception):
@@ -52,7 +52,7 @@ class Cluster:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         # The nodes connect through proxies, so that the demo can simulate a network partition.
-        ports = dict(zip(FOUNDERS, free_ports(len(FOUNDERS))))
+        ports = dict(zip(INITIAL_NODES, free_ports(len(INITIAL_NODES))))
         self._links = Links(ports)
         addrs = dict(self._links.addrs)
         founders = [f"{node_id}={addr}" for node_id, addr in addrs.items()]
@@ -70,7 +70,7 @@ class Cluster:
         #: The isolated nodes. Closing a node's stack reconnects it.
         self._cuts: dict[int, ExitStack] = {}
         #: The commit index at which each node was first seen as a member.
-        self._member_since = dict.fromkeys(FOUNDERS, 0)
+        self._member_since = dict.fromkeys(INITIAL_NODES, 0)
 
     def _new(self, node_id: int) -> NodeProcess:
         (port,) = free_ports(1)
@@ -191,14 +191,14 @@ class Cluster:
 
     def lead(self, node: NodeProcess) -> None:
         """Transfers leadership to this node, or to another node if this one is the leader."""
-        self.client.transfer_leader(None if node.leads else node.id, timeout=PATIENCE)
+        self.client.transfer_leader(None if node.leads else node.id, timeout=CHANGE_TIMEOUT_S)
 
     def add(self) -> None:
         """Adds a node. Its process starts once it appears in the membership."""
-        if len(self.nodes) >= MOST_NODES:
-            raise CannotDo(f"cannot add a node: the demo is limited to {MOST_NODES} nodes")
+        if len(self.nodes) >= MAX_NODES:
+            raise CannotDo(f"cannot add a node: the demo is limited to {MAX_NODES} nodes")
         with self._catching_up():
-            self.client.members.add(self.spare.id, self.spare.addr, timeout=PATIENCE)
+            self.client.members.add(self.spare.id, self.spare.addr, timeout=CHANGE_TIMEOUT_S)
 
     def replace(self, node: NodeProcess) -> None:
         """Deletes a node's data and replaces the node with a new member."""
@@ -208,7 +208,7 @@ class Cluster:
         self.tell(f"wiping the data of node {node.id}")
         node.wipe()
         with self._catching_up():
-            self.client.members.replace(node.id, self.spare.id, self.spare.addr, timeout=PATIENCE)
+            self.client.members.replace(node.id, self.spare.id, self.spare.addr, timeout=CHANGE_TIMEOUT_S)
 
     @contextmanager
     def _catching_up(self) -> Iterator[None]:

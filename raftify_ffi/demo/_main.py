@@ -21,7 +21,7 @@ from ._writer import Writer
 #: The web server's default port. If it is in use, the demo picks a free one.
 PORT: Final = 8070
 #: The interval between polls of the cluster, in seconds.
-LOOK: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 
 
 def run(port: int | None, open_browser: bool) -> None:
@@ -49,7 +49,7 @@ def run(port: int | None, open_browser: bool) -> None:
                     for told in cluster.news[printed:]:
                         print(told.clock, told.text, flush=True)
                         printed += 1
-                    time.sleep(LOOK)
+                    time.sleep(POLL_INTERVAL_S)
                 page.shutdown()
         finally:
             cluster.close()

@@ -21,9 +21,9 @@ from msgspec import Meta
 from raftify_ffi import Config, Raft, RaftConfig, Replicated, command
 
 #: A follower waits at least this many seconds for the leader before it starts an election.
-ELECTION_TIMEOUT: Final = 0.5
+ELECTION_TIMEOUT_S: Final = 0.5
 #: The interval between status reports, in seconds.
-REPORTS: Final = 0.1
+REPORT_INTERVAL_S: Final = 0.1
 
 
 class Board(Replicated):
@@ -54,7 +54,7 @@ async def serve(node_id: int, addr: str, listen_addr: str, founders: dict[int, s
         listen_addr=listen_addr,
         # Faster elections than the default. These timeouts only suit a LAN or a single machine.
         tick_interval=0.05,
-        raft_config=RaftConfig(election_timeout=ELECTION_TIMEOUT, heartbeat_interval=0.1),
+        raft_config=RaftConfig(election_timeout=ELECTION_TIMEOUT_S, heartbeat_interval=0.1),
         hung_write=5.0,
         # Keep the log short. A node that falls far behind catches up from a snapshot.
         snapshot_entries=2000,
@@ -67,7 +67,7 @@ async def serve(node_id: int, addr: str, listen_addr: str, founders: dict[int, s
                 os.write(sys.stdout.fileno(), json.dumps(report).encode() + b"\n")
             except BrokenPipeError:
                 return
-            await asyncio.sleep(REPORTS)
+            await asyncio.sleep(REPORT_INTERVAL_S)
         await raft.wait()  # raises the error that stopped the node
 
 

@@ -17,7 +17,7 @@ from raftify_ffi import RaftError
 from raftify_ffi._ffi.log_inspection import inspect
 
 #: A node that sends no report for this many seconds is "silent". The page shows it as paused.
-SILENT: Final = 1.5
+MAX_SILENCE_S: Final = 1.5
 
 
 class Pause:
@@ -73,7 +73,7 @@ class NodeProcess:
         """Returns "running", "starting", "silent" or "ended"."""
         if self._process is None or self._process.poll() is not None:
             return "ended"
-        if self._pause is not None or (self._heard and time.monotonic() - self._heard > SILENT):
+        if self._pause is not None or (self._heard and time.monotonic() - self._heard > MAX_SILENCE_S):
             return "silent"
         return "running" if self._heard else "starting"
 

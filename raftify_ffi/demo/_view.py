@@ -10,12 +10,12 @@ from typing import Any, Final
 
 from ._chaos import Chaos
 from ._cluster import Cluster
-from ._node import ELECTION_TIMEOUT
+from ._node import ELECTION_TIMEOUT_S
 from ._process import NodeProcess
-from ._writer import GAP, SHOWN, Writer
+from ._writer import HISTORY_S, MIN_OUTAGE_S, Writer
 
 #: The number of recent events in a frame.
-LINES: Final = 12
+MAX_EVENTS: Final = 12
 
 
 class View:
@@ -38,12 +38,12 @@ class View:
             "run": self._begun,
             "now": now,
             "cli": self._command_line,
-            "electionTimeout": ELECTION_TIMEOUT,
-            "gap": GAP,
+            "electionTimeout": ELECTION_TIMEOUT_S,
+            "gap": MIN_OUTAGE_S,
             "answered": self._writer.answered,
             "lost": self._writer.lost,
             "waitsSince": self._writer.since - self._begun if self._writer.answered else now,
-            "answers": [answer for answer in answers if answer[0] > max(since, now - SHOWN)],
+            "answers": [answer for answer in answers if answer[0] > max(since, now - HISTORY_S)],
             "leader": reigns[-1].leader,
             "reigns": [
                 {
@@ -54,7 +54,7 @@ class View:
                 }
                 for reign in reigns
             ],
-            "news": [{"clock": told.clock, "text": told.text} for told in self._cluster.news[-LINES:]],
+            "news": [{"clock": told.clock, "text": told.text} for told in self._cluster.news[-MAX_EVENTS:]],
             "nodes": [self._node(node) for node in self._cluster.nodes],
             "spare": {"id": self._cluster.spare.id, "addr": self._cluster.spare.addr},
             "chaos": self._chaos.is_on,

@@ -19,7 +19,7 @@ from raftify_ffi import RaftError
 
 from ._chaos import Chaos
 from ._cluster import CannotDo, Cluster
-from ._node import REPORTS, Board
+from ._node import REPORT_INTERVAL_S, Board
 from ._process import NodeProcess
 from ._view import View
 
@@ -42,7 +42,7 @@ ACTIONS: Final[dict[str, Callable[[Cluster, NodeProcess], None]]] = {
     "replace": Cluster.replace,
 }
 #: The maximum size of a request body. The longest valid body is a message of 200 characters.
-MOST_BYTES: Final = 4096
+MAX_BODY_BYTES: Final = 4096
 
 
 class WebServer(ThreadingHTTPServer):
@@ -80,7 +80,7 @@ class Requests(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         length = self.headers.get("Content-Length", "0")
-        if not length.isdecimal() or int(length) > MOST_BYTES:
+        if not length.isdecimal() or int(length) > MAX_BODY_BYTES:
             self.close_connection = True
             self._answer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"this is too long\n")
             return
@@ -147,4 +147,4 @@ class Requests(BaseHTTPRequestHandler):
             frame = self.server.view.frame(since)
             since = frame["answers"][-1][0] if frame["answers"] else since
             self.wfile.write(b"data: " + json.dumps(frame).encode() + b"\n\n")
-            time.sleep(REPORTS)
+            time.sleep(REPORT_INTERVAL_S)

@@ -13,11 +13,11 @@ from ._cluster import Cluster
 from ._node import Board
 
 #: The minimum interval between writes, in seconds.
-PACE: Final = 0.05
+WRITE_INTERVAL_S: Final = 0.05
 #: The chart shows an outage if a write takes longer than this many seconds during a leader change.
-GAP: Final = 0.3
+MIN_OUTAGE_S: Final = 0.3
 #: The length of the latency history, in seconds.
-SHOWN: Final = 60.0
+HISTORY_S: Final = 60.0
 
 
 class Answer(NamedTuple):
@@ -33,7 +33,7 @@ class Writer:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self.answers: deque[Answer] = deque(maxlen=int(SHOWN / PACE))
+        self.answers: deque[Answer] = deque(maxlen=int(HISTORY_S / WRITE_INTERVAL_S))
         self.answered = 0
         self.lost = 0
         #: When the write in flight started.
@@ -56,4 +56,4 @@ class Writer:
                 self.answers.append(Answer(now, now - begun))
             self.answered += 1
             self.lost = max(0, self.answered - counted)
-            time.sleep(max(0.0, begun + PACE - now))
+            time.sleep(max(0.0, begun + WRITE_INTERVAL_S - now))

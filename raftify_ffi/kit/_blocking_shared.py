@@ -21,7 +21,7 @@ from ._leases.blocking import (
     BlockingLease,
     BlockingReadWriteLock,
 )
-from ._leases.handles import TTL, Lease
+from ._leases.handles import DEFAULT_TTL_S, Lease
 from ._leases.state import Claimant
 from ._limiters import BlockingLimiter
 from ._queues.blocking import BlockingQueue, BlockingTimers
@@ -48,7 +48,7 @@ class BlockingShared:
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
-    def lock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> BlockingLease[Lease]:
+    def lock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> BlockingLease[Lease]:
         """Returns a distributed lock. One thread in the whole cluster holds it at a time, in FIFO order.
 
         A thread cannot be cancelled, so check `held.lost`, which is true once another client may hold the lock.
@@ -62,27 +62,27 @@ class BlockingShared:
         """
         return BlockingLease(self._runner, lambda shared: shared.lock(name, ttl=ttl, timeout=timeout))
 
-    def rwlock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> BlockingReadWriteLock:
+    def rwlock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> BlockingReadWriteLock:
         """Returns a read-write lock, which admits any number of readers or one writer."""
         return BlockingReadWriteLock(self._runner, lambda shared: shared.rwlock(name, ttl=ttl, timeout=timeout))
 
     def semaphore(
-        self, name: str, places: int, *, ttl: Span = TTL, timeout: float | None = None
+        self, name: str, places: int, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None
     ) -> BlockingLease[Lease]:
         """Returns a semaphore that up to `places` threads can hold at a time."""
         return BlockingLease(self._runner, lambda shared: shared.semaphore(name, places, ttl=ttl, timeout=timeout))
 
     def election(
-        self, name: str, value: str | None = None, *, ttl: Span = TTL, timeout: float | None = None
+        self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None
     ) -> BlockingElection:
         """Returns a leader election. `with shared.election("mailer") as held:` waits until this process is elected."""
         return BlockingElection(self._runner, lambda shared: shared.election(name, value, ttl=ttl, timeout=timeout))
 
-    def group(self, name: str, value: str | None = None, *, ttl: Span = TTL) -> BlockingGroup:
+    def group(self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S) -> BlockingGroup:
         """Returns a group. This process is a member while the `with` block runs."""
         return BlockingGroup(self._runner, lambda shared: shared.group(name, value, ttl=ttl))
 
-    def barrier(self, name: str, parties: int, *, ttl: Span = TTL) -> BlockingBarrier:
+    def barrier(self, name: str, parties: int, *, ttl: Span = DEFAULT_TTL_S) -> BlockingBarrier:
         """Returns a barrier. `shared.barrier("start", 3).wait()` returns once three callers are waiting."""
         return BlockingBarrier(self._runner, lambda shared: shared.barrier(name, parties, ttl=ttl))
 

@@ -19,7 +19,7 @@ from ._common.values import Span, text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
 from ._dicts.handles import Dict
-from ._leases.handles import TTL, Barrier, Election, Group, Lease, ReadWriteLock, claimants, count, terms
+from ._leases.handles import DEFAULT_TTL_S, Barrier, Election, Group, Lease, ReadWriteLock, claimants, count, terms
 from ._leases.keeper import Keeper
 from ._leases.partition import Partition
 from ._leases.state import ANY, Claimant
@@ -78,7 +78,7 @@ class Shared:
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
-    def lock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> Lease:
+    def lock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> Lease:
         """Returns a distributed lock. One task in the whole cluster holds it at a time, in FIFO order.
 
         The lock is renewed while the block runs. Pass its fencing token to the resource that you protect, and have
@@ -97,21 +97,21 @@ class Shared:
         """
         return Lease(self._keeper, terms("lock", name, ttl, self._limit), timeout)
 
-    def rwlock(self, name: str, *, ttl: Span = TTL, timeout: float | None = None) -> ReadWriteLock:
+    def rwlock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> ReadWriteLock:
         """Returns a read-write lock: `async with shared.rwlock("prices").read():`, or `.write()`.
 
         `ttl` and `timeout` work as in `lock`.
         """
         return ReadWriteLock(self._keeper, terms("rwlock", name, ttl, self._limit), timeout)
 
-    def semaphore(self, name: str, places: int, *, ttl: Span = TTL, timeout: float | None = None) -> Lease:
+    def semaphore(self, name: str, places: int, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> Lease:
         """Returns a semaphore that up to `places` tasks can hold at a time. `ttl` and `timeout` work as in `lock`."""
         return Lease(
             self._keeper, terms("semaphore", name, ttl, self._limit, room=count("semaphore", name, places)), timeout
         )
 
     def election(
-        self, name: str, value: str | None = None, *, ttl: Span = TTL, timeout: float | None = None
+        self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None
     ) -> Election:
         """Returns a leader election. `async with shared.election("mailer") as term:` waits until this process is
         elected.
@@ -121,20 +121,20 @@ class Shared:
         """
         return Election(self._keeper, terms("election", name, ttl, self._limit, value=value), timeout)
 
-    def group(self, name: str, value: str | None = None, *, ttl: Span = TTL) -> Group:
+    def group(self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S) -> Group:
         """Returns a group. This process is a member while the `async with` block runs.
 
         `value` identifies the member to others, for example by its address, and defaults to `host:pid`.
         """
         return Group(self._keeper, terms("group", name, ttl, self._limit, room=ANY, value=value))
 
-    def barrier(self, name: str, parties: int, *, ttl: Span = TTL) -> Barrier:
+    def barrier(self, name: str, parties: int, *, ttl: Span = DEFAULT_TTL_S) -> Barrier:
         """Returns a barrier. `await shared.barrier("start", 3).wait()` returns once three callers are waiting."""
         return Barrier(
             self._keeper, terms("barrier", name, ttl, self._limit, room=ANY, together=count("barrier", name, parties))
         )
 
-    def partition(self, name: str, items: Iterable[str], *, ttl: Span = TTL) -> Partition:
+    def partition(self, name: str, items: Iterable[str], *, ttl: Span = DEFAULT_TTL_S) -> Partition:
         """Returns a `Partition`, which assigns each item to one of the processes that run it.
 
         Every process must list the same items.

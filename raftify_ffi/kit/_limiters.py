@@ -28,9 +28,9 @@ Rate = Annotated[float, Meta(gt=0, le=MAX_RATE)]
 Count = Annotated[int, Meta(ge=1, le=1_000_000_000)]
 
 #: Times are integer nanoseconds, so that a rounding error never makes a burst one smaller.
-_SECOND: Final = 1_000_000_000
+_NS_PER_SECOND: Final = 1_000_000_000
 #: Idle limits are not pruned until there are more than this many limits.
-_FEW: Final = 1000
+_MIN_LIMITS_TO_PRUNE: Final = 1000
 
 
 class Limits(Replicated):
@@ -45,7 +45,7 @@ class Limits(Replicated):
     most: int
 
     def __init__(self) -> None:
-        self.free, self.most = {}, _FEW
+        self.free, self.most = {}, _MIN_LIMITS_TO_PRUNE
 
     @command
     def take(self, name: str, rate: Rate, burst: Count, count: Count = 1) -> float:
@@ -53,14 +53,14 @@ class Limits(Replicated):
         if count > burst:
             raise Refused(f"the limit {name[:100]!r} never lets {count} pass at once, but {burst}", code="never")
         now = round(self.raft.now * 1_000_000) * 1000
-        after = max(now, self.free.get(name, 0)) + int(count * _SECOND / rate)
-        wait = after - now - int(burst * _SECOND / rate)
+        after = max(now, self.free.get(name, 0)) + int(count * _NS_PER_SECOND / rate)
+        wait = after - now - int(burst * _NS_PER_SECOND / rate)
         if wait > 0:
-            return wait / _SECOND
+            return wait / _NS_PER_SECOND
         self.free[name] = after
         if len(self.free) > self.most:
             self.free = {name: free for name, free in self.free.items() if free > now}
-            self.most = 2 * len(self.free) + _FEW
+            self.most = 2 * len(self.free) + _MIN_LIMITS_TO_PRUNE
         return 0.0
 
 

@@ -12,7 +12,7 @@ from .._errors import InvalidArgument
 from .._model.store import inspect_store
 from .._replicated import Replicated
 from .._replicated.machine import Machine
-from ._process import PLACES, Process
+from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference
 from ._trace import line_before_they_differ
@@ -20,9 +20,9 @@ from ._worker import Setup
 
 #: The maximum number of runs spent shrinking a script. It is not a time limit, so that a busy machine produces the same
 #: script.
-_SHRINKS: Final = 200
+_MAX_SHRINK_RUNS: Final = 200
 #: The number of attempts to reproduce a fault with details.
-_TRIES: Final = 5
+_MAX_ATTEMPTS: Final = 5
 
 
 class CheckFailed(AssertionError):
@@ -69,7 +69,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     else:
         inspect_store(one)
     with ExitStack() as stack:
-        processes = [stack.enter_context(Process(setup, place)) for place in PLACES]
+        processes = [stack.enter_context(Process(setup, place)) for place in ENVIRONMENTS]
 
         def look(steps: list[Step], detail: int = -1) -> _Found | None:
             request = Request(steps, first, detail)
@@ -82,7 +82,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
             return
         steps, found = _shortest(look, steps, found)
         # This run traces the values at each line of the command. Retry, because random numbers may match by chance.
-        for _ in range(_TRIES):
+        for _ in range(_MAX_ATTEMPTS):
             detailed = look(steps, found.at)
             if detailed is not None and (detailed.kind, detailed.at) == (found.kind, found.at):
                 found = detailed
@@ -124,17 +124,28 @@ def _first_fault(answers: list[Answer]) -> _Found | None:
             if first := next(differing, None):
                 found.append(_Found(kind, first[0], "", first[1]))
     # Among faults of the same kind, prefer one with a known source line.
-    return min(found, key=lambda one: (one.at, _ORDER.index(one.kind), not _line_of(one)), default=None)
+    return min(found, key=lambda one: (one.at, _FAULT_PRIORITY.index(one.kind), not _line_of(one)), default=None)
 
 
-_ORDER: Final = ("query", "stops", "processes", "half", "again", "snapshot", "restore", "forgets", "restored", "stays")
+_FAULT_PRIORITY: Final = (
+    "query",
+    "stops",
+    "processes",
+    "half",
+    "again",
+    "snapshot",
+    "restore",
+    "forgets",
+    "restored",
+    "stays",
+)
 
 
 def _shortest(
     look: Callable[[list[Step]], _Found | None], steps: list[Step], found: _Found
 ) -> tuple[list[Step], _Found]:
     """Shrinks the script by removing steps, as long as a fault of the same kind remains."""
-    left = _SHRINKS
+    left = _MAX_SHRINK_RUNS
 
     def up_to(steps: list[Step], found: _Found) -> list[Step]:
         # Any step may have left global state that outlives the state machine.
@@ -159,13 +170,13 @@ def _shortest(
 
 
 #: The names of the two runs that are compared.
-_WHERE: Final = {
+_RUN_NAMES: Final = {
     "processes": ("in one process", "in another"),
     "again": ("in the first", "in the second"),
     "restored": ("without them", "with them"),
 }
 
-_WHAT: Final = {
+_FAULT_MESSAGES: Final = {
     "query": "{step} is a query and changes the state: {text}\nMake it a command, or let it work on a copy.",
     "stops": "{step} raises what tells of a fault of the node, so that every node stops at it, and again at each start: {text}\n"
     "Raise Refused, or another exception without an errno.",
@@ -201,13 +212,13 @@ def _told(found: _Found, steps: list[Step], store: object) -> str:
     text = found.text
     if found.pair is not None:
         here, there = found.pair
-        one, other = _WHERE[found.kind]
+        one, other = _RUN_NAMES[found.kind]
         text = difference(here.places, there.places, one, other)
         if here.outcome != there.outcome:
             text = f"it {here.outcome} {one}, and {there.outcome} {other}"
     name = type(store).__name__
     step = steps[found.at - 1].text if found.at else f"{name}()"
-    told = _WHAT[found.kind].format(step=step, text=text).rstrip()
+    told = _FAULT_MESSAGES[found.kind].format(step=step, text=text).rstrip()
     if found.kind == "processes" and isinstance(store, Replicated):
         told += " For time and random numbers there are self.raft.now and self.raft.random."
     if line := _line_of(found):

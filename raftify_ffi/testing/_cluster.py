@@ -38,12 +38,12 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 #: How many seconds to wait for something that is expected to happen.
-PATIENCE: Final = 60.0
+WAIT_TIMEOUT_S: Final = 60.0
 #: The polling interval while waiting for a leader, in seconds.
-_LOOK: Final = 0.005
+_POLL_INTERVAL_S: Final = 0.005
 #: How many seconds nodes that start together get to connect to each other. After that, the election is left to their
 #: own timeouts.
-_ALONE: Final = 0.5
+_CONNECT_WAIT_S: Final = 0.5
 
 
 def quick_config(log_dir: Path | str, **settings: Any) -> Config:
@@ -94,7 +94,7 @@ class Node(Generic[S]):
         if self.is_running:
             raise InvalidArgument(f"node {self.id} is running already; stop it first, or use restart()")
         raft = self._cluster._build(self.id)
-        await raft.run(timeout=PATIENCE)
+        await raft.run(timeout=WAIT_TIMEOUT_S)
         self._raft = raft
 
     async def kill(self) -> None:
@@ -217,7 +217,7 @@ class Cluster(Generic[S]):
         later use the normal timeout.
         """
         # A single node elects itself immediately.
-        deadline = time.monotonic() + (_ALONE if len(self._nodes) > 1 else 0)
+        deadline = time.monotonic() + (_CONNECT_WAIT_S if len(self._nodes) > 1 else 0)
         while self._leader() is None and time.monotonic() < deadline:
             running = [node for node in self._majority() if node.status.role is Role.FOLLOWER]
             if len(running) > len(self._nodes) // 2 and all(_knows(node, running) for node in running):
@@ -226,9 +226,9 @@ class Cluster(Generic[S]):
                 sender = next(node.id for node in running if node.id != first.node_id)
                 message = Message(MessageType.MsgTimeoutNow, to=first.node_id, from_=sender, term=first.term)
                 with contextlib.suppress(RaftError):
-                    await self[first.node_id].raft._send_message(message, PATIENCE)
+                    await self[first.node_id].raft._send_message(message, WAIT_TIMEOUT_S)
                 return
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def close(self) -> None:
         """Stops all nodes immediately, whatever their state."""
@@ -305,7 +305,7 @@ class Cluster(Generic[S]):
         leader = self.leader
         return [node for node in self.nodes if node.is_running and node is not leader]
 
-    async def wait_for_leader(self, *, timeout: float = PATIENCE) -> Node[S]:
+    async def wait_for_leader(self, *, timeout: float = WAIT_TIMEOUT_S) -> Node[S]:
         """Waits until a majority has a leader, and returns it."""
         deadline = time.monotonic() + timeout
         while (leader := self._leader()) is None:
@@ -316,7 +316,7 @@ class Cluster(Generic[S]):
                 )
             if time.monotonic() > deadline:
                 raise NoLeader(f"no leader within {timeout:g} s: {[node.status for node in able]}")
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(_POLL_INTERVAL_S)
         return leader
 
     # ---- calls -------------------------------------------------------------------------------------------------------
@@ -358,7 +358,7 @@ class Cluster(Generic[S]):
         return await self._through(read, True)
 
     async def _through(self, call: Callable[[Raft[S], float], Awaitable[T]], looks: bool) -> T:
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             leader = await self.wait_for_leader(timeout=max(0.0, deadline - time.monotonic()))
             try:
@@ -368,7 +368,7 @@ class Cluster(Generic[S]):
                     raise
                 if time.monotonic() > deadline:
                     raise
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
     # ---- faults ------------------------------------------------------------------------------------------------------
 
@@ -408,15 +408,15 @@ class Cluster(Generic[S]):
 
     async def _settled(self) -> list[Node[S]]:
         """Waits until the reachable nodes have applied the same entries, and returns those nodes."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             leader = await self.wait_for_leader()
             try:
-                await leader.raft.read(timeout=PATIENCE)
+                await leader.raft.read(timeout=WAIT_TIMEOUT_S)
                 index = leader.status.applied_index
                 nodes = [node for node in self.nodes if node.is_running and self._links.are_linked(node.id, leader.id)]
                 for node in nodes:
-                    await node.raft.wait_for(applied=index, timeout=PATIENCE)
+                    await node.raft.wait_for(applied=index, timeout=WAIT_TIMEOUT_S)
                 if all(node.status.applied_index == index for node in nodes):
                     return nodes
             except RaftError:
@@ -445,7 +445,7 @@ class Cluster(Generic[S]):
 
     async def _compared(self) -> str:
         """Returns the first difference, or an empty string."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             self._comparable()
             nodes = await self._settled()

@@ -19,10 +19,10 @@ import threading
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-_HOST: Final = "127.0.0.1"
-_CHUNK: Final = 1 << 16
+_LOOPBACK_HOST: Final = "127.0.0.1"
+_READ_BYTES: Final = 1 << 16
 #: The handshake is within this many bytes of the start of a connection, after a few hundred bytes of HTTP/2.
-_GREETING_WITHIN: Final = 4096
+_MAX_HANDSHAKE_BYTES: Final = 4096
 
 
 def _varint(number: int) -> bytes:
@@ -35,7 +35,7 @@ def _varint(number: int) -> bytes:
 
 
 def _address(listening: socket.socket) -> str:
-    return f"{_HOST}:{listening.getsockname()[1]}"
+    return f"{_LOOPBACK_HOST}:{listening.getsockname()[1]}"
 
 
 def _greeting(speaker: int, to: int, addr: str) -> bytes:
@@ -52,7 +52,7 @@ class Links:
 
     def __init__(self, listen_ports: Mapping[int, int]) -> None:
         self._ports = dict(listen_ports)
-        self._sockets = {node_id: socket.create_server((_HOST, 0)) for node_id in self._ports}
+        self._sockets = {node_id: socket.create_server((_LOOPBACK_HOST, 0)) for node_id in self._ports}
         self.addrs = {node_id: _address(one) for node_id, one in self._sockets.items()}
         self._servers: list[asyncio.Server] = []
         #: The active partitions, each mapping node ids to groups. Nodes that a partition does not list form one more
@@ -72,7 +72,7 @@ class Links:
 
         async def added() -> str:
             self._ports[node_id] = listen_port
-            self._sockets[node_id] = socket.create_server((_HOST, 0))
+            self._sockets[node_id] = socket.create_server((_LOOPBACK_HOST, 0))
             self.addrs[node_id] = _address(self._sockets[node_id])
             await self._listen(node_id)
             return self.addrs[node_id]
@@ -149,7 +149,7 @@ class Links:
 
     async def _connection(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            there, back = await asyncio.open_connection(_HOST, self._ports[link.to])
+            there, back = await asyncio.open_connection(_LOOPBACK_HOST, self._ports[link.to])
             try:
                 await asyncio.gather(self._pass_on(link, reader, back, True), self._pass_on(link, there, writer, False))
             finally:
@@ -163,8 +163,8 @@ class Links:
         self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_speaker: bool
     ) -> None:
         with contextlib.suppress(OSError):
-            while data := await reader.read(_CHUNK):
-                if is_speaker and link.speaker is None and len(link.head) < _GREETING_WITHIN:
+            while data := await reader.read(_READ_BYTES):
+                if is_speaker and link.speaker is None and len(link.head) < _MAX_HANDSHAKE_BYTES:
                     link.head += data
                     link.speaker = self._speaker_of(link)
                 await self._whole(link)

@@ -8,9 +8,9 @@ import socket
 from typing import Final
 
 #: The ports to allocate from. They are below the ephemeral range used for outgoing connections.
-_PORTS: Final = range(20000, 28000)
+_PORT_RANGE: Final = range(20000, 28000)
 #: The size of a block of ports. A block belongs to the process that has bound its first port.
-_BLOCK: Final = 100
+_PORTS_PER_BLOCK: Final = 100
 #: The first port of each block that this process owns. They stay bound until it exits, so that no other test run on
 #: this machine allocates the same ports.
 _held: list[socket.socket] = []
@@ -48,11 +48,13 @@ def _bound(port: int) -> socket.socket | None:
 
 def _take_block() -> None:
     # Pick blocks at random, because peers may still be dialling nodes that have just stopped.
-    for first in random.SystemRandom().sample(_PORTS[::_BLOCK], len(_PORTS) // _BLOCK):
+    for first in random.SystemRandom().sample(_PORT_RANGE[::_PORTS_PER_BLOCK], len(_PORT_RANGE) // _PORTS_PER_BLOCK):
         if held := _bound(first):
             if not _held:
                 atexit.register(_give_back)
             _held.append(held)
-            _left.extend(range(first + 1, first + _BLOCK))
+            _left.extend(range(first + 1, first + _PORTS_PER_BLOCK))
             return
-    raise OSError(f"other programs have all ports from {_PORTS.start} to {_PORTS.stop}; end those that are left over")
+    raise OSError(
+        f"other programs have all ports from {_PORT_RANGE.start} to {_PORT_RANGE.stop}; end those that are left over"
+    )

@@ -30,7 +30,7 @@ class Place(NamedTuple):
 
 #: The clocks lie decades before, right at, and decades after the log's clock. A comparison of the wall clock
 #: with any plausible time therefore has both outcomes.
-PLACES: Final = (
+ENVIRONMENTS: Final = (
     Place("1", "AAA0", None),
     Place("2", "BBB-14", 400_000_000.0),
     Place("3", "CCC+12", LOG_CLOCK_START),
@@ -41,8 +41,8 @@ PLACES: Final = (
 #: Python searches the working directory first, which may be a source tree of this package without the native library.
 #: So may the paths that pytest adds after the package is imported. The child therefore searches first where this
 #: process found the package.
-_PROGRAM: Final = "import sys; del sys.path[:1]; from raftify_ffi.testing._worker import main; main()"
-_OUR_PLACE: Final = str(Path(__file__).parents[2])
+_WORKER_SOURCE: Final = "import sys; del sys.path[:1]; from raftify_ffi.testing._worker import main; main()"
+_PACKAGE_PARENT_DIR: Final = str(Path(__file__).parents[2])
 
 
 class ProcessFailed(RuntimeError):
@@ -59,7 +59,7 @@ class Process:
     def __init__(self, setup: Setup, place: Place, files: Sequence[int] = ()) -> None:
         self._program = f"{setup.file or setup.module}:{setup.name}"
         self._process = subprocess.Popen(
-            [sys.executable, "-c", _PROGRAM],
+            [sys.executable, "-c", _WORKER_SOURCE],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=files,
@@ -67,7 +67,7 @@ class Process:
                 **os.environ,
                 "PYTHONHASHSEED": place.hash_seed,
                 "TZ": place.zone,
-                "PYTHONPATH": os.pathsep.join([_OUR_PLACE, *(part for part in setup.path if part)]),
+                "PYTHONPATH": os.pathsep.join([_PACKAGE_PARENT_DIR, *(part for part in setup.path if part)]),
                 "PYTHONSAFEPATH": "",
             },
         )

@@ -22,16 +22,16 @@ from .._model.store import Applied
 from ._session_table import SessionTable, fields_of
 
 #: The header of a command: index, term, microseconds since 1970, size.
-_COMMAND: Final = struct.Struct("<QQQI")
+_COMMAND_HEADER: Final = struct.Struct("<QQQI")
 #: The newest supported snapshot file format.
-_FORMAT: Final = 4
+_NEWEST_SNAPSHOT_FORMAT: Final = 4
 #: The fields of `ClusterState` with the changes of the state machine version and of the library format.
 _VERSIONS_FIELD: Final = 15
 _FORMATS_FIELD: Final = 19
 #: The number of entries that are read at a time.
-_PART: Final = 20_000
+_ENTRIES_PER_READ: Final = 20_000
 #: The number of attempts to read a directory while its node is compacting the log.
-_TRIES: Final = 5
+_MAX_ATTEMPTS: Final = 5
 
 
 class Recording(msgspec.Struct):
@@ -67,8 +67,8 @@ class Recording(msgspec.Struct):
         with _mapped(self.commands) as data:
             at = 0
             for _ in range(self.count):
-                index, term, micros, size = _COMMAND.unpack_from(data, at)
-                at += _COMMAND.size
+                index, term, micros, size = _COMMAND_HEADER.unpack_from(data, at)
+                at += _COMMAND_HEADER.size
                 yield data[at : at + size], Applied(index, term, micros / 1e6)
                 at += size
 
@@ -89,15 +89,17 @@ def _content(data: mmap.mmap, first: int, end: int) -> Iterator[bytes]:
 
 def _sessions_size(data: mmap.mmap) -> int:
     """Returns how many bytes at the end of the content are the table of client sessions."""
-    if (written := int.from_bytes(data[8:12], "little")) > _FORMAT:
-        raise FormatTooNew(f"the snapshot has format {written}, and this release knows {_FORMAT}; install a later one")
+    if (written := int.from_bytes(data[8:12], "little")) > _NEWEST_SNAPSHOT_FORMAT:
+        raise FormatTooNew(
+            f"the snapshot has format {written}, and this release knows {_NEWEST_SNAPSHOT_FORMAT}; install a later one"
+        )
     return int.from_bytes(data[-16:-8], "little") if data[-32:-24] == b"RFYSEND2" else 0
 
 
 @contextmanager
 def recorded(directory: Path) -> Iterator[Recording]:
     """Reads the directory of a node, or a `log_dir` that holds exactly one."""
-    for _ in range(_TRIES):
+    for _ in range(_MAX_ATTEMPTS):
         with ExitStack() as stack:
             recording = _read(stack, directory)
             if recording is not None:
@@ -164,14 +166,16 @@ def _copy(
     of commands, or None if some have been compacted."""
     count = 0
     while start is not None:
-        part = inspect(directory, start, _PART)
+        part = inspect(directory, start, _ENTRIES_PER_READ)
         entries = part["entries"]
         if entries and entries[0]["index"] != start:
             return None
         for entry in entries:
             if sessions.applies(entry):
                 data = bytes.fromhex(entry["data"])
-                commands.write(_COMMAND.pack(entry["index"], entry["term"], entry["time_us"] or 0, len(data)) + data)
+                commands.write(
+                    _COMMAND_HEADER.pack(entry["index"], entry["term"], entry["time_us"] or 0, len(data)) + data
+                )
                 count += 1
             elif entry["kind"] == "set_format":
                 formats.append((entry["index"], _version_set(entry)))

@@ -15,17 +15,17 @@ from typing import Final
 
 from .._errors import InvalidArgument
 from .._replicated.display import shown
-from ._process import PLACES, Process
+from ._process import ENVIRONMENTS, Process
 from ._recording import Recording, recorded
 from ._replay_log import Replayed, ReplayLog
 from ._states import contrasted
 from ._worker import Setup
 
 #: The size of the checksum of an outcome.
-_SUM: Final = 8
+_CHECKSUM_BYTES: Final = 8
 #: The number of states that are compared in one replay.
-_LOOKS: Final = 16
-_LONGEST: Final = 300
+_STATES_PER_REPLAY: Final = 16
+_MAX_QUOTED_CHARS: Final = 300
 
 
 @dataclass(frozen=True)
@@ -82,10 +82,12 @@ def rehearse(directory: Path, store: str, against: str | None = None) -> Rehears
     with ExitStack() as stack:
         recording = stack.enter_context(recorded(directory))
         files = [file for file in (recording.snapshot, recording.commands) if file >= 0]
-        first = stack.enter_context(Process(new, PLACES[0], files))
-        pairs = [(first, stack.enter_context(Process(new, PLACES[1], files)), "in one process", "in another")]
+        first = stack.enter_context(Process(new, ENVIRONMENTS[0], files))
+        pairs = [(first, stack.enter_context(Process(new, ENVIRONMENTS[1], files)), "in one process", "in another")]
         if old is not None:
-            pairs.append((first, stack.enter_context(Process(old, PLACES[0], files)), f"in {store}", f"in {against}"))
+            pairs.append(
+                (first, stack.enter_context(Process(old, ENVIRONMENTS[0], files)), f"in {store}", f"in {against}")
+            )
         return _compare(recording, pairs)
 
 
@@ -141,7 +143,7 @@ def _first(
     if not comparable:
         return high
     while high - low > 1:
-        step = max(1, (high - low) // _LOOKS)
+        step = max(1, (high - low) // _STATES_PER_REPLAY)
         looks = sorted({*range(low + step, high, step), high - 1})
         here, there = _both(one, other, ReplayLog(recording, looks[-1], looks))
         for look, state, its in zip(looks, here.states, there.states):
@@ -155,14 +157,14 @@ def _first(
 def _alike(mine: bytes, theirs: bytes) -> int:
     """Returns the number of leading outcomes that are equal."""
     if mine == theirs:
-        return len(mine) // _SUM
+        return len(mine) // _CHECKSUM_BYTES
     return next(
         (
-            at // _SUM
-            for at in range(0, min(len(mine), len(theirs)), _SUM)
-            if mine[at : at + _SUM] != theirs[at : at + _SUM]
+            at // _CHECKSUM_BYTES
+            for at in range(0, min(len(mine), len(theirs)), _CHECKSUM_BYTES)
+            if mine[at : at + _CHECKSUM_BYTES] != theirs[at : at + _CHECKSUM_BYTES]
         ),
-        min(len(mine), len(theirs)) // _SUM,
+        min(len(mine), len(theirs)) // _CHECKSUM_BYTES,
     )
 
 
@@ -196,4 +198,4 @@ def _command(data: bytes) -> str:
 
 
 def _short(text: str) -> str:
-    return text if len(text) <= _LONGEST else f"{text[:_LONGEST]}…"
+    return text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}…"

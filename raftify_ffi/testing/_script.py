@@ -117,13 +117,13 @@ class Answer(msgspec.Struct):
 #: The name and the path of a query.
 _Asked = tuple[str, bytes]
 
-_HELP: Final = "a call is call(Accounts.deposit, 'ann', 5), or the tuple (Accounts.deposit, 'ann', 5)"
+_CALL_HINT: Final = "a call is call(Accounts.deposit, 'ann', 5), or the tuple (Accounts.deposit, 'ann', 5)"
 
 
 def steps_of(store: object, commands: Iterable[Any]) -> list[Step]:
     """Validates and encodes the commands, before any process is started."""
     if isinstance(commands, (str, bytes, dict)) or not isinstance(commands, Iterable):
-        raise InvalidArgument(f"check(commands={commands!r}): give it a list of commands; {_HELP}")
+        raise InvalidArgument(f"check(commands={commands!r}): give it a list of commands; {_CALL_HINT}")
     make: Callable[[Any], Step] = _of_object(store) if isinstance(store, Replicated) else _of_bytes
     commands = list(commands)
     steps = [make(command) for command in commands]
@@ -168,7 +168,7 @@ def _of_object(store: Replicated) -> Callable[[Any], Step]:
         elif isinstance(command, tuple) and command and isinstance(command[0], Method):
             command = Call(command[0], command[1:], {})
         if not isinstance(command, Call):
-            raise InvalidArgument(f"check(): {command!r} is no call; {_HELP}")
+            raise InvalidArgument(f"check(): {command!r} is no call; {_CALL_HINT}")
         written = [*map(repr, command.arguments), *(f"{name}={value!r}" for name, value in command.named.items())]
         called = f"({', '.join(written)})"
         if command.path is not None:

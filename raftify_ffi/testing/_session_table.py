@@ -11,11 +11,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 #: The maximum number of open sessions, which is the default of `max_sessions`.
-_SESSIONS: Final = 4096
+_MAX_SESSIONS: Final = 4096
 #: The maximum number of applied commands that are remembered across all sessions.
-_COMMANDS: Final = 256 << 10
+_MAX_KEPT_COMMANDS: Final = 256 << 10
 #: How far a session's sequence numbers may run ahead of its first open command.
-_WINDOW: Final = 1024
+_WINDOW_COMMANDS: Final = 1024
 _64_BITS: Final = (1 << 64) - 1
 
 
@@ -69,7 +69,7 @@ class SessionTable:
             ended = {one for one in session.done if one < first_open}
             session.done -= ended
             self._commands -= len(ended)
-        if not 0 <= sequence - session.first_open < _WINDOW or sequence in session.done:
+        if not 0 <= sequence - session.first_open < _WINDOW_COMMANDS or sequence in session.done:
             return False
         session.done.add(sequence)
         self._commands += 1
@@ -81,7 +81,7 @@ class SessionTable:
             self._commands -= len(session.done)
 
     def _bound(self) -> None:
-        while len(self._open) > _SESSIONS or self._commands > _COMMANDS:
+        while len(self._open) > _MAX_SESSIONS or self._commands > _MAX_KEPT_COMMANDS:
             self._forget(next(iter(self._open)))
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from .._replicated import Replicated
-from .._replicated.context import OURS
+from .._replicated.context import RESERVED_ATTRIBUTE
 
 if TYPE_CHECKING:
     from .._model.store import StoreMethods
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 State = dict[str, str]
 
 #: Types whose repr describes the value completely.
-_TEXT: Final = (str, bytes, int, float, complex, type(None))
+_SCALAR_TYPES: Final = (str, bytes, int, float, complex, type(None))
 #: The maximum number of characters shown for a value.
-_SHOWN: Final = 200
+_MAX_VALUE_CHARS: Final = 200
 #: The maximum depth to which nested objects are inspected.
-_DEEP: Final = 50
+_MAX_DEPTH: Final = 50
 
 
 def without_addresses(text: str) -> str:
@@ -38,11 +38,11 @@ def places(where: str, value: Any, deep: int = 0) -> Iterator[tuple[str, str]]:
 
     The order of a dict is significant, because later iteration depends on it. The order of a set is not.
     """
-    if deep > _DEEP:
+    if deep > _MAX_DEPTH:
         yield where, "…"
     elif isinstance(value, Replicated):
         for name, one in sorted(value.__dict__.items()):
-            if name != OURS:
+            if name != RESERVED_ATTRIBUTE:
                 yield from places(f"{where}.{name}", one, deep + 1)
     elif isinstance(value, (set, frozenset)):
         yield where, "{" + ", ".join(sorted(_text(one, deep + 1) for one in value)) + "}"
@@ -62,7 +62,7 @@ def places(where: str, value: Any, deep: int = 0) -> Iterator[tuple[str, str]]:
             yield from places(f"{where}.{name}", getattr(value, name, None), deep + 1)
     elif isinstance(value, datetime.datetime) and value.tzinfo is not None:
         yield where, value.isoformat()  # a restore turns ZoneInfo("UTC") into timezone.utc
-    elif isinstance(value, _TEXT):
+    elif isinstance(value, _SCALAR_TYPES):
         yield where, repr(value)
     else:
         yield where, without_addresses(repr(value))
@@ -91,11 +91,11 @@ def difference(mine: State, theirs: State, here: str, there: str) -> str:
 
 def contrasted(one: str, other: str) -> tuple[str, str]:
     """Shortens two long strings to the region around their first difference."""
-    if max(len(one), len(other)) <= _SHOWN:
+    if max(len(one), len(other)) <= _MAX_VALUE_CHARS:
         return one, other
     same = next((at for at, (mine, its) in enumerate(zip(one, other)) if mine != its), min(len(one), len(other)))
-    begin = max(0, same - _SHOWN // 2)
-    end = begin + _SHOWN
+    begin = max(0, same - _MAX_VALUE_CHARS // 2)
+    end = begin + _MAX_VALUE_CHARS
     return _cut(one, begin, end), _cut(other, begin, end)
 
 

@@ -19,10 +19,10 @@ from ._script import Moment
 from ._states import places, state_of_object
 
 #: The maximum number of lines traced for a command.
-_MOST: Final = 2000
-_LONGEST: Final = 300
+_MAX_TRACED_LINES: Final = 2000
+_MAX_VALUE_CHARS: Final = 300
 #: Path prefixes of files outside the application, which are not traced.
-_OTHERS: Final = (
+_UNTRACED_PREFIXES: Final = (
     str(Path(__file__).resolve().parent.parent) + "/",
     str(Path(msgspec.__file__).parent) + "/",
     *{sysconfig.get_paths()[name] + "/" for name in ("stdlib", "platstdlib", "purelib", "platlib")},
@@ -58,23 +58,23 @@ class Trace:
         sys.settrace(self._before)
 
     def _called(self, frame: FrameType, event: str, argument: Any) -> Callable[..., Any] | None:
-        if frame.f_code.co_filename.startswith(_OTHERS):
+        if frame.f_code.co_filename.startswith(_UNTRACED_PREFIXES):
             return None
         self._begins = True
         return self._line
 
     def _line(self, frame: FrameType, event: str, argument: Any) -> Callable[..., Any] | None:
-        if len(self.moments) >= _MOST:
+        if len(self.moments) >= _MAX_TRACED_LINES:
             return None
         sys.settrace(None)  # repr() may run the application's code
         try:
             seen = {
-                place: text[:_LONGEST]
+                place: text[:_MAX_VALUE_CHARS]
                 for name, value in list(frame.f_locals.items())
                 for place, text in _values(name, value)
             }
             if event == "return":
-                seen.update((place, text[:_LONGEST]) for place, text in places("its result", argument))
+                seen.update((place, text[:_MAX_VALUE_CHARS]) for place, text in places("its result", argument))
             self.moments.append(Moment(frame.f_code.co_filename, frame.f_lineno, seen, self._begins))
         except Exception:
             pass  # skip values whose repr() fails

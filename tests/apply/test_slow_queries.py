@@ -16,7 +16,7 @@ from cluster import leader_of, nodes_in_one_loop, one_node
 
 from raftify_ffi import Raft, RaftServiceClient, RaftTimeout, Refused, Replicated, command, connect_blocking, query
 from raftify_ffi._apply import query_threads
-from raftify_ffi._apply.query_threads import ADVICE
+from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
 
 PATIENCE = 60.0
 
@@ -109,7 +109,7 @@ async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_w
             lambda: asyncio.to_thread(lambda: asyncio.run(elsewhere())),
         ]
         for call in calls:
-            with pytest.raises(RaftTimeout, match=f"^Purse.slow.* has not .*; {ADVICE}$") as caught:
+            with pytest.raises(RaftTimeout, match=f"^Purse.slow.* has not .*; {SLOW_QUERY_ADVICE}$") as caught:
                 await call()
             assert caught.value.committed is False
             # Each of them still runs, and the node serves the others.
@@ -132,7 +132,9 @@ async def test_nobody_else_is_held_up_by_a_query_that_takes_long(
                 assert await caller.within(PATIENCE).call(Purse.put, done) == done
                 assert await caller.within(PATIENCE).call(Purse.count) == done
         for task in slow:
-            with pytest.raises(Refused, match=f"Purse.slow was given up, because commands waited .*; {ADVICE}") as told:
+            with pytest.raises(
+                Refused, match=f"Purse.slow was given up, because commands waited .*; {SLOW_QUERY_ADVICE}"
+            ) as told:
                 await task
             assert (told.value.code, told.value.committed, told.value.retryable) == ("raftify.given_up", False, False)
         assert "commands have waited 0.5 s for the query Purse.slow" in caplog.text
@@ -145,7 +147,7 @@ async def test_nobody_else_is_held_up_by_a_query_that_takes_long(
 async def test_a_query_holds_up_the_event_loop_no_more_than_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, seconds in (("_QUICK", PATIENCE), ("_SOON", PATIENCE), ("_HELD", 0.0)):
+    for name, seconds in (("_FAST_QUERY_S", PATIENCE), ("_REPEAT_WINDOW_S", PATIENCE), ("_LOOP_STALL_S", 0.0)):
         monkeypatch.setattr(query_threads, name, seconds)
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
         for caller in (raft, client):

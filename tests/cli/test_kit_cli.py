@@ -182,5 +182,5 @@ def test_serve_without_peers_does_not_start_on_the_data_of_a_member(
     assert (done.returncode, f"add --id {node_id} --peers {peers};" in done.stderr) == (2, True), done.stderr
     assert os.listdir(tmp_path / "logs") == [f"node-{node_id}"]
     # A node that already has the default address passes. Tests cannot rely on the real default port being free.
-    monkeypatch.setattr(_kit, "_ALONE", peers)
+    monkeypatch.setattr(_kit, "_DEFAULT_PEERS", peers)
     _kit._check_default_peers(str(tmp_path / "logs"), node_id)

@@ -142,7 +142,7 @@ async def test_a_common_call_goes_on_until_its_last_caller_has_given_up() -> Non
 
 
 async def test_a_few_questions_wait_for_many_and_go_with_those_that_follow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_together, "_LONGEST", 1000.0)
+    monkeypatch.setattr(_together, "_MAX_BATCH_DELAY_S", 1000.0)
     asked = Asked()
     together = Together(asked, Traffic(AbandonedBatches()))
 
@@ -164,7 +164,7 @@ async def test_a_few_questions_wait_for_many_and_go_with_those_that_follow(monke
     assert [len(call) for call in asked.calls] == [20, 21]
     # Nobody waits for long, and reads do not wait at all.
     asked.goes_on.clear()
-    monkeypatch.setattr(_together, "_LONGEST", 0.0)
+    monkeypatch.setattr(_together, "_MAX_BATCH_DELAY_S", 0.0)
     for traffic in (Traffic(AbandonedBatches()), Traffic(None)):
         together, before = Together(asked, traffic), len(asked.calls)
         many = [asyncio.create_task(together.ask("many")) for _ in range(21)]

@@ -31,7 +31,7 @@ from raftify_ffi import kit
 from raftify_ffi.kit._common import releases
 from raftify_ffi.kit._leases import keeper
 
-releases._LAST, keeper.SOON = 60.0, 0.0
+releases._SHUTDOWN_WAIT_S, keeper.RELEASE_WAIT_S = 60.0, 0.0
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 shared = kit.connect_blocking(*sys.argv[2:])
 with contextlib.ExitStack() as stack:
@@ -70,7 +70,7 @@ async def nothing_is_held(cluster: Cluster[Any]) -> bool:
 async def test_a_program_that_ends_keeps_nothing(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch, what: str, leader: str
 ) -> None:
-    monkeypatch.setattr(releases, "_LAST", PATIENCE)
+    monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", PATIENCE)
     cluster = await raft_cluster(SharedState, nodes=3)
     begun = asyncio.Event()
 
@@ -83,8 +83,8 @@ async def test_a_program_that_ends_keeps_nothing(
         holder = asyncio.create_task(HELD[what](shared, body))
         await begun.wait()
         if leader == "is lost":
-            monkeypatch.setattr(keeper, "SOON", 0.0)
-            monkeypatch.setattr(handles, "SOON", 0.0)
+            monkeypatch.setattr(keeper, "RELEASE_WAIT_S", 0.0)
+            monkeypatch.setattr(handles, "RELEASE_WAIT_S", 0.0)
             await cluster.leader.kill()
         holder.cancel()
         await asyncio.sleep(0)  # as after Ctrl-C: the holder has begun to end, and the program goes on
@@ -94,7 +94,7 @@ async def test_a_program_that_ends_keeps_nothing(
 async def test_a_job_is_done_also_if_its_worker_is_cancelled_while_it_says_so(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(releases, "_LAST", PATIENCE)
+    monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", PATIENCE)
     cluster = await raft_cluster(SharedState, nodes=3)
     begun, ends, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
     async with kit.connect(*cluster.addrs.values()) as shared:
@@ -140,7 +140,7 @@ import sys, threading
 from raftify_ffi import kit
 from raftify_ffi.kit._common import releases
 
-releases._LAST = 60.0
+releases._SHUTDOWN_WAIT_S = 60.0
 
 
 def wait(shared, daemon):
@@ -181,7 +181,7 @@ async def test_the_end_does_not_wait_for_what_goes_on(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The body of a lock may last longer than the connection, and nobody knows for how long."""
-    monkeypatch.setattr(releases, "_LAST", 3600.0)
+    monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", 3600.0)
     cluster = await raft_cluster(SharedState, nodes=1)
     async with AsyncExitStack() as stack:
         shared = kit.on(cluster[1].raft)

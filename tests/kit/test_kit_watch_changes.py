@@ -119,7 +119,7 @@ PARTS: dict[type[Any], tuple[Callable[[Any, random.Random], None], dict[str, Ite
 def test_a_command_names_every_query_whose_answer_it_changes(
     kind: type[Replicated], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dicts, "_CHANGES", 4)
+    monkeypatch.setattr(dicts, "_MAX_KEPT_CHANGES", 4)
     step, queries = PARTS[kind]
     assert queries.keys() == kind.__dict__["_NAMED_CHANGES"]
     asked = [(name, *arguments) for name, rows in queries.items() for arguments in rows]

@@ -19,7 +19,7 @@ from msgspec import inspect as seen
 from .generics import open_parameters
 
 #: The supported types, for messages.
-TAKEN: Final = (
+SUPPORTED_TYPES: Final = (
     "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
     "dataclasses, NamedTuple, TypedDict and msgspec.Struct"
 )
@@ -38,13 +38,13 @@ SCALAR_NAMES: Final[dict[type[seen.Type], str]] = {
     seen.DecimalType: "Decimal",
     seen.UUIDType: "UUID",
 }
-_COLLECTIONS: Final[dict[type[seen.Type], str]] = {
+_COLLECTION_NAMES: Final[dict[type[seen.Type], str]] = {
     seen.ListType: "list",
     seen.SetType: "set",
     seen.FrozenSetType: "frozenset",
 }
 #: The Python types that msgspec writes and reads without a loss if a value has exactly that type.
-_EXACT: Final[dict[type[seen.Type], type]] = {
+_LOSSLESS_TYPES: Final[dict[type[seen.Type], type]] = {
     seen.NoneType: type(None),
     seen.BoolType: bool,
     seen.IntType: int,
@@ -56,7 +56,7 @@ _EXACT: Final[dict[type[seen.Type], type]] = {
 
 #: The constraints that are part of a type's text. The list is fixed, because constraints added by a later msgspec would
 #: otherwise change the text of every type.
-_LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
+_CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
 
 
 class Kind(NamedTuple):
@@ -100,7 +100,7 @@ class Kind(NamedTuple):
     container: type | None
 
 
-_CLASSES: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
+_RECORD_KINDS: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
 
 
 class _Look:
@@ -124,7 +124,7 @@ class _Look:
             self.nans |= isinstance(kind, (seen.FloatType, seen.DecimalType))
             self.dates |= isinstance(kind, seen.DateTimeType)
             return name + _limits(kind)
-        if (name := _COLLECTIONS.get(type(kind))) is not None:
+        if (name := _COLLECTION_NAMES.get(type(kind))) is not None:
             self.sets |= not isinstance(kind, seen.ListType)
             self.fixed &= isinstance(kind, seen.FrozenSetType)
             item: seen.Type = kind.item_type  # type: ignore[attr-defined]
@@ -154,7 +154,7 @@ class _Look:
             return self._class(kind, path)
         if isinstance(kind, seen.AnyType):
             raise TypeError(
-                f"Any is not taken, nor is a list or dict that does not say what is in it: write list[int]; these are taken: {TAKEN}"
+                f"Any is not taken, nor is a list or dict that does not say what is in it: write list[int]; these are taken: {SUPPORTED_TYPES}"
             )
         named = getattr(kind, "cls", None)
         name = named.__name__ if isinstance(named, type) else type(kind).__name__.removesuffix("Type")
@@ -167,7 +167,7 @@ class _Look:
                 f"{name} derives from Replicated; such a part of a state is a field of its own, or the values of a dict: `one: {name}`, "
                 f"`many: dict[str, {name}]`"
             )
-        raise TypeError(f"{name} is not taken, since it would not come back as it was; these are: {TAKEN}")
+        raise TypeError(f"{name} is not taken, since it would not come back as it was; these are: {SUPPORTED_TYPES}")
 
     def _class(
         self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType, path: str
@@ -232,7 +232,7 @@ def _member_path(kind: seen.Type) -> str:
         return f"[{kind.tag}]"
     if isinstance(kind, seen.EnumType):
         return "[str]" if any(isinstance(one.value, str) for one in kind.cls) else "[int]"
-    return "[item]" if type(kind) in _COLLECTIONS or isinstance(kind, seen.VarTupleType) else ""
+    return "[item]" if type(kind) in _COLLECTION_NAMES or isinstance(kind, seen.VarTupleType) else ""
 
 
 def _values(values: Iterable[Any]) -> str:
@@ -241,7 +241,9 @@ def _values(values: Iterable[Any]) -> str:
 
 def _limits(kind: seen.Type | Meta) -> str:
     """Returns the text for constraints such as `Annotated[int, msgspec.Meta(ge=0)]`."""
-    said = [f"{name}={json.dumps(limit)}" for name in _LIMITS if (limit := getattr(kind, name, None)) is not None]
+    said = [
+        f"{name}={json.dumps(limit)}" for name in _CONSTRAINT_NAMES if (limit := getattr(kind, name, None)) is not None
+    ]
     return f"({', '.join(said)})" if said else ""
 
 
@@ -274,7 +276,7 @@ def look(annotation: Any) -> Kind:
     found = _Look()
     text = found.text(kind)
     parts = kind.types if isinstance(kind, seen.UnionType) else (kind,)
-    plain = all(type(part) in _EXACT and not _limits(part) for part in parts)
+    plain = all(type(part) in _LOSSLESS_TYPES and not _limits(part) for part in parts)
     containers: dict[type[seen.Type], type] = {seen.DictType: dict, seen.ListType: list, seen.SetType: set}
     return Kind(
         annotation=annotation,
@@ -291,16 +293,18 @@ def look(annotation: Any) -> Kind:
         unassigned=found.unassigned,
         enums=found.enums,
         problems=tuple(found.problems),
-        scalar=all(type(bare(part)) in _EXACT for part in parts),
-        exact=frozenset(_EXACT[type(part)] for part in parts) if plain else frozenset(),
-        flat=frozenset(part.cls for part in parts if isinstance(part, _CLASSES) and all(map(_is_plain, part.fields))),
+        scalar=all(type(bare(part)) in _LOSSLESS_TYPES for part in parts),
+        exact=frozenset(_LOSSLESS_TYPES[type(part)] for part in parts) if plain else frozenset(),
+        flat=frozenset(
+            part.cls for part in parts if isinstance(part, _RECORD_KINDS) and all(map(_is_plain, part.fields))
+        ),
         container=containers.get(type(kind)) if not _limits(kind) else None,
     )
 
 
 def _is_plain(field: seen.Field) -> bool:
     kind = bare(field.type)
-    return type(kind) in _EXACT and not isinstance(kind, seen.FloatType)
+    return type(kind) in _LOSSLESS_TYPES and not isinstance(kind, seen.FloatType)
 
 
 def fixed_parts(annotation: Any) -> bool:

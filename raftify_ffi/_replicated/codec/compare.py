@@ -27,8 +27,8 @@ from ..._util.canonical import SETS, ordered
 _encode: Final = msgpack.Encoder().encode
 
 #: Two values of one of these types are indistinguishable if they are equal.
-_SIMPLE: Final = frozenset((type(None), bool, int, str, bytes, date, timedelta, UUID))
-_SCALARS: Final = _SIMPLE | {float, Decimal}
+_EXACT_EQUALITY_TYPES: Final = frozenset((type(None), bool, int, str, bytes, date, timedelta, UUID))
+_SCALARS: Final = _EXACT_EQUALITY_TYPES | {float, Decimal}
 _SEQUENCES: Final = (list, tuple)
 _COLLECTIONS: Final = (*_SEQUENCES, *SETS)
 #: The `tzinfo` and `fold` of times for which `==` is enough.
@@ -82,7 +82,7 @@ def _identical(left: list[Any], right: list[Any]) -> bool:
     if kinds != list(map(type, right)):
         return False
     distinct = set(kinds)
-    if distinct <= _SIMPLE:
+    if distinct <= _EXACT_EQUALITY_TYPES:
         return left == right
     if distinct <= _SCALARS:
         try:
@@ -111,7 +111,7 @@ def _identical_of(kind: type[Any], left: list[Any], right: list[Any]) -> bool:
         return left == right
     if kind in SETS:
         found = set(map(type, chain.from_iterable(left + right)))
-        return found <= _SIMPLE and not found >= {bool, int} and left == right
+        return found <= _EXACT_EQUALITY_TYPES and not found >= {bool, int} and left == right
     if kind is datetime or kind is time:
         return all(map(_PLAIN_ZONES.__contains__, map(_zone_of, left + right))) and left == right
     names = field_names(kind)

@@ -21,7 +21,7 @@ from .annotations import SCALAR_NAMES, bare
 from .compare import field_names
 from .type_text import SCALARS, typed_dict
 
-_COLLECTIONS: Final[dict[type[seen.Type], Any]] = {
+_COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
     seen.ListType: list,
     seen.SetType: set,
     seen.FrozenSetType: frozenset,
@@ -29,7 +29,7 @@ _COLLECTIONS: Final[dict[type[seen.Type], Any]] = {
 
 
 #: The class attribute in which the stand-in for a dataclass, Struct or NamedTuple keeps the real class.
-_REAL: Final = "__stands_in_for__"
+_REAL_CLASS_ATTRIBUTE: Final = "__stands_in_for__"
 
 
 class StoredDecoder:
@@ -60,8 +60,8 @@ class StoredDecoder:
     def _member(self, kind: Any) -> Any:
         if type(kind) in SCALAR_NAMES:
             return SCALARS[SCALAR_NAMES[type(kind)]]
-        if type(kind) in _COLLECTIONS:
-            return _COLLECTIONS[type(kind)][self._stand_in(kind.item_type)]
+        if type(kind) in _COLLECTION_TYPES:
+            return _COLLECTION_TYPES[type(kind)][self._stand_in(kind.item_type)]
         if isinstance(kind, seen.VarTupleType):
             return tuple[self._stand_in(kind.item_type), ...]  # type: ignore[misc]
         if isinstance(kind, seen.TupleType):
@@ -76,7 +76,7 @@ class StoredDecoder:
             return typed_dict("Record", {one.name: self._stand_in(one.type) for one in kind.fields}, total=False)
         cls = typing.get_origin(kind.cls) or kind.cls
         stand_in = _record_like(kind, cls, {one.name: self._stand_in(one.type) for one in kind.fields})
-        setattr(stand_in, _REAL, cls)
+        setattr(stand_in, _REAL_CLASS_ATTRIBUTE, cls)
         return stand_in
 
     def _build(self, value: Any) -> Any:
@@ -85,7 +85,7 @@ class StoredDecoder:
             return {self._build(key): self._build(item) for key, item in value.items()}
         if kind in (list, tuple, set, frozenset):
             return kind(map(self._build, value))
-        cls = getattr(kind, _REAL, None)
+        cls = getattr(kind, _REAL_CLASS_ATTRIBUTE, None)
         return value if cls is None else self._build_record(cls, value)
 
     def _build_record(self, cls: Any, record: Any) -> Any:

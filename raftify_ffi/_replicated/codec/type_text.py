@@ -29,7 +29,13 @@ SCALARS: Final[dict[str, Any]] = {
     "Decimal": decimal.Decimal,
     "UUID": uuid.UUID,
 }
-_COLLECTIONS: Final[dict[str, Any]] = {"list": list, "set": set, "frozenset": frozenset, "dict": dict, "tuple": tuple}
+_COLLECTION_BY_NAME: Final[dict[str, Any]] = {
+    "list": list,
+    "set": set,
+    "frozenset": frozenset,
+    "dict": dict,
+    "tuple": tuple,
+}
 _WORD: Final = re.compile(r"\w+")
 _value_at: Final = json.JSONDecoder().raw_decode
 
@@ -79,9 +85,9 @@ class _Reader:
         name = self.word()
         if name in SCALARS:
             return self.limited(SCALARS[name])
-        if name not in _COLLECTIONS:
+        if name not in _COLLECTION_BY_NAME:
             raise ValueError(f"{self.text!r} is no type that this release knows: {name!r}")
-        return self.limited(self.collection(_COLLECTIONS[name]))
+        return self.limited(self.collection(_COLLECTION_BY_NAME[name]))
 
     def collection(self, kind: Any) -> Any:
         self.expect("[")

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
-from ..context import OURS, RUNNING
+from ..context import RESERVED_ATTRIBUTE, RUNNING
 from .annotations import Kind
 from .compare import identical, loss
 from .stored import StoredDecoder
@@ -24,7 +24,7 @@ from .validation import contents
 _encode: Final = msgpack.Encoder().encode
 
 #: The container types whose empty results are cached.
-_EMPTY: Final = frozenset((list, dict))
+_CACHED_EMPTY_TYPES: Final = frozenset((list, dict))
 
 
 class Codec:
@@ -135,14 +135,14 @@ def answering(kind: Kind) -> Callable[..., bytes]:
                     return data
             except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
                 pass  # the slow path says what is wrong, with the same text in every release
-        if type(value) in _EMPTY and not value:
+        if type(value) in _CACHED_EMPTY_TYPES and not value:
             if type(value) not in empty:
                 empty[type(value)] = in_format_1(value)
             return empty[type(value)]
         if type(value) is bool and int in exact:
             return _encode(int(value))  # a bool is an int, both in Python and for type checkers
         if state is None or is_exact(state):
-            return checked(value, state is None or state.__dict__[OURS]._strict)
+            return checked(value, state is None or state.__dict__[RESERVED_ATTRIBUTE]._strict)
         return in_format_1(value)
 
     def checked(value: Any, strict: bool) -> bytes:
@@ -174,4 +174,4 @@ def answering(kind: Kind) -> Callable[..., bytes]:
 def is_exact(state: Any) -> bool:
     """Whether the running method gets and returns values unchanged. Commands in library format 1 do not,
     because they must replay to their original results."""
-    return bool(state.__dict__[OURS]._format >= 2 or RUNNING.asks)
+    return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= 2 or RUNNING.asks)

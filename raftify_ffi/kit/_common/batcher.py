@@ -18,11 +18,11 @@ Q = TypeVar("Q")
 A = TypeVar("A")
 
 #: The maximum number of requests and bytes in a batch, which blocks the cluster while it runs.
-_MOST: Final = 256
-_BYTES: Final = 1 << 18
-#: A batch is held back while this many times as many requests are in flight, for at most `_LONGEST` seconds.
-_MANY: Final = 8
-_LONGEST: Final = 0.01
+_MAX_BATCH_REQUESTS: Final = 256
+_MAX_BATCH_BYTES: Final = 1 << 18
+#: A batch is held back while this many times as many requests are in flight, for at most `_MAX_BATCH_DELAY_S` seconds.
+_IN_FLIGHT_RATIO: Final = 8
+_MAX_BATCH_DELAY_S: Final = 0.01
 #: Returned to every caller of a batch that failed because of one of its requests.
 _RETRY_ALONE: Final[Any] = object()
 
@@ -72,11 +72,11 @@ class Traffic:
 
     def lets_wait(self, call: _Call[Any, Any], send: Callable[[], None]) -> bool:
         """Returns whether a batch must be held back. If so, `send` is called when it may be sent."""
-        if self.abandoned is None or len(call.questions) * _MANY > self.questions:
+        if self.abandoned is None or len(call.questions) * _IN_FLIGHT_RATIO > self.questions:
             return False
         if call not in self._waiting:
             self._waiting[call] = send
-            call.timer = self.loop.call_later(_LONGEST, send)
+            call.timer = self.loop.call_later(_MAX_BATCH_DELAY_S, send)
         return True
 
     def begins(self, call: _Call[Any, Any]) -> None:
@@ -95,7 +95,10 @@ class Traffic:
     def _let_go(self, questions: int) -> None:
         """Sends the batches that were waiting for these requests, and any that no longer need to wait."""
         for call, send in self._waiting.items():
-            if len(call.questions) * _MANY <= questions or len(call.questions) * _MANY > self.questions:
+            if (
+                len(call.questions) * _IN_FLIGHT_RATIO <= questions
+                or len(call.questions) * _IN_FLIGHT_RATIO > self.questions
+            ):
                 self.loop.call_soon(send)
 
 
@@ -125,8 +128,8 @@ class Together(Generic[Q, A]):
             refuse_inside_store("a call")
         if (
             call is None
-            or len(call.questions) == _MOST
-            or call.size + size > _BYTES
+            or len(call.questions) == _MAX_BATCH_REQUESTS
+            or call.size + size > _MAX_BATCH_BYTES
             or (keys and not call.keys.isdisjoint(keys))
         ):
             if call is not None:

@@ -15,9 +15,9 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T")
 
 #: How many seconds the end of a block waits for its release.
-SOON: Final = 1.0
+RELEASE_WAIT_S: Final = 1.0
 #: How many seconds shutdown waits for all releases. This is long enough to replace a leader that was just lost.
-_LAST: Final = 3.0
+_SHUTDOWN_WAIT_S: Final = 3.0
 
 
 class Releases:
@@ -47,8 +47,8 @@ class Releases:
                 ended.set_result(None)
 
     async def finish(self) -> None:
-        """Waits for all pending releases, for at most `_LAST` seconds."""
+        """Waits for all pending releases, for at most `_SHUTDOWN_WAIT_S` seconds."""
         loop = asyncio.get_running_loop()
-        end = loop.time() + _LAST
+        end = loop.time() + _SHUTDOWN_WAIT_S
         while self._under_way and (left := end - loop.time()) > 0:
             await asyncio.wait([*self._under_way], timeout=left)

@@ -18,19 +18,19 @@ from typing import Final
 #: Shorter TTLs are rounded up to this, because they would expire before a renewal could arrive.
 MIN_TTL_S: Final = 0.1
 #: The renewal interval, and the deadline of one renewal, as fractions of the TTL.
-_INTERVAL: Final = 1 / 5
-CALL_DEADLINE: Final = 1 / 2
+_RENEWAL_FRACTION: Final = 1 / 5
+DEADLINE_FRACTION: Final = 1 / 2
 #: The fraction of the TTL that the holder relies on. The rest allows for clock drift and late timers.
-_TRUSTED: Final = 0.99
+_TRUSTED_FRACTION: Final = 0.99
 #: How often a lease is refreshed because it was granted with less than half of its TTL left.
 MAX_LATE_GRANTS: Final = 3
 
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_CLOCK_ID: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def clock() -> float:
     """Returns the time of a monotonic clock. Where possible, it keeps running while the machine is suspended."""
-    return time.clock_gettime(_CLOCK)
+    return time.clock_gettime(_CLOCK_ID)
 
 
 class Renewal:
@@ -54,7 +54,7 @@ class Renewal:
     def __init__(self, ttl: float, send: Callable[[], object]) -> None:
         self.ttl = ttl
         self._send = send
-        self._interval = ttl * _INTERVAL
+        self._interval = ttl * _RENEWAL_FRACTION
         #: When the last renewal was sent, whether or not it was confirmed.
         self.attempted = -math.inf
         self._expires = -math.inf
@@ -100,9 +100,9 @@ class Renewal:
 
     def confirm(self, sent: float) -> None:
         """Records that the cluster has accepted a renewal which was sent at that time."""
-        self._expires = max(self._expires, sent + self.ttl * _TRUSTED)
+        self._expires = max(self._expires, sent + self.ttl * _TRUSTED_FRACTION)
         self.attempted = max(self.attempted, sent)
-        self._interval, self._stall = self.ttl * _INTERVAL, 0.0
+        self._interval, self._stall = self.ttl * _RENEWAL_FRACTION, 0.0
 
     def regain(self) -> None:
         """Clears `lost` after the holder itself has renewed the lease."""
@@ -119,8 +119,8 @@ class Renewal:
     def change_ttl(self, ttl: float) -> None:
         """Switches to another TTL. Until that is confirmed, the cluster may have either, so the shorter one counts."""
         self.ttl = ttl
-        self._interval = min(self._interval, ttl * _INTERVAL)
-        self._expires = min(self._expires, clock() + ttl * _TRUSTED)
+        self._interval = min(self._interval, ttl * _RENEWAL_FRACTION)
+        self._expires = min(self._expires, clock() + ttl * _TRUSTED_FRACTION)
         if self.stop():
             self.start()
 

@@ -27,16 +27,16 @@ Seconds = Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
 
 _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder().decode
-_PLAIN: Final = frozenset((str, int, bytes, bool, type(None)))
-_TYPES: Final = _PLAIN | {float, list, tuple, dict}
-_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_PLAIN_TYPES: Final = frozenset((str, int, bytes, bool, type(None)))
+_ALLOWED_TYPES: Final = _PLAIN_TYPES | {float, list, tuple, dict}
+_SECONDS_PER_UNIT: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def written(where: str, value: object) -> bytes:
     """Encodes a value. Raises `InvalidArgument` if it would not survive a round trip."""
     try:
         data = _encode(value)
-        if type(value) not in _PLAIN:
+        if type(value) not in _PLAIN_TYPES:
             _check(value)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidArgument(f"{where}: a value is what JSON can say, or bytes: {error}") from None
@@ -45,7 +45,7 @@ def written(where: str, value: object) -> bytes:
 
 def _check(value: object) -> None:
     for kind, ones in contents(value):
-        if kind not in _TYPES:
+        if kind not in _ALLOWED_TYPES:
             raise TypeError(f"there is {kind.__name__} in it{_instead(kind)}")
         if kind is float and not all(map(math.isfinite, ones)):
             raise ValueError("there is nan or inf in it")
@@ -117,5 +117,5 @@ def seconds_of(where: str, span: object) -> float:
 
 
 def _seconds(part: str) -> float:
-    unit = _UNITS.get(part[-1])
+    unit = _SECONDS_PER_UNIT.get(part[-1])
     return float(part) if unit is None else float(part[:-1]) * unit

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from ..._replicated.context import Moment
 
 #: Within this many positions of the head, a waiter watches for its own turn.
-_NEAR: Final = 64
+_NEAR_HEAD_POSITIONS: Final = 64
 
 
 class Line(Protocol):
@@ -43,7 +43,7 @@ async def come_near(place: int, head: int, heads: Callable[[int], Watch[int]]) -
     head, which is one query for many waiters, and use finer rounding as they get closer.
     """
     left = place - head
-    while left > _NEAR:
+    while left > _NEAR_HEAD_POSITIONS:
         # The rounded position changes, at the latest, when this waiter reaches the head.
         level = left.bit_length() - 1
         watch = heads(level)

@@ -20,7 +20,7 @@ from .state import Dicts, Item
 T = TypeVar("T")
 
 #: The maximum backoff before a transaction is retried, in seconds per previous attempt.
-_PAUSE: Final = 0.01
+_BACKOFF_STEP_S: Final = 0.01
 
 
 class BeginAgain(RaftError):
@@ -227,7 +227,7 @@ class Transaction:
             except Refused as refused:
                 if refused.code != "changed":
                     raise
-                await asyncio.sleep(random.random() * _PAUSE * tries)
+                await asyncio.sleep(random.random() * _BACKOFF_STEP_S * tries)
                 return False
         if failure is not None:
             raise failure

@@ -23,11 +23,11 @@ from .._common.rows import Rows, pair, unpair
 from .._common.values import Seconds
 
 #: The maximum number of retained changes, and the maximum total size of their keys and values.
-_CHANGES: Final = 10_000
-_BYTES: Final = 1 << 24
+_MAX_KEPT_CHANGES: Final = 10_000
+_MAX_KEPT_BYTES: Final = 1 << 24
 #: The maximum number of changes and bytes in a reply. The changes of its last version may exceed these limits.
-_ANSWER: Final = 1000
-_ANSWER_BYTES: Final = 1 << 20
+_MAX_REPLY_CHANGES: Final = 1000
+_MAX_REPLY_BYTES: Final = 1 << 20
 
 
 class Item(NamedTuple):
@@ -191,7 +191,7 @@ class Dicts(Timed):
             versions[name] = versions.get(name, (self.gone, 0))[0], change_version
             changes[oldest + len(changes)] = change
             size += change.size
-            while len(changes) > _CHANGES or size > _BYTES:
+            while len(changes) > _MAX_KEPT_CHANGES or size > _MAX_KEPT_BYTES:
                 size -= self._let_go(changes.pop(oldest))
                 oldest += 1
         self.oldest, self.size = oldest, size
@@ -230,7 +230,11 @@ class Dicts(Timed):
                 change = self.changes[number]
                 if change.name != name:
                     continue
-                if found and change.version != found[-1].version and (len(found) >= _ANSWER or size >= _ANSWER_BYTES):
+                if (
+                    found
+                    and change.version != found[-1].version
+                    and (len(found) >= _MAX_REPLY_CHANGES or size >= _MAX_REPLY_BYTES)
+                ):
                     return Changes(found, found[-1].version)
                 found.append(change)
                 size += change.size
@@ -255,7 +259,7 @@ class Dicts(Timed):
             item = self.items.get(name, key)
             found.append(item)
             size += 0 if item is None else len(item.data)
-            if size >= _ANSWER_BYTES:
+            if size >= _MAX_REPLY_BYTES:
                 break
         return found
 

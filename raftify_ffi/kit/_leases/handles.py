@@ -26,7 +26,7 @@ from .state import ANY, Claimant, Holder, Leases
 T = TypeVar("T")
 
 #: The default TTL: how many seconds a claim lasts without renewal.
-TTL: Final = 10.0
+DEFAULT_TTL_S: Final = 10.0
 
 
 def terms(

@@ -23,8 +23,8 @@ from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._util.cancel_scope import CancelScope, finishes
 from .._common.errors import LeaseLost, NotAcquired, unavailable
 from .._common.part import Place, bounded
-from .._common.releases import SOON, Releases
-from .._common.renewal import CALL_DEADLINE, MAX_LATE_GRANTS, Renewal, clock
+from .._common.releases import RELEASE_WAIT_S, Releases
+from .._common.renewal import DEADLINE_FRACTION, MAX_LATE_GRANTS, Renewal, clock
 from .._common.retry import TRANSIENT, log_failure, patiently
 from .._common.wait_queue import come_near
 from .state import Leases
@@ -32,7 +32,7 @@ from .state import Leases
 T = TypeVar("T")
 
 #: The most claims in one command, which blocks other commands while it runs.
-_MAX_BATCH: Final = 1000
+_MAX_BATCH_CLAIMS: Final = 1000
 _MIN_RELEASE_DEADLINE_S: Final = 1.0
 
 
@@ -222,10 +222,10 @@ class Keeper:
                 if not told.done():
                     told.set_result(None)
 
-        timer = asyncio.get_running_loop().call_later(SOON, tell)
+        timer = asyncio.get_running_loop().call_later(RELEASE_WAIT_S, tell)
         try:
-            for start in range(0, len(ended), _MAX_BATCH):
-                await self._release_some([claimed for claimed, _ in ended[start : start + _MAX_BATCH]])
+            for start in range(0, len(ended), _MAX_BATCH_CLAIMS):
+                await self._release_some([claimed for claimed, _ in ended[start : start + _MAX_BATCH_CLAIMS]])
         finally:
             timer.cancel()
             tell()
@@ -260,12 +260,12 @@ class Keeper:
         due = [one for one in self._kept[_magnitude(ttl)].values() if one.renewal.is_nearly_due(now)]
         for one in due:
             one.renewal.attempted = now
-        for start in range(0, len(due), _MAX_BATCH):
-            self.in_background(self._renew_in_background(due[start : start + _MAX_BATCH]))
+        for start in range(0, len(due), _MAX_BATCH_CLAIMS):
+            self.in_background(self._renew_in_background(due[start : start + _MAX_BATCH_CLAIMS]))
 
     async def _renew_in_background(self, claims: list[Claimed]) -> None:
         try:
-            await self._renew(claims, max(one.terms.ttl for one in claims) * CALL_DEADLINE)
+            await self._renew(claims, max(one.terms.ttl for one in claims) * DEADLINE_FRACTION)
         except RaftError as error:
             log_failure(error)
             if not isinstance(error, TRANSIENT):

@@ -19,7 +19,7 @@ from .state import ANY
 #: Processes an item, given the item and its fencing token.
 Work = Callable[[str, int], Awaitable[object]]
 
-_SHOWN: Final = 100
+_MAX_QUOTED_CHARS: Final = 100
 
 
 class Partition:
@@ -28,9 +28,11 @@ class Partition:
     def __init__(self, keeper: Keeper, terms: Terms, items: Iterable[str]) -> None:
         name = terms.name.partition("/")[2]
         if "/" in name:
-            raise InvalidArgument(f"partition({name[:_SHOWN]!r}): its name has no /, which stands before an item")
+            raise InvalidArgument(
+                f"partition({name[:_MAX_QUOTED_CHARS]!r}): its name has no /, which stands before an item"
+            )
         if isinstance(items, str):
-            raise InvalidArgument(f"partition({name!r}, {items[:_SHOWN]!r}): give a list of items")
+            raise InvalidArgument(f"partition({name!r}, {items[:_MAX_QUOTED_CHARS]!r}): give a list of items")
         self._keeper = keeper
         self._terms = terms
         self._items = sorted({text_of(f"partition({name!r})", item) for item in items})

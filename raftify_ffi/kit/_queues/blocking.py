@@ -11,7 +11,7 @@ from typing import Any
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.values import Span
-from .handles import LEASE, Event, Letter, Queue, has_ended, warn
+from .handles import DEFAULT_LEASE_S, Event, Letter, Queue, has_ended, warn
 from .jobs import Job, is_interruption
 from .state import Counts
 from .timer_handles import Timers
@@ -75,14 +75,14 @@ class BlockingQueue(BlockingHandle[Queue]):
         """Adds a job to the queue like `Queue.put`, and returns its number."""
         return self._run("put()", lambda queue: queue.put(value, priority=priority, delay=delay, attempts=attempts))
 
-    def take(self, *, lease: Span = LEASE, timeout: float | None = None) -> BlockingJob:
+    def take(self, *, lease: Span = DEFAULT_LEASE_S, timeout: float | None = None) -> BlockingJob:
         """Waits for a job and takes it, as `Queue.take` does."""
         job = self._begin(
             "take()", lambda queue: queue.take(lease=lease, timeout=timeout), lambda _, job: job.release()
         )
         return BlockingJob(self, job)
 
-    def work(self, do: Callable[[Any], object], *, lease: Span = LEASE, until: Event | None = None) -> None:
+    def work(self, do: Callable[[Any], object], *, lease: Span = DEFAULT_LEASE_S, until: Event | None = None) -> None:
         """Calls `do(value)` for one job at a time like `Queue.work`, forever or until `until` is set.
 
         For concurrency, run this in several threads.

@@ -25,7 +25,7 @@ _FIELDS: Final = (
     _Field("month", 1, 12, _MONTHS),
     _Field("day of the week", 0, 7, _WEEKDAYS),
 )
-_SHORT: Final = {
+_SHORTHANDS: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
     "@midnight": "0 0 * * *",
@@ -40,7 +40,7 @@ def times_of(text: str) -> Times:
     """Parses a cron expression. Raises `InvalidArgument` if it is invalid or would never fire."""
     if not isinstance(text, str):
         raise InvalidArgument(f"cron {text!r}: it is text, for instance '30 3 * * *' for each day at 3:30 UTC")
-    words = _SHORT.get(text.strip().lower(), text).split()
+    words = _SHORTHANDS.get(text.strip().lower(), text).split()
     if len(words) != len(_FIELDS):
         raise InvalidArgument(
             f"cron {text!r}: it has five fields, {', '.join(field.name for field in _FIELDS)}: '30 3 * * *' is each day at 3:30 UTC"

@@ -16,7 +16,7 @@ from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._util.cancel_scope import CancelScope, finishes
 from .._common.errors import LeaseLost, QueueEmpty, unavailable
 from .._common.part import bounded
-from .._common.releases import SOON
+from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import MAX_LATE_GRANTS, clock
 from .._common.retry import MAX_BACKOFF_S, patiently
 from .._common.values import Span, result_of, text_of, time_of, value_of, written
@@ -26,11 +26,11 @@ from .jobs import Job, is_cancellation, lease_of, printable
 from .state import Counts, New, Queues, Taker
 
 #: The directory of this package.
-_PACKAGE: Final = str(Path(__file__).parents[2])
+_PACKAGE_DIR: Final = str(Path(__file__).parents[2])
 #: The default lease: how many seconds a worker has a job without renewal.
-LEASE: Final = 30.0
+DEFAULT_LEASE_S: Final = 30.0
 #: The `extra` fields of a client's log records, which have no node or term.
-_NOWHERE: Final = {"node_id": None, "term": None}
+_CLIENT_LOG_FIELDS: Final = {"node_id": None, "term": None}
 #: How often a waiting worker checks its `until` event.
 _POLL_INTERVAL_S: Final = 0.1
 
@@ -84,7 +84,7 @@ class Queue:
         job = New(data, priority, time_of("delay", delay, may_be_0=True), attempts)
         return await self._calls.put(self.name, job, self._limit)
 
-    async def take(self, *, lease: Span = LEASE, timeout: float | None = None) -> Job:
+    async def take(self, *, lease: Span = DEFAULT_LEASE_S, timeout: float | None = None) -> Job:
         """Waits for a job and takes it. Workers are served in the order in which they arrived.
 
         Args:
@@ -136,7 +136,7 @@ class Queue:
                 timer.cancel()
         assert limit is not None
         if is_answered:
-            await asyncio.wait([left], timeout=SOON)  # it shows whether the cluster still answers
+            await asyncio.wait([left], timeout=RELEASE_WAIT_S)  # it shows whether the cluster still answers
         if not (left.done() and left.result()):
             raise unavailable(f"queue {self.name}", limit)
         raise QueueEmpty(f"no job came in the queue {self.name} within {limit:g} s", retryable=True)
@@ -163,7 +163,7 @@ class Queue:
                 try:
                     job = await patiently(partial(queue.take, lease=lease))
                 except LeaseLost as error:
-                    raft_log.warning("%s", error, extra=_NOWHERE)
+                    raft_log.warning("%s", error, extra=_CLIENT_LOG_FIELDS)
                     await asyncio.sleep(MAX_BACKOFF_S)
                 else:
                     scope.ends(None)
@@ -177,7 +177,7 @@ class Queue:
                 end.cancel()
 
     async def work(
-        self, do: Callable[[Any], Awaitable[object]], *, lease: Span = LEASE, until: Event | None = None
+        self, do: Callable[[Any], Awaitable[object]], *, lease: Span = DEFAULT_LEASE_S, until: Event | None = None
     ) -> None:
         """Processes jobs one at a time, until the call is cancelled or `until` is set.
 
@@ -241,10 +241,10 @@ async def _end_of(until: Event) -> None:
 def warn(job: Job, error: BaseException) -> None:
     """Logs why a job failed, with the traceback if it includes the user's code."""
     files = (frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__))
-    shown = error if any(not file.startswith(_PACKAGE) for file in files) and _can_be_written(error) else None
+    shown = error if any(not file.startswith(_PACKAGE_DIR) for file in files) and _can_be_written(error) else None
     text = "%s has failed at attempt %d: %s: %s"
     reason = printable(str(error))
-    raft_log.warning(text, job, job.attempt, type(error).__name__, reason, exc_info=shown, extra=_NOWHERE)
+    raft_log.warning(text, job, job.attempt, type(error).__name__, reason, exc_info=shown, extra=_CLIENT_LOG_FIELDS)
 
 
 def _can_be_written(error: BaseException) -> bool:

@@ -14,8 +14,8 @@ from ..._errors import RaftError
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.part import Place, bounded
-from .._common.releases import SOON
-from .._common.renewal import CALL_DEADLINE, MIN_TTL_S, Renewal, clock
+from .._common.releases import RELEASE_WAIT_S
+from .._common.renewal import DEADLINE_FRACTION, MIN_TTL_S, Renewal, clock
 from .._common.retry import TRANSIENT, log_failure
 from .._common.values import Span, text_of, time_of, value_of
 from .calls import QueueCalls
@@ -89,7 +89,7 @@ class Job:
         release continues in the background."""
         self._renewal.stop()
         self._settled = self._settled is not False
-        await asyncio.wait([self._calls.leave(self._queue, self._worker, self._renewal.ttl)], timeout=SOON)
+        await asyncio.wait([self._calls.leave(self._queue, self._worker, self._renewal.ttl)], timeout=RELEASE_WAIT_S)
 
     async def _settle(self, report: Awaitable[bool]) -> bool:
         # A renewal that follows the report finds no lease, which must not count as a loss.
@@ -123,7 +123,7 @@ class Job:
 
     async def _renew_in_background(self) -> None:
         try:
-            await self._renew(bounded(self._calls.place, self._renewal.ttl * CALL_DEADLINE))
+            await self._renew(bounded(self._calls.place, self._renewal.ttl * DEADLINE_FRACTION))
         except RaftError as error:
             log_failure(error)
             if not isinstance(error, TRANSIENT):

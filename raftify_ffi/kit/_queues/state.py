@@ -23,10 +23,10 @@ from .._common.wait_queue import head_moved, head_of
 from .timers import Attempts, Timer, Timers
 
 #: The maximum number of jobs that one command deletes. The application is blocked while it runs.
-_TOGETHER: Final = 1000
+_MAX_JOBS_PER_COMMAND: Final = 1000
 #: The prefixes of alarm names for jobs and for waiting workers.
-_JOB: Final = "job "
-_WORKER: Final = "worker "
+_JOB_ALARM_PREFIX: Final = "job "
+_WORKER_ALARM_PREFIX: Final = "worker "
 
 Delay = Annotated[float, Meta(ge=0, le=1e9)]
 Level = Annotated[int, Meta(ge=0, le=62)]
@@ -202,7 +202,7 @@ class Queues(Timers):
         worker, lease, wait = taker
         if not self._counts_busy_since and self.raft._format >= 2:
             self._counts_busy_since = self.raft.index
-        self.alarms.cancel(_WORKER + pair(queue, worker))
+        self.alarms.cancel(_WORKER_ALARM_PREFIX + pair(queue, worker))
         number = self.busy.get(queue, worker)
         if number is None:
             number = self._next(queue)
@@ -214,7 +214,7 @@ class Queues(Timers):
                     self.last_place += 1
                     self.idle.put(queue, worker, self.last_place)
                     head_moved(self, queue, head)
-                self.alarms.set(_WORKER + pair(queue, worker), wait)
+                self.alarms.set(_WORKER_ALARM_PREFIX + pair(queue, worker), wait)
             else:
                 self._leave_idle(queue, worker)
             return None
@@ -225,13 +225,13 @@ class Queues(Timers):
             self.jobs.put(queue, number, job)
             self.raft._changes("is_called", queue, worker)
             self.busy.put(queue, worker, number)
-        self.alarms.set(_JOB + pair(queue, str(number)), lease)
+        self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), lease)
         return Taken(number, job.data, job.token, job.taken)
 
     @command
     def leave(self, queue: str, worker: str) -> None:
         """Removes a worker from the wait queue. If it has a job, the job is requeued as if it had not been taken."""
-        self.alarms.cancel(_WORKER + pair(queue, worker))
+        self.alarms.cancel(_WORKER_ALARM_PREFIX + pair(queue, worker))
         self._leave_idle(queue, worker)
         if (number := self.busy.get(queue, worker)) is not None:
             job = self._let_go(queue, number)
@@ -244,7 +244,7 @@ class Queues(Timers):
         """Restarts the lease. Like the commands below, it returns False if the lease has expired."""
         if not self._has(queue, number, token):
             return False
-        self.alarms.set(_JOB + pair(queue, str(number)), lease)
+        self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), lease)
         return True
 
     @command
@@ -321,7 +321,7 @@ class Queues(Timers):
     def delete(self, queue: str) -> int:
         """Deletes a queue with all its jobs, up to 1,000 in one command. Returns how many are left."""
         self._check(queue, with_timers=self.raft._format >= 2)
-        for number in list(islice(self.jobs.keys(queue), _TOGETHER)):
+        for number in list(islice(self.jobs.keys(queue), _MAX_JOBS_PER_COMMAND)):
             self.remove(queue, number)
         left = self.jobs.count(queue)
         if not left:
@@ -360,23 +360,23 @@ class Queues(Timers):
     # ---- state transitions of jobs -----------------------------------------------------------------------------------
 
     def on_alarm(self, name: str) -> None:
-        if name.startswith(_JOB):
-            queue, text = unpair(name.removeprefix(_JOB))
+        if name.startswith(_JOB_ALARM_PREFIX):
+            queue, text = unpair(name.removeprefix(_JOB_ALARM_PREFIX))
             number = int(text)
             job = self._job(queue, number)
             if job.worker:
                 self._retry(queue, number, "its lease has ended", first=True)
             else:
                 self._wait(queue, number, job)
-        elif name.startswith(_WORKER):
-            self.leave(*unpair(name.removeprefix(_WORKER)))
+        elif name.startswith(_WORKER_ALARM_PREFIX):
+            self.leave(*unpair(name.removeprefix(_WORKER_ALARM_PREFIX)))
         else:
             super().on_alarm(name)
 
     def _wait(self, queue: str, number: int, job: Job, delay: float = 0.0, *, first: bool = False) -> None:
         """Makes the job wait for its delay to pass, or for a worker."""
         if delay:
-            self.alarms.set(_JOB + pair(queue, str(number)), delay)
+            self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), delay)
         elif (worker := self.idle.first(queue)) is not None:
             self._leave_idle(queue, worker)
             self.raft._changes("is_called", queue, worker)
@@ -417,7 +417,7 @@ class Queues(Timers):
     def _let_go(self, queue: str, number: int) -> Job:
         """Takes the job away from its worker, if it has one, and returns the unchanged job."""
         job = self._job(queue, number)
-        self.alarms.cancel(_JOB + pair(queue, str(number)))
+        self.alarms.cancel(_JOB_ALARM_PREFIX + pair(queue, str(number)))
         self.raft._changes("is_called", queue, job.worker)
         self.busy.pop(queue, job.worker)
         return job

@@ -15,11 +15,12 @@ from ... import Refused, Timed, command, query
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
 
-#: The alarm for the next date. Dates are rechecked at least every `_LOOK` seconds, because clocks can be adjusted.
-_DATES: Final = "dates"
-_LOOK: Final = 60.0
+#: The alarm for the next date. Dates are rechecked at least every `_RECHECK_INTERVAL_S`, because clocks can be
+#: adjusted.
+_DATES_ALARM: Final = "dates"
+_RECHECK_INTERVAL_S: Final = 60.0
 #: The alarm of a periodic timer is named with this prefix, followed by the timer's name.
-_EVERY: Final = "every "
+_PERIODIC_ALARM_PREFIX: Final = "every "
 #: How many seconds a one-shot timer is remembered after it has fired.
 DAY_S: Final = 86400.0
 #: The shortest interval of a timer. The leader checks alarms no more often than that.
@@ -86,7 +87,7 @@ class Timers(Timed):
     @command
     def cancel_timer(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
-        self.alarms.cancel(_EVERY + name)
+        self.alarms.cancel(_PERIODIC_ALARM_PREFIX + name)
         was_set = self.timers.pop(name, None) is not None
         if self.raft._format >= 2:
             self._drop_stale_dates()
@@ -97,7 +98,7 @@ class Timers(Timed):
         while self.dates and self._timer_due_at(*self.dates[0]) is None:
             heappop(self.dates)
         if not self.dates:
-            self.alarms.cancel(_DATES)
+            self.alarms.cancel(_DATES_ALARM)
 
     def _timer_due_at(self, date: float, name: str) -> Timer | None:
         timer = self.timers.get(name)
@@ -110,7 +111,7 @@ class Timers(Timed):
         self.cancel_timer(name)
         self.timers[name] = timer
         if timer.seconds:
-            self.alarms.set(_EVERY + name, timer.seconds)
+            self.alarms.set(_PERIODIC_ALARM_PREFIX + name, timer.seconds)
         else:
             self._wait_for(name, timer.next)
         return True
@@ -125,16 +126,16 @@ class Timers(Timed):
     def _look_again(self) -> None:
         """Sets the alarm for the next date."""
         if self.dates:
-            self.alarms.set_early(_DATES, min(_LOOK, self.dates[0][0] - self.raft.now))
+            self.alarms.set_early(_DATES_ALARM, min(_RECHECK_INTERVAL_S, self.dates[0][0] - self.raft.now))
 
     def on_alarm(self, name: str) -> None:
-        if name == _DATES:
+        if name == _DATES_ALARM:
             # Each alarm fires one timer. If more are due, the alarm goes off again immediately.
             if self.dates and self.dates[0][0] <= self.raft.now:
                 self._fire_at(*heappop(self.dates))
             self._look_again()
         else:
-            self._fire_again(name.removeprefix(_EVERY))
+            self._fire_again(name.removeprefix(_PERIODIC_ALARM_PREFIX))
 
     def _fire_at(self, date: float, name: str) -> None:
         """Fires a timer with a date, unless the date is stale."""
@@ -160,7 +161,7 @@ class Timers(Timed):
         late = max(0.0, passed - timer.next) % interval if timer.next else 0.0
         after = passed - late + interval
         self.timers[name] = timer._replace(next=after, job=self.on_timer(timer))
-        self.alarms.set_early(_EVERY + name, after - passed)
+        self.alarms.set_early(_PERIODIC_ALARM_PREFIX + name, after - passed)
 
     def on_timer(self, timer: Timer) -> int:
         """Puts a job for the timer into its queue, and returns the number of the job."""

@@ -53,7 +53,7 @@ KNOWN_FAULTS = {
         ],
     ),
     "worker_is_cancelled_late": KnownFault(
-        Queues, "being worked on|two workers", [(Renewal.confirm, "self.ttl * _TRUSTED", "self.ttl + 0.069")]
+        Queues, "being worked on|two workers", [(Renewal.confirm, "self.ttl * _TRUSTED_FRACTION", "self.ttl + 0.069")]
     ),
     "waiter_reuses_lapsed_claim": KnownFault(
         Locks, "lost as soon as|needlessly", [(keeper.Keeper.claim, _NEW_CLAIM, _SAME_CLAIM)]

@@ -38,7 +38,7 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> str:
         stack.enter_context(patch.object(time, "time", lambda: EPOCH + loop.now))
         stack.enter_context(patch.object(secrets, "token_hex", lambda _: f"{names.getrandbits(40):010x}"))
         stack.enter_context(patch.object(random, "random", names.random))
-        stack.enter_context(patch.object(_dicts, "_CHANGES", KEPT_CHANGES))
+        stack.enter_context(patch.object(_dicts, "_MAX_KEPT_CHANGES", KEPT_CHANGES))
         logging.disable()
         stack.callback(logging.disable, logging.NOTSET)
         # The batcher keeps statistics in weak references, so a garbage collection would change the run.
