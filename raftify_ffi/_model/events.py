@@ -167,6 +167,49 @@ class NodeDiverged(Event):
 
 
 @dataclass(frozen=True)
+class StatesDiffer(Event):
+    """The members' states differ in the part named `label`. All nodes keep running.
+
+    `groups` holds the node ids, grouped by equal content. See `Status.verification` for all known differences.
+    """
+
+    index: int
+    label: str
+    groups: tuple[tuple[int, ...], ...]
+
+
+@dataclass(frozen=True)
+class StatesAgree(Event):
+    """The members' states are equal again after a `StatesDiffer`."""
+
+    index: int
+
+
+@dataclass(frozen=True)
+class RepairStarted(Event):
+    """The state of member `source` replaces that of all other members at `index`. Commands wait until it has."""
+
+    index: int
+    source: int
+
+
+@dataclass(frozen=True)
+class BackupSaved(Event):
+    """This node saved its own state to `path`, before the repair at `index` replaces it."""
+
+    index: int
+    path: str
+
+
+@dataclass(frozen=True)
+class RepairFinished(Event):
+    """This node has finished its part of the repair at `index`, and applies commands again."""
+
+    index: int
+    source: int
+
+
+@dataclass(frozen=True)
 class UnknownEvent(Event):
     """An event that this version of the package does not recognize. `facts` holds its data."""
 
@@ -193,6 +236,11 @@ _EVENT_FACTORIES: Final[Mapping[str, Callable[[dict[str, Any]], Event]]] = {
     "version_changed": lambda facts: VersionChanged(facts["index"], facts["version"]),
     "held_back": lambda facts: HeldBack(facts["version"], facts["reason"]),
     "state_diverged": lambda facts: NodeDiverged(facts["node_id"], facts["index"]),
+    "states_differ": lambda facts: StatesDiffer(facts["index"], facts["label"], tuple(map(tuple, facts["groups"]))),
+    "states_agree": lambda facts: StatesAgree(facts["index"]),
+    "repair_started": lambda facts: RepairStarted(facts["index"], facts["source"]),
+    "backup_saved": lambda facts: BackupSaved(facts["index"], facts["path"]),
+    "repair_finished": lambda facts: RepairFinished(facts["index"], facts["source"]),
 }
 
 

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from .digests import RepairStatus, Verification
+
 
 class Role(str, enum.Enum):
     """The role of a node in its cluster."""
@@ -108,13 +110,17 @@ class Status:
     uptime: float | None = None
     #: The library format. None if no member is known to support a format above 1.
     format: LibraryFormat | None = None
+    #: The comparison of the members' states. None if no member is known to compute state digests.
+    verification: Verification | None = None
+    #: The cluster's latest repair. None if there has been none.
+    repair: RepairStatus | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
         facts = dataclasses.asdict(self)
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in ("versions", "languages", "format"):
+        for name in ("versions", "languages", "format", "verification", "repair"):
             if facts[name] is None:
                 del facts[name]
         return facts
@@ -145,6 +151,8 @@ class Status:
             languages=facts.get("languages"),
             uptime=facts.get("uptime"),
             format=_format(facts.get("format")),
+            verification=Verification.from_json(facts["verification"]) if "verification" in facts else None,
+            repair=RepairStatus.from_json(facts["repair"]) if "repair" in facts else None,
         )
 
 

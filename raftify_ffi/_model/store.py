@@ -161,6 +161,10 @@ class StoreMethods(NamedTuple):
     #: The node rejects commands from clients that start with these bytes, so that only members can
     #: propose them. Empty if no commands are reserved.
     reserved_prefix: bytes = b""
+    #: Hashes the slice of the state at a cursor, and returns bytes or a `StateDigest`. None if the store has no digests.
+    digest: Callable[[bytes], Any] | None = None
+    #: Identifies how `digest` hashes. States are compared only while all members have the same number.
+    digest_version: int = 1
 
     # The remaining fields are for the library's own durable stores.
     #: Applies a whole batch of (command, `Applied`) pairs. Returns a function that is then called instead of `apply`,
