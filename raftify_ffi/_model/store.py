@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from .._errors import InvalidArgument, InvalidConfig
 from .._util import introspect
+from .prepare import PrepareBatch, Verdict
 
 Buffer = bytes | bytearray | memoryview
 #: The values that `apply` may return.
@@ -161,6 +162,10 @@ class StoreMethods(NamedTuple):
     #: The node rejects commands from clients that start with these bytes, so that only members can
     #: propose them. Empty if no commands are reserved.
     reserved_prefix: bytes = b""
+    #: Returns the size of the state in bytes, for the quota. It is called after every batch, so it must be cheap.
+    state_size: Callable[[], int] | None = None
+    #: Whether a command is accepted above the quota. Not used if the store has `prepare`.
+    frees_space: Callable[[bytes], bool] | None = None
     #: Hashes the slice of the state at a cursor, and returns bytes or a `StateDigest`. None if the store has no digests.
     digest: Callable[[bytes], Any] | None = None
     #: Identifies how `digest` hashes. States are compared only while all members have the same number.
@@ -173,6 +178,12 @@ class StoreMethods(NamedTuple):
     #: Called with the index that the store has reached, before a snapshot is taken and after one is restored. The last
     #: entries need not have been commands.
     reached: Callable[[int], None] | None = None
+    #: Called on the leader before commands are logged, from library format 2 on. Returns one verdict for each.
+    prepare: Callable[[PrepareBatch], Sequence[Verdict] | Awaitable[Sequence[Verdict]]] | None = None
+    #: Drops everything that `prepare` has left uncommitted. Accepted commands may still be applied afterwards.
+    discard: Callable[[], Awaitable[None] | None] | None = None
+    #: Called when the node begins to stop, so that a running `prepare` can return early.
+    interrupt: Callable[[], None] | None = None
     #: Called when the node has stopped, or failed to start.
     closed: Callable[[], Awaitable[None]] | None = None
 

@@ -1,0 +1,53 @@
+"""The prepare step as a store sees it: the commands that the leader offers, and the store's verdicts (S27)."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+
+class Proposal(NamedTuple):
+    """A command that is not in the log yet."""
+
+    command: bytes
+    #: The `time.monotonic()` by which the verdict is needed, shortly before the caller's own deadline.
+    deadline: float | None
+
+
+class PrepareBatch(NamedTuple):
+    """Commands for the leader's store to judge, on the state that all earlier commands have produced."""
+
+    proposals: list[Proposal]
+    #: The `Applied.time`, `Applied.version` and `Applied.format` of every command that is logged from this batch.
+    time: float
+    version: int
+    format: int
+    #: Whether the state has reached an enforced quota.
+    full: bool
+    #: The number of older commands that got `WAIT`, and are not in this batch.
+    waiting: int
+    #: Has the waiting commands offered again, ahead of newer ones. It can be called at any time on the node's loop.
+    wake: Callable[[], None]
+
+
+class Reply(NamedTuple):
+    """A result for a command that is not logged. A delayed copy of the command must be harmless."""
+
+    result: bytes
+
+
+class Hold(enum.Enum):
+    """The verdicts that carry no data."""
+
+    #: The command stays on the leader until the store calls `wake`, or until its deadline.
+    WAIT = enum.auto()
+    #: The command is rejected with `QuotaExceeded`.
+    FULL = enum.auto()
+
+
+WAIT: Final = Hold.WAIT
+FULL: Final = Hold.FULL
+
+#: Bytes are logged in place of the command. An exception rejects the command, and is raised to its caller.
+Verdict = bytes | Reply | Exception | Hold
