@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import click
 
 from .._model.paths import expand_path
+from ._exit import CliError, ExitCode
 
 
 class ShowHelp(Exception):
@@ -101,3 +104,13 @@ def path(context: click.Context, parameter: click.Parameter, value: Any) -> Any:
     if isinstance(value, tuple):
         return tuple(path(context, parameter, one) for one in value)
     return path_or_stream(context, parameter, not_a_stream(context, parameter, value))
+
+
+def read_bytes(path: str) -> bytes:
+    """Returns the contents of a file, or of stdin for `-`."""
+    if path == "-":
+        return sys.stdin.buffer.read()
+    try:
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise CliError(f"{path}: {error.strerror}; give a file that can be read", ExitCode.USAGE) from error

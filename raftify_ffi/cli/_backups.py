@@ -1,4 +1,4 @@
-"""The commands for when data are at stake: `snapshot save`, `inspect` and `restore`, `check`, and
+"""The commands for when data are at stake: `snapshot create`, `save`, `inspect` and `restore`, `check`, and
 `recover`. Nothing that is there is changed by them: what they write has a name of its own."""
 
 from __future__ import annotations
@@ -6,6 +6,7 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Mapping
+from dataclasses import asdict
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
@@ -15,20 +16,12 @@ import click
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._model.status import SnapshotInfo
 from .._replicated.snapshot import head_of
-from . import _arguments, _backup_streams, _cluster, _persisted, _render
+from . import _arguments, _backup_streams, _cluster, _decode, _options, _persisted, _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._import import parse_peers
 
 #: The seconds within which a node has to accept the connection, if no deadline is given.
 _CONNECT_TIMEOUT_S = 5.0
-
-
-def add_to(app: click.Group, snapshot: click.Group) -> None:
-    """Adds the commands to `raftify_cli` and to its group `snapshot`."""
-    for command in (_save, _inspect, _restore):
-        snapshot.add_command(command)
-    for command in (_check, _recover):
-        app.add_command(command)
 
 
 _output = click.option(
@@ -47,10 +40,29 @@ _peers = click.option(
 )
 
 
+@click.group(short_help="Take snapshots and backups, and restore those.")
+def snapshot() -> None:
+    """Take snapshots of the state machine, save them as backups, and restore those."""
+
+
+@snapshot.command("create", short_help="Take a snapshot now.")
+@_options.any_node
+@_options.online
+def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
+    """Make the node that is asked take a snapshot now, and compact its log."""
+    info = asdict(
+        _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: client.snapshot(timeout=timeout))
+    )
+    if _render.wants_json(output):
+        _render.print_json(_decode.jsonable(info))
+    else:
+        _render.line(f"snapshot at index {info['index']}, term {info['term']}: {info['size']} bytes in {info['path']}")
+
+
 # ---- a backup ------------------------------------------------------------------------------------------------------------------------------
 
 
-@click.command("save", short_help="Write a backup of a running cluster to a file.")
+@snapshot.command("save", short_help="Write a backup of a running cluster to a file.")
 @click.argument("addr", metavar="ADDR[,ADDR...]")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @click.option(
@@ -87,7 +99,7 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
         _render.paragraph(f"{file}: a whole backup, with everything up to index {info.index} ({size_text(info.size)})")
 
 
-@click.command("inspect", short_help="Say what a backup is, and whether it is whole.")
+@snapshot.command("inspect", short_help="Say what a backup is, and whether it is whole.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_output
 def _inspect(file: str, output: str | None) -> None:
@@ -126,7 +138,7 @@ def _damaged(found: Mapping[str, Any]) -> str:
     return f"damaged: {'; '.join(found['problems'])}; use another backup"
 
 
-@click.command("restore", short_help="Make the directories of a new cluster from a backup.")
+@snapshot.command("restore", short_help="Make the directories of a new cluster from a backup.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_peers
 @click.option(
@@ -408,3 +420,6 @@ def size_text(size: float) -> str:
     while size >= 1000 and step + 1 < len(units):
         size, step = size / 1000, step + 1
     return f"{size:.{min(step, 1)}f} {units[step]}"
+
+
+COMMANDS = (snapshot, _check, _recover)

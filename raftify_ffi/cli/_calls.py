@@ -22,7 +22,7 @@ from .._errors import ApplyError, InvalidArgument, Refused
 from .._replicated.codec.type_text import type_of
 from .._replicated.description import Description, MethodDescription, ParameterDescription
 from .._util.escape import escape_json
-from . import _cluster, _decode, _render
+from . import _cluster, _decode, _options, _render
 from ._exit import CliError, ExitCode, one_line
 
 if TYPE_CHECKING:
@@ -45,7 +45,105 @@ class Typed(NamedTuple):
     at: str | None = None
 
 
-def call(addrs: Sequence[str], typed: Typed, timeout: float, *, only_query: bool = False) -> None:
+named_option = click.option("--json", "named", metavar="JSON", help="Arguments by name, as a JSON object.")
+at_option = click.option("--at", metavar="JSON", help="Names and keys that lead to a part, as a JSON array.")
+data_option = click.option("--data", help="Text of the query, for a store of bytes.")
+arguments_argument = click.argument("arguments", metavar="[ARGUMENT]...", nargs=-1, type=click.UNPROCESSED)
+
+
+#: The options and arguments of a command that runs a query, on a class or on a store of bytes.
+query_parameters = _options.combined(
+    at_option,
+    named_option,
+    data_option,
+    _options.timeout_option,
+    _options.json_option,
+    _options.any_node,
+    click.argument("query", required=False),
+    arguments_argument,
+)
+
+
+@click.command("call", short_help="Call a command or a query of the cluster's class.", **_options.OPTIONS_FIRST)
+@at_option
+@named_option
+@_options.timeout_option
+@_options.json_option
+@_options.any_node
+@click.argument("method")
+@arguments_argument
+def call(addr: str, method: str, arguments: tuple[str, ...], at: str | None, named: str | None, timeout: float) -> None:
+    """Call a command or a query of the cluster's state machine, a class that derives from Replicated, and
+    show its result as JSON:
+
+        raftify_cli call 127.0.0.1:7001 withdraw ann 10
+
+    Options go before ADDR. An argument is text where the method takes text, otherwise JSON, or a date, a
+    Decimal or the like. If arguments may look like options, put -- before ADDR. A command is applied at most
+    once, even if it is retried.
+    """
+    call_method(_cluster.split_addrs([addr]), Typed(method, arguments, named, at), timeout)
+
+
+@click.command("query", short_help="Ask the cluster's state machine, and change nothing.", **_options.OPTIONS_FIRST)
+@query_parameters
+def query(
+    addr: str,
+    query: str | None,
+    arguments: tuple[str, ...],
+    at: str | None,
+    named: str | None,
+    data: str | None,
+    timeout: float,
+) -> None:
+    """Call a query of the cluster's class as `call` does, and no command. The answer has everything that was
+    acknowledged before.
+
+    A store of bytes is asked with --data in place of a query's name.
+    """
+    addrs = _cluster.split_addrs([addr])
+    if data is not None:
+        query_bytes(addrs, _data(query, data), timeout)
+    else:
+        call_method(addrs, _typed_query(query, arguments, named, at), timeout, only_query=True)
+
+
+@click.command("watch", short_help="Show the answer to a query whenever it changes.", **_options.OPTIONS_FIRST)
+@query_parameters
+def watch(
+    addr: str,
+    query: str | None,
+    arguments: tuple[str, ...],
+    at: str | None,
+    named: str | None,
+    data: str | None,
+    timeout: float,
+) -> None:
+    """Show the answer to a query, and then each other one, until Ctrl-C. Each is one line of JSON. Answers
+    that follow each other quickly may be left out, and the last one always comes."""
+    addrs = _cluster.split_addrs([addr])
+    if data is not None:
+        watch_bytes(addrs, _data(query, data), timeout)
+    else:
+        watch_query(addrs, _typed_query(query, arguments, named, at), timeout)
+
+
+def _data(query: str | None, data: str) -> bytes:
+    if query is not None:
+        raise CliError(f"{query}: give either the name of a query, or --data for a store of bytes", ExitCode.USAGE)
+    return data.encode(errors="surrogateescape")
+
+
+def _typed_query(query: str | None, arguments: tuple[str, ...], named: str | None, at: str | None) -> Typed:
+    if query is None:
+        raise CliError("which query? Name it behind the address, or give --data for a store of bytes", ExitCode.USAGE)
+    return Typed(query, arguments, named, at)
+
+
+COMMANDS = (call, query, watch)
+
+
+def call_method(addrs: Sequence[str], typed: Typed, timeout: float, *, only_query: bool = False) -> None:
     """Calls a command or a query and prints its result as JSON."""
 
     async def work(client: RaftServiceClient) -> Any:
@@ -57,7 +155,7 @@ def call(addrs: Sequence[str], typed: Typed, timeout: float, *, only_query: bool
     _render.print_json(_cluster.change(addrs, timeout, work, session=True))
 
 
-def watch(addrs: Sequence[str], typed: Typed, timeout: float) -> None:
+def watch_query(addrs: Sequence[str], typed: Typed, timeout: float) -> None:
     """Prints the answer to a query, and then each other one, as one line of JSON."""
 
     async def work(client: RaftServiceClient) -> None:

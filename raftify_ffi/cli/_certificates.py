@@ -14,7 +14,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from . import _render
+import click
+
+from . import _arguments, _options, _render
 from ._exit import CliError, ExitCode
 
 if TYPE_CHECKING:
@@ -217,8 +219,35 @@ def _hosts_in(certificate: x509.Certificate) -> list[str]:
     return [*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))]
 
 
-def init(directory: str, hosts: Sequence[str], days: int, output: str | None) -> None:
-    """Makes what is missing, and says which files belong where."""
+@click.group()
+def tls() -> None:
+    """Make certificates for nodes and clients."""
+
+
+@tls.command("init", short_help="Make a CA, and certificates for the nodes and their clients.")
+@click.argument("directory", metavar="DIR", callback=_arguments.path)
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    required=True,
+    metavar="NAME=HOST[,HOST...]",
+    help="A node: the name of its files, and the hosts by which others dial it. Repeat it for each node.",
+)
+@click.option(
+    "--days",
+    type=click.IntRange(min=1, max=3650),
+    default=365,
+    show_default=True,
+    help="Time for which the certificates are valid.",
+)
+@_options.output_option
+def tls_init(directory: str, hosts: tuple[str, ...], days: int, output: str | None) -> None:
+    """Make a CA in DIR, a certificate for each node, and one with the name `client` for everybody else.
+
+    Files that are there stay as they are. So the same command adds a node later. Where a certificate
+    was removed, it makes a new one for the same key.
+    """
     named, folder = parse_hosts(hosts), Path(directory)
     try:
         import cryptography  # noqa: F401
@@ -247,3 +276,6 @@ def init(directory: str, hosts: Sequence[str], days: int, output: str | None) ->
     _render.paragraph(
         f"Each node and client needs three files of {folder}: ca.pem, NAME.pem and NAME-key.pem. Keep ca-key.pem away from the nodes."
     )
+
+
+COMMANDS = (tls,)

@@ -1,5 +1,4 @@
-"""The commands for running nodes, over `RaftServiceClient`: the status of one node, the members, and
-changes of the cluster. The state of the whole cluster is in `_status`."""
+"""Connecting to running nodes: addresses, certificates, and the calls that several commands share."""
 
 from __future__ import annotations
 
@@ -13,7 +12,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from .._util.cancel_scope import within_seconds
-from . import _render
 from ._exit import CliError, ExitCode, one_line
 
 if TYPE_CHECKING:
@@ -130,60 +128,6 @@ def run(work: Awaitable[T]) -> T:
     return asyncio.run(body())
 
 
-async def members_of(client: RaftServiceClient, timeout: float) -> dict[int, str]:
-    status: Status = json.loads(await client.debug_node(timeout=timeout))
-    addresses = {int(key): str(peer["addr"]) for key, peer in (status.get("peers") or {}).items()}
-    addresses[status["node_id"]] = status["addr"]
-    return {id_: addresses[id_] for id_ in (*status["voters"], *status["learners"]) if id_ in addresses}
-
-
-async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner: bool, timeout: float) -> None:
-    """Adds a member. If its node does not run yet, the error says that it is a learner and when it
-    becomes a voter."""
-    from raftify_ffi import RaftTimeout
-
-    try:
-        await client.members.add(node_id, addr, learner=learner, timeout=timeout)
-    except RaftTimeout as error:
-        if learner or not error.committed:
-            raise
-        raise CliError(
-            f"node {node_id} at {addr} is a learner so far: it has not caught up within {timeout:g} s; it becomes a voter by "
-            "itself as soon as it runs there and has",
-            ExitCode.TIMEOUT,
-        ) from error
-
-
-async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, addr: str, timeout: float) -> None:
-    """Removes one member and adds another in the same step. If that was done before, nothing is left
-    to do."""
-    from raftify_ffi import RaftTimeout
-
-    members = await members_of(client, timeout)
-    if old_id not in members:
-        if members.get(node_id) == addr:
-            return
-        known = ", ".join(f"{one} at {its}" for one, its in members.items())
-        raise CliError(f"node {old_id} is no member; the members are {known}", ExitCode.REJECTED)
-    try:
-        await client.members.replace(old_id, node_id, addr, timeout=timeout)
-    except RaftTimeout as error:
-        if not error.committed:
-            raise
-        raise CliError(
-            f"node {old_id} is removed, and node {node_id} at {addr} is a learner so far: it has not caught up within {timeout:g} s; it "
-            "becomes a voter by itself as soon as it runs there and has",
-            ExitCode.TIMEOUT,
-        ) from error
-
-
-async def remove_member(client: RaftServiceClient, node_id: int, timeout: float) -> bool:
-    """Removes a member. Returns whether the node was one."""
-    was_member = node_id in await members_of(client, timeout)
-    await client.members.remove(node_id, timeout=timeout)
-    return was_member
-
-
 async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeout: float) -> int | None:
     """Hands the leadership over. Returns the id of the new leader, or None if nobody was named and the
     new one is not known yet."""
@@ -211,61 +155,6 @@ async def node_status(addr: str, timeout: float) -> dict[str, Any]:
                 ExitCode.NO_CONNECTION,
             ) from error
         return status
-
-
-# ---- one node --------------------------------------------------------------------------------------------------------
-
-
-def peer_rows(status: Status) -> list[list[object]]:
-    """Returns a table row for each member, as this node knows them. Only the leader knows match and
-    lag."""
-    peers: Mapping[str, Mapping[str, Any]] = status.get("peers") or {}
-    rows: list[list[object]] = []
-    for key in sorted(peers, key=int):
-        peer = peers[key]
-        kind = "learner" if int(key) in (status.get("learners") or []) else "voter"
-        connected_ = "yes" if peer.get("connected") else "no"
-        seen = peer.get("last_seen")
-        since = None if seen is None else f"{seen:.1f} s"
-        rows.append([int(key), peer.get("addr"), kind, connected_, peer.get("match_index"), peer.get("lag"), since])
-    return rows
-
-
-def show_node(addr: str, timeout: float, output: str | None) -> None:
-    status = run(node_status(addr, timeout))
-    if _render.wants_json(output):
-        _render.print_json(status)
-        return
-    console = _render.console()
-    plain = {key: value for key, value in status.items() if key != "peers"}
-    console.print(_render.fields(f"node {status.get('node_id')} at {addr}", plain))
-    console.print(
-        _render.table("peers", ("id", "addr", "kind", "connected", "match", "lag", "seen"), peer_rows(status))
-    )
-
-
-# ---- the cluster -----------------------------------------------------------------------------------------------------
-
-
-def show_members(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    async def work() -> dict[str, Any]:
-        async with connected(addrs, timeout) as client:
-            status: dict[str, Any] = json.loads(await client.debug_node(timeout=timeout))
-            return status
-
-    status = run(work())
-    addresses = {int(key): peer.get("addr") for key, peer in (status.get("peers") or {}).items()}
-    addresses[status["node_id"]] = status["addr"]
-    members: list[dict[str, Any]] = [
-        {"id": id_, "addr": addresses.get(id_), "kind": kind, "leader": id_ == status["leader_id"]}
-        for kind in ("voter", "learner")
-        for id_ in sorted(status[kind + "s"])
-    ]
-    if _render.wants_json(output):
-        _render.print_json({"term": status["term"], "leader_id": status["leader_id"], "members": members})
-        return
-    rows = [[m["id"], m["addr"], m["kind"], "*" if m["leader"] else ""] for m in members]
-    _render.console().print(_render.table(None, ("id", "addr", "kind", "leader"), rows))
 
 
 def change(

@@ -7,7 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from . import _render
+import click
+
+from . import _arguments, _options, _render
 from ._cluster import parse_addr
 from ._exit import CliError, ExitCode
 
@@ -64,9 +66,34 @@ def sentences(report: Mapping[str, Any]) -> Iterator[str]:
         yield "start this node; others join it with tickets"
 
 
-def import_(
-    old: str, log_dir: str, *, node_id: int, addr: str | None, peers: Sequence[str], cluster_id: str, output: str | None
+@click.command("import", short_help="Convert a data directory of raftify 0.1.x.")
+@click.argument("old", metavar="OLD", callback=_arguments.path)
+@click.argument("new", metavar="NEW", callback=_arguments.path)
+@click.option(
+    "--id", "node_id", type=_options.node_id_type, required=True, help="Id of the node that continues with this data."
+)
+@click.option(
+    "--peers",
+    multiple=True,
+    metavar="ID=HOST:PORT,...",
+    help="Members of the new cluster, including this node. The others join with empty directories.",
+)
+@click.option("--addr", metavar="HOST:PORT", help="Address of this node, if --peers does not name it.")
+@click.option(
+    "--cluster-id", default="", metavar="TEXT", help="The cluster_id in the configuration of the node, if it has one."
+)
+@_options.output_option
+def import_command(
+    old: str, new: str, node_id: int, peers: tuple[str, ...], addr: str | None, cluster_id: str, output: str | None
 ) -> None:
+    """Convert OLD, a data directory of the crate raftify 0.1.x, into the new directory NEW/node-ID.
+
+    Stop the node of OLD first. OLD is only read. Its snapshot and all its entries are taken over
+    and count as committed, even entries above the stored commit index, because that lags behind.
+
+    Import one directory of a cluster only: the one whose last entry has the highest term, and among
+    equals the highest index. `raftify_cli debug persisted` shows both.
+    """
     if not Path(old).is_dir():
         raise CliError(
             f"{old}: there is no such directory; give the one in which raftify kept its data.mdb", ExitCode.USAGE
@@ -80,9 +107,12 @@ def import_(
     parse_addr(raft_addr)
     from raftify_ffi._ffi.log_import import import_directory
 
-    report = import_directory(old, log_dir, node_id=node_id, raft_addr=raft_addr, peers=members, cluster_id=cluster_id)
+    report = import_directory(old, new, node_id=node_id, raft_addr=raft_addr, peers=members, cluster_id=cluster_id)
     if _render.wants_json(output):
         _render.print_json(report)
     else:
         for sentence in sentences(report):
             _render.paragraph(sentence)
+
+
+COMMANDS = (import_command,)

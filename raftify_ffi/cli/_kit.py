@@ -30,12 +30,6 @@ _CONNECT_TIMEOUT_S: Final = 5.0
 _DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
 
 
-def add_to(app: click.Group) -> None:
-    """Adds the commands to `raftify_cli`."""
-    for command in (_serve, _lock, _elect):
-        app.add_command(command)
-
-
 @click.command("serve", short_help="Run a node of a service for locks, elections and other shared things.")
 @click.option(
     "--id", "node_id", type=click.IntRange(1, 2**64 - 1), default=1, show_default=True, help="Id of this node."
@@ -221,3 +215,6 @@ def _with_program(
 
     with _cluster.on_service():
         return _cluster.run(connected())
+
+
+COMMANDS = (_serve, _lock, _elect)

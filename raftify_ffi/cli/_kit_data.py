@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from . import _calls, _cluster, _render
+from . import _calls, _cluster, _options, _render
 from ._exit import CliError, ExitCode
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
@@ -24,19 +24,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 #: The seconds within which a node has to accept the first connection.
 _CONNECT_TIMEOUT_S: Final = 5.0
 
-#: Options come before ADDR, so that values such as `-5` need no quoting.
-_typed: Final[dict[str, Any]] = {"context_settings": {"allow_interspersed_args": False}}
-_addr = click.argument("addr", metavar="ADDR[,ADDR...]")
 _table_option = click.option(
     "-o", "--output", type=click.Choice(["table", "json"]), help="Default: a table on a terminal."
 )
 _json_option = click.option("--json", "is_json", is_flag=True, help="VALUE is JSON. Otherwise it is text.")
-
-
-def add_to(app: click.Group) -> None:
-    """Adds the commands to `raftify_cli`."""
-    for command in (_get, _set, _delete, _queue, _locks):
-        app.add_command(command)
 
 
 def _ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
@@ -64,10 +55,10 @@ def _value(text: str, is_json: bool) -> Any:
 # ---- dicts -----------------------------------------------------------------------------------------------------------
 
 
-@click.command("get", short_help="Show a key of a shared dict, or all of it.", **_typed)
+@click.command("get", short_help="Show a key of a shared dict, or all of it.", **_options.OPTIONS_FIRST)
 @click.option("-r", "--raw", is_flag=True, help="Show text without quotes.")
-@_render.json_option
-@_addr
+@_options.json_option
+@_options.any_node
 @click.argument("name", metavar="DICT", required=False)
 @click.argument("key", required=False, type=click.UNPROCESSED)
 def _get(addr: str, name: str | None, key: str | None, raw: bool) -> None:
@@ -96,12 +87,12 @@ def _get(addr: str, name: str | None, key: str | None, raw: bool) -> None:
         _render.print_json(value)
 
 
-@click.command("set", short_help="Set a key of a shared dict.", **_typed)
+@click.command("set", short_help="Set a key of a shared dict.", **_options.OPTIONS_FIRST)
 @_json_option
 @click.option("--ttl", metavar="TIME", help="Delete the key after this time: 90, 15m, 1h.")
 @click.option("--if-version", type=click.IntRange(min=0), help="Set it only if it has this version; 0 is for no key.")
-@_render.json_option
-@_addr
+@_options.json_option
+@_options.any_node
 @click.argument("name", metavar="DICT")
 @click.argument("key", type=click.UNPROCESSED)
 @click.argument("value", type=click.UNPROCESSED)
@@ -116,9 +107,9 @@ def _set(addr: str, name: str, key: str, value: str, is_json: bool, ttl: str | N
     click.echo(_ask(addr, lambda shared: shared.dict(name).set(key, given, ttl=ttl, if_version=if_version)))
 
 
-@click.command("delete", short_help="Delete a key of a shared dict.", **_typed)
-@_render.sentence_option
-@_addr
+@click.command("delete", short_help="Delete a key of a shared dict.", **_options.OPTIONS_FIRST)
+@_options.sentence_option
+@_options.any_node
 @click.argument("name", metavar="DICT")
 @click.argument("key", type=click.UNPROCESSED)
 def _delete(addr: str, name: str, key: str, output: str) -> None:
@@ -135,13 +126,13 @@ def _queue() -> None:
     """Put jobs into shared queues, work on them, and look after them."""
 
 
-@_queue.command("put", short_help="Put a job into a queue.", **_typed)
+@_queue.command("put", short_help="Put a job into a queue.", **_options.OPTIONS_FIRST)
 @_json_option
 @click.option("--priority", type=int, default=0, show_default=True, help="Jobs of a higher one come first.")
 @click.option("--delay", metavar="TIME", default="0", help="Time before which no worker gets the job: 90, 15m, 1h.")
 @click.option("--attempts", type=click.IntRange(min=1), default=5, show_default=True, help="Tries before it is dead.")
-@_render.json_option
-@_addr
+@_options.json_option
+@_options.any_node
 @click.argument("name", metavar="QUEUE")
 @click.argument("value", type=click.UNPROCESSED)
 def _put(addr: str, name: str, value: str, is_json: bool, priority: int, delay: str, attempts: int) -> None:
@@ -157,9 +148,9 @@ def _put(addr: str, name: str, value: str, is_json: bool, priority: int, delay: 
     click.echo(_ask(addr, put))
 
 
-@_queue.command("work", short_help="Run a program for each job of a queue.", **_typed)
+@_queue.command("work", short_help="Run a program for each job of a queue.", **_options.OPTIONS_FIRST)
 @click.option("--lease", metavar="TIME", default="30s", show_default=True, help="Time after which others get the job.")
-@_addr
+@_options.any_node
 @click.argument("name", metavar="QUEUE")
 @click.argument("program", metavar="PROGRAM [ARGUMENT]...", nargs=-1, required=True, type=click.UNPROCESSED)
 def _work(addr: str, name: str, program: tuple[str, ...], lease: str) -> None:
@@ -212,7 +203,7 @@ def _input_of(value: Any) -> bytes:
 
 
 @_queue.command("show", short_help="Show the number of jobs in each queue.")
-@_addr
+@_options.any_node
 @click.argument("name", metavar="[QUEUE]", required=False)
 @_table_option
 def _show(addr: str, name: str | None, output: str | None) -> None:
@@ -234,8 +225,8 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
 
 
 @_queue.command("dead", short_help="Show the jobs that no worker takes any more.")
-@_render.json_option
-@_addr
+@_options.json_option
+@_options.any_node
 @click.argument("name", metavar="QUEUE")
 def _dead(addr: str, name: str) -> None:
     """Show the dead letters of QUEUE as JSON: jobs whose last attempt has failed, and why."""
@@ -244,8 +235,8 @@ def _dead(addr: str, name: str) -> None:
 
 
 @_queue.command("revive", short_help="Let workers take a dead letter again.")
-@_render.sentence_option
-@_addr
+@_options.sentence_option
+@_options.any_node
 @click.argument("name", metavar="QUEUE")
 @click.argument("number", type=click.IntRange(min=1))
 def _revive(addr: str, name: str, number: int, output: str) -> None:
@@ -256,8 +247,8 @@ def _revive(addr: str, name: str, number: int, output: str) -> None:
 
 
 @_queue.command("timers", short_help="Show when each timer fires next.")
-@_render.json_option
-@_addr
+@_options.json_option
+@_options.any_node
 def _timers(addr: str) -> None:
     """Show the timers that put jobs into queues, and when each fires next, as JSON."""
     _render.print_json(_ask(addr, lambda shared: shared.timers.all()))
@@ -267,7 +258,7 @@ def _timers(addr: str) -> None:
 
 
 @click.command("locks", short_help="Show who has locks and the like, and who waits.")
-@_addr
+@_options.any_node
 @click.argument("name", metavar="[NAME]", required=False, default="")
 @_table_option
 def _locks(addr: str, name: str, output: str | None) -> None:
@@ -284,3 +275,6 @@ def _locks(addr: str, name: str, output: str | None) -> None:
         return
     rows = [(one.name, one.value, one.token or "waits", f"{one.left:.0f} s") for one in found]
     _render.console().print(_render.table(None, ("name", "who", "token", "passes on after"), rows))
+
+
+COMMANDS = (_get, _set, _delete, _queue, _locks)

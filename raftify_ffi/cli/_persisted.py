@@ -12,7 +12,7 @@ import click
 
 from .._legacy.deserializers import get_deserializer
 from .._replicated.display import shown as objects_entry
-from . import _decode, _render
+from . import _arguments, _decode, _options, _render
 from ._exit import CliError, ExitCode
 
 #: The keys of a report that are about its entries. The others are its metadata.
@@ -135,3 +135,82 @@ def _print(found: Mapping[str, Any], what: str) -> None:
         console.print(_render.table("entries", columns, rows))
         if found.get("next_index") is not None:
             console.print(f"There are more: --from {found['next_index']}")
+
+
+_offline = _options.combined(
+    click.argument("directory", metavar="DIR", callback=_arguments.path),
+    click.option(
+        "--from",
+        "start",
+        type=click.IntRange(min=0, max=2**64 - 1),
+        default=0,
+        metavar="INDEX",
+        help="Show the entries from this index on.",
+    ),
+    click.option(
+        "--limit",
+        type=click.IntRange(min=1, max=2**32),
+        default=1000,
+        show_default=True,
+        help="Show at most this many entries.",
+    ),
+    click.option(
+        "--decode", metavar="MODULE:CLASS", help="Decode the commands with this class (its method decode) or function."
+    ),
+    click.option("--raw", is_flag=True, help="Show payloads in hex."),
+    _options.output_option,
+)
+
+
+@click.command("persisted", short_help="Show the log and the metadata in a node's directory.")
+@_offline
+def debug_persisted(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> None:
+    """Show the hard state, the snapshot, the members and the log entries in DIR, the directory of
+    one node.
+
+    Nothing is written, and the node may be running.
+    """
+    show(directory, start=start, limit=limit, what="all", decode=decode, raw=raw, output=output)
+
+
+@click.command("persisted-all", short_help="Show the same for every node of a log_dir.")
+@_offline
+def debug_persisted_all(
+    directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None
+) -> None:
+    """Show what `debug persisted` shows, for every node whose directory is in DIR."""
+    show_all(directory, start=start, limit=limit, decode=decode, raw=raw, output=output)
+
+
+@click.command("entries", short_help="Show the log entries in a node's directory.")
+@_offline
+def debug_entries(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> None:
+    """Show the log entries in DIR, the directory of one node. `describe logs` does the same.
+
+    A node does not show its log over the network, so run this on the machine that has the
+    directory.
+    """
+    if ":" in directory and not Path(directory).exists():
+        raise CliError(
+            f"{directory}: a node does not show its log over the network; give its directory, for instance ./logs/node-1, on its machine",
+            ExitCode.USAGE,
+        )
+    show(directory, start=start, limit=limit, what="logs", decode=decode, raw=raw, output=output)
+
+
+@click.command("logs", short_help="Show the log entries in a node's directory.")
+@_offline
+def describe_logs(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> None:
+    """Show the log entries in DIR, the directory of one node."""
+    show(directory, start=start, limit=limit, what="logs", decode=decode, raw=raw, output=output)
+
+
+@click.command("metadata", short_help="Show all but the log entries in a node's directory.")
+@click.argument("directory", metavar="DIR", callback=_arguments.path)
+@click.option("--raw", is_flag=True, help="Write JSON, also on a terminal.")
+@_options.output_option
+def describe_metadata(directory: str, raw: bool, output: str | None) -> None:
+    """Show the identity, the hard state, the snapshot and the members in DIR, the directory of one
+    node."""
+    output = output or ("json" if raw else None)
+    show(directory, start=0, limit=0, what="metadata", decode=None, raw=False, output=output)

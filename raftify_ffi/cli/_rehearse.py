@@ -6,14 +6,29 @@ from __future__ import annotations
 from dataclasses import asdict
 from pathlib import Path
 
-from . import _render
+import click
+
+from . import _arguments, _options, _render
 from ._exit import CliError, ExitCode
 from ._persisted import report
 
 
+@click.command(short_help="Apply a real log with a program before it is deployed.")
+@click.argument("directory", metavar="DIR", callback=_arguments.path)
+@click.option("--store", required=True, metavar="MODULE:CLASS", help="State machine that is about to be deployed.")
+@click.option("--against", metavar="MODULE:CLASS", help="State machine that runs now. Its results are compared.")
+@_options.output_option
 def rehearse(directory: str, store: str, against: str | None, output: str | None) -> None:
-    """Shows what the rehearsal came to. Raises `CliError` if a command comes out differently, or if
-    the new version of the class cannot come into force."""
+    """Apply the snapshot and the log in DIR, the directory of one node, with a program that is about
+    to be deployed, and name the first command that comes out differently.
+
+    With --against it is compared with the program that runs now. In any case it is compared with
+    itself in another process, with another clock and another order of sets. If the class has a new
+    version, that is tried on the state at the end.
+
+    A program in another directory is named by its file: `--against ../before/bank.py:Accounts`.
+    Nothing is written in DIR, and the node may be running.
+    """
     from ..testing._process import ProcessFailed
     from ..testing._rehearsal import rehearse
 
@@ -44,3 +59,6 @@ def rehearse(directory: str, store: str, against: str | None, output: str | None
         raise CliError(f"{where} comes out differently: {difference.text}")
     if found.not_upgraded:
         raise CliError(f"version {found.newest} cannot come into force on this state: {found.not_upgraded}")
+
+
+COMMANDS = (rehearse,)

@@ -23,17 +23,6 @@ from ._decode import TABLE_WIDTH
 #: A width that no table reaches.
 UNLIMITED_WIDTH = 10_000
 
-#: For commands whose output is JSON in any case. They take the option like all others.
-json_option = click.option(
-    "-o", "--output", type=click.Choice(["json"]), default="json", expose_value=False, help="The output is always JSON."
-)
-
-
-#: For commands that say one sentence, also in a pipe.
-sentence_option = click.option(
-    "-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output. Default: text."
-)
-
 
 def say(output: str, sentence: str, facts: Mapping[str, object]) -> None:
     """Says what was done, or gives the same as JSON."""

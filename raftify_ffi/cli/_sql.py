@@ -9,7 +9,7 @@ import click
 from rich.measure import Measurement
 
 from .._errors import Refused
-from . import _calls, _cluster, _render
+from . import _arguments, _calls, _cluster, _options, _render
 from ._exit import CliError, ExitCode
 
 if TYPE_CHECKING:
@@ -87,3 +87,27 @@ def _print(rows: Rows) -> None:
             )
     else:
         console.print(table)
+
+
+@click.command("sql", short_help="Run SQL on a cluster whose state is an SQLite database.", **_options.OPTIONS_FIRST)
+@_options.online
+@_options.any_node
+@click.argument("statement")
+@click.argument("parameters", metavar="[PARAMETER]...", nargs=-1, type=click.UNPROCESSED)
+def sql(addr: str, statement: str, parameters: tuple[str, ...], timeout: float, output: str | None) -> None:
+    """Run a statement on a cluster of SqliteStores, and show its rows:
+
+        raftify_cli sql 127.0.0.1:7001 "SELECT * FROM stock WHERE item = ?" chair
+
+    Options stand before ADDR. The parameters are text. A statement that changes nothing sees everything that
+    was acknowledged before.
+
+    Several statements are one transaction. They may come from stdin:
+
+        raftify_cli sql 127.0.0.1:7001 - < schema.sql
+    """
+    text = _arguments.read_bytes("-").decode(errors="surrogateescape") if statement == "-" else statement
+    run(_cluster.split_addrs([addr]), text, parameters, timeout, output)
+
+
+COMMANDS = (sql,)

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from rich.text import Text
 
 from . import _render
-from ._cluster import node_status, run
+from ._cluster import node_status
 from ._exit import CliError, ExitCode, code_of, one_line
 
 #: The seconds after which a silent member no longer counts as up. A process that is stopped keeps
@@ -21,8 +21,6 @@ MAX_SILENCE_S: Final = 5.0
 MIN_UNRESPONSIVE_S: Final = 0.2
 #: The seconds after which a voter that nobody hears of should be replaced.
 REPLACE_AFTER_S: Final = 600.0
-#: How long `status` waits for members to catch up. `health` waits for its whole timeout.
-_STATUS_CATCH_UP_S: Final = 2.0
 _POLL_INTERVAL_S: Final = 0.1
 _RECOVER_HINT: Final = "start the missing voters; if their data is permanently lost, see: raftify_cli recover --help"
 
@@ -395,50 +393,3 @@ def explained(view: View) -> Text:
         for command in commands:
             text.append(f"\n  {command}", style="bold")
     return text
-
-
-def show_status(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    view = run(assess(addrs, timeout, min(timeout, _STATUS_CATCH_UP_S)))
-    if not view.statuses:
-        raise view.first_failure()
-    healthy, why = view.judge()
-    if _render.wants_json(output):
-        told = {"healthy": healthy, "reason": why, "advice": [str(one) for one in view.advice()]}
-        _render.print_json({**told, "nodes": view.statuses, "unreachable": view.failures()})
-        return
-    console = _render.console()
-    console.print(status_table(view))
-    console.print(explained(view))
-
-
-def show_health(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    view = run(assess(addrs, timeout, timeout))
-    if not view.statuses:
-        raise view.first_failure()
-    healthy, why = view.judge()
-    advice = [str(one) for one in view.advice()]
-    if _render.wants_json(output):
-        _render.print_json({"healthy": healthy, "reason": why, "advice": advice})
-    elif healthy:
-        _render.console().print(Text(f"healthy: {why}", style="green"))
-    if not healthy:
-        raise CliError("; ".join([f"unhealthy: {why}", *advice]), ExitCode.UNHEALTHY)
-
-
-def show_leader(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    view = run(look(addrs, timeout))
-    newest = view.newest()
-    if newest is None:
-        raise view.first_failure()
-    leader = newest["leader_id"]
-    if leader is None:
-        raise CliError(
-            f"no leader is known in term {newest['term']}; look with: raftify_cli status {addrs[0]}", ExitCode.UNHEALTHY
-        )
-    addr = (
-        newest["addr"] if leader == newest["node_id"] else (newest.get("peers") or {}).get(str(leader), {}).get("addr")
-    )
-    if _render.wants_json(output):
-        _render.print_json({"leader_id": leader, "leader_addr": addr, "term": newest["term"]})
-    else:
-        _render.console().print(f"node {leader} at {addr} leads in term {newest['term']}")

@@ -1,19 +1,43 @@
-"""The command `raftify_cli version show`: the versions of a cluster's state machine."""
+"""The group `version`: the version of the package, and those of a cluster's state machine."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import json
+from collections.abc import Mapping
 from typing import Any
 
+import click
 from rich.text import Text
 
-from . import _cluster, _render, _status
+from . import _cluster, _options, _render, _status
+from ._exit import CliError
 
 
-def show(addrs: Sequence[str], timeout: float, output: str | None) -> None:
-    """Shows the version in force, the versions that each member knows, whether older versions are
-    still needed, and the library format."""
-    view = _cluster.run(_status.look(addrs, timeout))
+@click.group(invoke_without_command=True, short_help="Show the version of the package, or of the state machine.")
+@_options.output_option
+@click.pass_context
+def version(context: click.Context, output: str | None) -> None:
+    """Show the version of the package, or with `show` and `set` that of the cluster's state machine."""
+    if context.invoked_subcommand is not None:
+        return
+    from importlib import metadata
+
+    try:
+        number = metadata.version("raftify_ffi")
+    except metadata.PackageNotFoundError as error:
+        raise CliError("raftify_ffi is not installed, only found as a folder; install it with: make setup") from error
+    # Unlike other commands this one writes plain text into a pipe too, because it has only one word
+    # to say.
+    click.echo(json.dumps({"version": number}) if output == "json" else number)
+
+
+@version.command("show", short_help="Show the version in force, and the versions that each member knows.")
+@_options.any_node
+@_options.online
+def version_show(addr: str, timeout: float, output: str | None) -> None:
+    """Show the version in force of the cluster's state machine, the versions that the program of each
+    member knows, and which members still need the class of the version before."""
+    view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
     newest = view.newest()
     if newest is None:
         raise view.first_failure()
@@ -56,6 +80,19 @@ def show(addrs: Sequence[str], timeout: float, output: str | None) -> None:
     console.print(Text(_describe_format(format)))
 
 
+@version.command("set", short_help="Bring the next version into force.")
+@_options.any_node
+@click.argument("number", type=click.IntRange(min=1), metavar="VERSION")
+@_options.changes
+def version_set(addr: str, number: int, timeout: float, output: str) -> None:
+    """Bring VERSION of the cluster's state machine into force, on all members at one entry of the log.
+
+    Every member has to run a program that knows it. There is no way back.
+    """
+    _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: client.set_version(number, timeout=timeout))
+    _render.say(output, f"version {number} is in force", {"version": number})
+
+
 def _describe_format(format: Mapping[str, Any]) -> str:
     text = f"library format {format['active']} is active"
     if format["since_index"]:
@@ -68,3 +105,6 @@ def _describe_format(format: Mapping[str, Any]) -> str:
         for node in format["waiting_for"]
     ]
     return f"{text}; format {newest} is waiting for {', '.join(reasons)}"
+
+
+COMMANDS = (version,)

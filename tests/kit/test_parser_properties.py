@@ -19,7 +19,7 @@ from kit_clock import later
 
 from raftify_ffi import InvalidArgument
 from raftify_ffi._ffi.timeouts import milliseconds
-from raftify_ffi.cli._app import Seconds
+from raftify_ffi.cli._options import Seconds
 from raftify_ffi.kit._common.values import seconds_of, time_of
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import next_time

@@ -1,0 +1,77 @@
+"""The groups `debug` and `describe`, with their commands for a running node. `_persisted` has those for a directory."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from . import _cluster, _options, _persisted, _render
+from ._exit import CliError, ExitCode
+
+
+@click.group(commands=[_persisted.debug_persisted, _persisted.debug_persisted_all, _persisted.debug_entries])
+def debug() -> None:
+    """Show a node's directory, or the status of a running node."""
+
+
+@click.group(commands=[_persisted.describe_logs, _persisted.describe_metadata])
+def describe() -> None:
+    """Show one part of what `debug` shows."""
+
+
+@debug.command("node")
+@_options.node_argument
+@_options.online
+def debug_node(addr: str, timeout: float, output: str | None) -> None:
+    """Show the status of the node at ADDR."""
+    show_node(_one(addr), timeout, output)
+
+
+@describe.command("node")
+@_options.node_argument
+@_options.online
+def describe_node(addr: str, timeout: float, output: str | None) -> None:
+    """Show the status of the node at ADDR."""
+    show_node(_one(addr), timeout, output)
+
+
+def _one(addr: str) -> str:
+    if "," in addr:
+        raise CliError(
+            f"{addr}: these are several; give one node's address, or ask: raftify_cli status", ExitCode.USAGE
+        )
+    _cluster.parse_addr(addr)
+    return addr
+
+
+def show_node(addr: str, timeout: float, output: str | None) -> None:
+    status = _cluster.run(_cluster.node_status(addr, timeout))
+    if _render.wants_json(output):
+        _render.print_json(status)
+        return
+    console = _render.console()
+    plain = {key: value for key, value in status.items() if key != "peers"}
+    console.print(_render.fields(f"node {status.get('node_id')} at {addr}", plain))
+    console.print(
+        _render.table("peers", ("id", "addr", "kind", "connected", "match", "lag", "seen"), peer_rows(status))
+    )
+
+
+def peer_rows(status: _cluster.Status) -> list[list[object]]:
+    """Returns a table row for each member, as this node knows them. Only the leader knows match and
+    lag."""
+    peers: Mapping[str, Mapping[str, Any]] = status.get("peers") or {}
+    rows: list[list[object]] = []
+    for key in sorted(peers, key=int):
+        peer = peers[key]
+        kind = "learner" if int(key) in (status.get("learners") or []) else "voter"
+        connected_ = "yes" if peer.get("connected") else "no"
+        seen = peer.get("last_seen")
+        since = None if seen is None else f"{seen:.1f} s"
+        rows.append([int(key), peer.get("addr"), kind, connected_, peer.get("match_index"), peer.get("lag"), since])
+    return rows
+
+
+COMMANDS = (debug, describe)

@@ -1,0 +1,68 @@
+"""The commands `status` and `health`. `_status` collects and assesses the status of the members."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+from rich.text import Text
+
+from . import _cluster, _options, _render, _status, _watch
+from ._exit import CliError, ExitCode
+
+#: How long `status` waits for members to catch up. `health` waits for its whole timeout.
+_STATUS_CATCH_UP_S: Final = 2.0
+
+
+@click.command(short_help="Show the status of every member.")
+@click.argument("addrs", metavar="ADDR...", nargs=-1, required=True)
+@click.option(
+    "--watch",
+    is_flag=True,
+    help="Refresh every second, with rates and changes. t hands the leadership over, q ends it.",
+)
+@_options.online
+def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | None) -> None:
+    """Show the status of every member.
+
+    The nodes at ADDR are asked, and all members that they name.
+    """
+    if watch:
+        _watch.watch(_cluster.split_addrs(addrs), timeout, output)
+        return
+    view = _cluster.run(_status.assess(_cluster.split_addrs(addrs), timeout, min(timeout, _STATUS_CATCH_UP_S)))
+    if not view.statuses:
+        raise view.first_failure()
+    healthy, why = view.judge()
+    if _render.wants_json(output):
+        told = {"healthy": healthy, "reason": why, "advice": [str(one) for one in view.advice()]}
+        _render.print_json({**told, "nodes": view.statuses, "unreachable": view.failures()})
+        return
+    console = _render.console()
+    console.print(_status.status_table(view))
+    console.print(_status.explained(view))
+
+
+@click.command(short_help="Check that there is a leader and all members are up to date.")
+@click.argument("addrs", metavar="ADDR...", nargs=-1, required=True)
+@_options.online
+def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
+    """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's
+    current log within --timeout. Addresses that belong to no member are ignored.
+
+    The exit code is 0 if that is so, 5 if it is not, and 3 if no node answers.
+    """
+    view = _cluster.run(_status.assess(_cluster.split_addrs(addrs), timeout, timeout))
+    if not view.statuses:
+        raise view.first_failure()
+    healthy, why = view.judge()
+    advice = [str(one) for one in view.advice()]
+    if _render.wants_json(output):
+        _render.print_json({"healthy": healthy, "reason": why, "advice": advice})
+    elif healthy:
+        _render.console().print(Text(f"healthy: {why}", style="green"))
+    if not healthy:
+        raise CliError("; ".join([f"unhealthy: {why}", *advice]), ExitCode.UNHEALTHY)
+
+
+COMMANDS = (status, health)

@@ -1,0 +1,189 @@
+"""The group `member`: listing and changing the members of a cluster."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from . import _cluster, _options, _render
+from ._exit import CliError, ExitCode
+
+if TYPE_CHECKING:
+    from raftify_ffi import RaftServiceClient
+
+
+@click.group()
+def member() -> None:
+    """List, add, change or remove members of the cluster."""
+
+
+@member.command("list")
+@_options.any_node
+@_options.online
+def member_list(addr: str, timeout: float, output: str | None) -> None:
+    """List the voters and learners with their addresses."""
+    addrs = _cluster.split_addrs([addr])
+
+    async def work() -> dict[str, Any]:
+        async with _cluster.connected(addrs, timeout) as client:
+            status: dict[str, Any] = json.loads(await client.debug_node(timeout=timeout))
+            return status
+
+    status = _cluster.run(work())
+    addresses = {int(key): peer.get("addr") for key, peer in (status.get("peers") or {}).items()}
+    addresses[status["node_id"]] = status["addr"]
+    members: list[dict[str, Any]] = [
+        {"id": id_, "addr": addresses.get(id_), "kind": kind, "leader": id_ == status["leader_id"]}
+        for kind in ("voter", "learner")
+        for id_ in sorted(status[kind + "s"])
+    ]
+    if _render.wants_json(output):
+        _render.print_json({"term": status["term"], "leader_id": status["leader_id"], "members": members})
+        return
+    rows = [[m["id"], m["addr"], m["kind"], "*" if m["leader"] else ""] for m in members]
+    _render.console().print(_render.table(None, ("id", "addr", "kind", "leader"), rows))
+
+
+@member.command("add", short_help="Add a member.")
+@_options.any_node
+@click.argument("node_id", type=_options.node_id_type)
+@click.argument("node_addr")
+@click.option("--learner", is_flag=True, help="Add a learner, which receives the log but does not vote.")
+@_options.changes
+def member_add(addr: str, node_id: int, node_addr: str, learner: bool, timeout: float, output: str) -> None:
+    """Add the node NODE_ID at NODE_ADDR to the cluster. It becomes a voter once it has caught up.
+
+    NODE_ID has to be an id that no member ever had. Start the node itself with an empty directory
+    and without initial members, before this command or after it.
+    """
+    addrs = _cluster.split_addrs([addr])
+    _cluster.parse_addr(node_addr)
+    _cluster.change(addrs, timeout, lambda client: add_member(client, node_id, node_addr, learner, timeout))
+    _render.say(
+        output,
+        f"node {node_id} at {node_addr} is a member",
+        {"id": node_id, "addr": node_addr, "kind": "learner" if learner else "voter"},
+    )
+
+
+@member.command("update-address", short_help="Change the address of a member.")
+@_options.any_node
+@click.argument("node_id", type=_options.node_id_type)
+@click.argument("node_addr")
+@_options.changes
+def member_update_address(addr: str, node_id: int, node_addr: str, timeout: float, output: str) -> None:
+    """Change the address at which the other members reach NODE_ID to NODE_ADDR."""
+    addrs = _cluster.split_addrs([addr])
+    _cluster.parse_addr(node_addr)
+    _cluster.change(addrs, timeout, lambda client: client.members.update_address(node_id, node_addr, timeout=timeout))
+    _render.say(output, f"node {node_id} is reached at {node_addr}", {"id": node_id, "addr": node_addr})
+
+
+@member.command("promote")
+@_options.any_node
+@click.argument("node_id", type=_options.node_id_type)
+@_options.changes
+def member_promote(addr: str, node_id: int, timeout: float, output: str) -> None:
+    """Make the learner NODE_ID a voter."""
+    addrs = _cluster.split_addrs([addr])
+    _cluster.change(addrs, timeout, lambda client: client.members.promote(node_id, timeout=timeout))
+    _render.say(output, f"node {node_id} is a voter", {"id": node_id, "kind": "voter"})
+
+
+@member.command("remove")
+@_options.any_node
+@click.argument("node_id", type=_options.node_id_type)
+@_options.changes
+def member_remove(addr: str, node_id: int, timeout: float, output: str) -> None:
+    """Remove the member NODE_ID for good.
+
+    Its id cannot be used again. To come back, the node has to join with a new one.
+    """
+    addrs = _cluster.split_addrs([addr])
+    was_member = _cluster.change(addrs, timeout, lambda client: remove_member(client, node_id, timeout))
+    # This is no failure, because the node is not a member, as was asked for. But a user who
+    # mistyped an id must not read that the node was removed.
+    said = f"node {node_id} is removed" if was_member else f"node {node_id} is no member: there is nothing to remove"
+    _render.say(output, said, {"id": node_id, "removed": was_member})
+
+
+@member.command("replace", short_help="Put a new member in the place of a lost one.")
+@_options.any_node
+@click.argument("old_id", type=_options.node_id_type)
+@click.argument("new_id", type=_options.node_id_type)
+@click.argument("new_addr")
+@_options.changes
+def member_replace(addr: str, old_id: int, new_id: int, new_addr: str, timeout: float, output: str) -> None:
+    """Remove the member OLD_ID for good, and add the node NEW_ID at NEW_ADDR, in one step.
+
+    NEW_ID has to be an id that no member ever had. Start the new node with an empty directory, before
+    this command or after it. It becomes a voter once it has caught up. If the old node comes back, the
+    others refuse it.
+    """
+    addrs = _cluster.split_addrs([addr])
+    _cluster.parse_addr(new_addr)
+    _cluster.change(addrs, timeout, lambda client: replace_member(client, old_id, new_id, new_addr, timeout))
+    _render.say(
+        output,
+        f"node {new_id} at {new_addr} is a member in the place of node {old_id}",
+        {"id": new_id, "addr": new_addr, "kind": "voter", "replaces": old_id},
+    )
+
+
+async def members_of(client: RaftServiceClient, timeout: float) -> dict[int, str]:
+    status: _cluster.Status = json.loads(await client.debug_node(timeout=timeout))
+    addresses = {int(key): str(peer["addr"]) for key, peer in (status.get("peers") or {}).items()}
+    addresses[status["node_id"]] = status["addr"]
+    return {id_: addresses[id_] for id_ in (*status["voters"], *status["learners"]) if id_ in addresses}
+
+
+async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner: bool, timeout: float) -> None:
+    """Adds a member. If its node does not run yet, the error says that it is a learner and when it
+    becomes a voter."""
+    from raftify_ffi import RaftTimeout
+
+    try:
+        await client.members.add(node_id, addr, learner=learner, timeout=timeout)
+    except RaftTimeout as error:
+        if learner or not error.committed:
+            raise
+        raise CliError(
+            f"node {node_id} at {addr} is a learner so far: it has not caught up within {timeout:g} s; it becomes a voter by "
+            "itself as soon as it runs there and has",
+            ExitCode.TIMEOUT,
+        ) from error
+
+
+async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, addr: str, timeout: float) -> None:
+    """Removes one member and adds another in the same step. If that was done before, nothing is left
+    to do."""
+    from raftify_ffi import RaftTimeout
+
+    members = await members_of(client, timeout)
+    if old_id not in members:
+        if members.get(node_id) == addr:
+            return
+        known = ", ".join(f"{one} at {its}" for one, its in members.items())
+        raise CliError(f"node {old_id} is no member; the members are {known}", ExitCode.REJECTED)
+    try:
+        await client.members.replace(old_id, node_id, addr, timeout=timeout)
+    except RaftTimeout as error:
+        if not error.committed:
+            raise
+        raise CliError(
+            f"node {old_id} is removed, and node {node_id} at {addr} is a learner so far: it has not caught up within {timeout:g} s; it "
+            "becomes a voter by itself as soon as it runs there and has",
+            ExitCode.TIMEOUT,
+        ) from error
+
+
+async def remove_member(client: RaftServiceClient, node_id: int, timeout: float) -> bool:
+    """Removes a member. Returns whether the node was one."""
+    was_member = node_id in await members_of(client, timeout)
+    await client.members.remove(node_id, timeout=timeout)
+    return was_member
+
+
+COMMANDS = (member,)

@@ -1,0 +1,83 @@
+"""The options and arguments that several commands share."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import click
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def combined(*decorators: Callable[[F], F]) -> Callable[[F], F]:
+    def apply(function: F) -> F:
+        for decorator in reversed(decorators):
+            function = decorator(function)
+        return function
+
+    return apply
+
+
+output_option = click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["table", "json"]),
+    default=None,
+    help="Format of the output. Default: a table on a terminal, JSON otherwise.",
+)
+
+
+#: For commands whose output is JSON in any case. They take the option like all others.
+json_option = click.option(
+    "-o", "--output", type=click.Choice(["json"]), default="json", expose_value=False, help="The output is always JSON."
+)
+
+
+#: For commands that say one sentence, also in a pipe.
+sentence_option = click.option(
+    "-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output. Default: text."
+)
+
+
+class Seconds(click.FloatRange):
+    """A number of seconds above 0. NaN is refused here, because it is neither below nor above any
+    range."""
+
+    name = "seconds"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        seconds = super().convert(value, param, ctx)
+        if math.isnan(seconds):
+            self.fail(f"{value!r} is not a number of seconds", param, ctx)
+        return seconds
+
+
+class NodeId(click.IntRange):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return super().convert(value, param, ctx)
+        except click.BadParameter as error:
+            self.fail(error.message.replace(self.name, "id of a node"), param, ctx)
+
+
+timeout_option = click.option(
+    "--timeout",
+    type=Seconds(min=0, min_open=True),
+    default=5.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Deadline of the call.",
+)
+changes = combined(timeout_option, sentence_option)
+node_id_type = NodeId(min=1, max=2**64 - 1)
+online = combined(timeout_option, output_option)
+node_argument = click.argument("addr")
+#: The address of any member; the leader is found from there. Several may be given, separated by
+#: commas, in case one is down.
+any_node = click.argument("addr", metavar="ADDR[,ADDR...]")
+
+
+#: Command settings that put options before ADDR, so that values such as `-5` need no quoting.
+OPTIONS_FIRST: Final[dict[str, Any]] = {"context_settings": {"allow_interspersed_args": False}}
