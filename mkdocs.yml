@@ -105,7 +105,7 @@ plugins:
           paths: [.]
           options:
             allow_inspection: false
-            extensions: [griffe_sphinx]
+            extensions: [griffe_sphinx, packaging/site/flatten_raft.py]
             docstring_style: google
             docstring_section_style: list
             filters: ["!^_"]

@@ -19,7 +19,7 @@ from .._replicated.signature import Signature
 from .._replicated.versions import refused
 
 if TYPE_CHECKING:
-    from .raft import Raft
+    from .raft_commands import RaftCommands
 
 
 def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature, bytes | None]:
@@ -54,7 +54,7 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
 
 
 async def call_member(
-    raft: Raft[Any],
+    raft: RaftCommands[Any],
     machine: Machine | None,
     method: Method[Any, Any, Any],
     arguments: tuple[Any, ...],
@@ -104,7 +104,7 @@ async def call_member(
                 raise
 
 
-async def _ask(raft: Raft[Any], ask: Work, key: tuple[str, bytes], timeout: Timeout) -> bytes | None:
+async def _ask(raft: RaftCommands[Any], ask: Work, key: tuple[str, bytes], timeout: Timeout) -> bytes | None:
     """Runs a query on this member, once all previously acknowledged writes are applied. `key` holds the query's name
     and arguments.
     """

@@ -1,0 +1,263 @@
+"""The methods of `Raft` that use the state machine: calls, proposals, reads and watches."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Literal, TypeVar, cast, overload
+
+from .._bridge.proposals import outcomes_of
+from .._ffi.event_queue import Answer, query_arguments
+from .._ffi.library import lib
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._model.native_config import checked
+from .._model.reentrancy import inside_store, refuse_inside_store
+from .._model.store import Buffer, command_bytes
+from .._model.watch import Question, Watch
+from .._replicated.calls import NodeAt, Path, Within
+from .._replicated.methods import Method, P, Query, R
+from .._replicated.query_calls import question_of
+from .call import call_member
+from .raft_base import RaftBase
+from .read import Read, run_reader
+
+S = TypeVar("S")
+T = TypeVar("T")
+
+
+class RaftCommands(RaftBase[S]):
+    """Commands and reads."""
+
+    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        """Calls a command or query of a `Replicated` store, and returns its result.
+
+        You can call any node. Arguments and results are copied. If the leader is lost, the node retries a command
+        until its deadline, and the command is still applied at most once. Set the deadline with `within`.
+
+        Args:
+            method: A `@command` or `@query` method, taken from the class.
+            *args: Positional arguments for the method.
+            **kwargs: Keyword arguments for the method.
+
+        Raises:
+            InvalidArgument: The arguments do not match the method. Nothing was proposed.
+            Refused: The method raised `Refused`.
+            ApplyError: The command raised another exception.
+            RaftTimeout: The deadline passed. Check `committed`.
+            SessionExpired: The cluster dropped the node's session during a retry, so the outcome is unknown.
+
+        Example:
+            ```python
+            balance = await raft.call(Accounts.withdraw, "ann", 10)
+            ```
+        """
+        # Not `async`, to save one coroutine on each call.
+        return call_member(self, self._machine, method, args, kwargs, DEFAULT)
+
+    def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[S]:
+        """Sets the deadline for a call: `await raft.within(2.0).call(…)`.
+
+        Args:
+            timeout: The deadline in seconds, or None for no limit.
+            session: If False, a command is sent only once, as with `propose`. If the leader is lost, the call then
+                fails with an unknown outcome.
+        """
+        return self._within(timeout, session, None)
+
+    def _within(self, timeout: Timeout, session: bool, path: Path | None) -> Within[Any]:
+        milliseconds(timeout)  # reject an invalid timeout immediately
+        checked("session", "flag", session)
+        return Within(
+            lambda method, args, kwargs: call_member(self, self._machine, method, args, kwargs, timeout, session, path)
+        )
+
+    def at(self, *path: object) -> NodeAt:
+        """Selects a part of a `Replicated` store, so that you can call its commands and queries.
+
+        Args:
+            *path: The field's name, followed by a key if the field is a dict of parts. Repeat for nested parts.
+
+        Example:
+            ```python
+            await raft.at("queues", "mail").call(Queue.put, "a letter")
+            ```
+        """
+        where = Path(path)
+        return NodeAt(
+            lambda timeout, session: self._within(timeout, session, where),
+            lambda what, args, kwargs: self._watch(question_of(what, args, kwargs, path=where)),
+        )
+
+    async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Activates the next version of the store on all members, at the same log entry.
+
+        A store's versions are those of its `Replicated` class, or its `applies_versions`. Returns once this node's
+        store has switched to the new version. You cannot go back to an earlier one.
+
+        Raises:
+            MembershipError: A member is unavailable or does not support the version. The message names it. Nothing
+                was changed.
+            ApplyError: The class's `upgrade` raised. The class keeps running the previous version.
+        """
+        refuse_inside_store("set_version()")
+        number = checked("version", "count", version)
+        await self._request(lib.raftify_set_machine_version, number, timeout=timeout, default=self._change_timeout)
+
+    async def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Replicates a command, and returns the result of the store's `apply`.
+
+        You can call any node: a follower forwards the command to the leader. When this returns, the command is on
+        the disks of a majority of the voters, and this node has applied it. If it raises, the error's `committed`
+        says whether the command took effect: True, False, or None for unknown.
+
+        Args:
+            data: The command, which is passed to `apply`.
+            timeout: The deadline in seconds, or None for no limit.
+
+        Raises:
+            ApplyError: `apply` raised. The command is committed.
+            Overloaded: The node has too much pending work, and rejected the command.
+            ProposalTooLarge: The command exceeds `max_proposal_size`.
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The deadline passed.
+            LeadershipLost: The leader was lost before it replied.
+        """
+        if inside_store():
+            refuse_inside_store("propose()")
+        command = data if type(data) is bytes else command_bytes(data)
+        node = self._running
+        # A fast path for `_opened` and `node.outbox()` when the node is already open.
+        outbox = None if node is None else node.outboxes.here()
+        if outbox is None:
+            node, timeout = await self._opened(timeout)
+            outbox = node.outbox()
+        return await outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+
+    async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
+        """Replicates a command like `propose`, but the engine retries it until its outcome is known, and it is applied
+        at most once.
+        """
+        if inside_store():
+            refuse_inside_store("call()")
+        if self._abandoned:
+            timeout = await self._abandoned.wait(seconds(timeout, self._config.request_timeout))
+        node = self._running
+        outbox = None if node is None else node.once_outboxes.here()
+        if outbox is None:
+            node, timeout = await self._opened(timeout)
+            outbox = node.outbox(once=True)
+        future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+        try:
+            return await future
+        except asyncio.CancelledError:
+            outbox.give_up(future)
+            raise
+
+    @overload
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: Literal[False] = False
+    ) -> list[bytes]: ...
+    @overload
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool
+    ) -> list[bytes | BaseException]: ...
+    async def propose_many(
+        self, commands: Iterable[Buffer], *, timeout: Timeout = DEFAULT, return_exceptions: bool = False
+    ) -> list[Any]:
+        """Replicates several commands in order, and returns their results in the same order.
+
+        The node accepts either all the commands or none. The call waits for every outcome, and then raises the first
+        failure, if there is one.
+
+        Args:
+            commands: The commands, each as for `propose`.
+            timeout: The deadline in seconds, or None for no limit.
+            return_exceptions: If True, each failure is returned in the list instead of being raised.
+
+        Raises:
+            Overloaded: The node rejected the whole batch.
+        """
+        refuse_inside_store("propose_many()")
+        taken = list(commands)
+        if not set(map(type, taken)) <= {bytes}:
+            taken = [command_bytes(data) for data in taken]
+        node, timeout = await self._opened(timeout)
+        outbox = node.outbox()
+        ms = milliseconds(timeout)
+        if not taken:
+            return []
+        return await outcomes_of(outbox.put_all(cast("list[bytes]", taken), ms), return_exceptions)
+
+    @overload
+    def read(self, fn: None = None, *, timeout: Timeout = DEFAULT) -> Read[S, None]: ...
+    @overload
+    def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> Read[S, T]: ...
+    def read(self, fn: Callable[[S], Any] | None = None, *, timeout: Timeout = DEFAULT) -> Read[S, Any]:
+        """Performs a linearizable read, on any node.
+
+        The store reflects every write that any node acknowledged before this call. There are three forms:
+
+        - `await raft.read(fn)` returns `fn(store)`.
+        - `await raft.read()` returns None once the store is up to date. You then read the store directly.
+        - `async with raft.read() as store:` passes the store to the block.
+
+        In the last two forms, the guarantee holds only until your code next awaits something.
+
+        Raises:
+            NoLeader: No leader was found before the deadline.
+            RaftTimeout: The cluster did not confirm the read before the deadline.
+        """
+        if self._machine is not None and not self._machine.has_begun:
+            return Read(lambda: None, self._with_state, self._state, fn, timeout)
+        return Read(self._open_node, self._opened, self._state, fn, timeout)
+
+    def stale_read(self, fn: Callable[[S], T]) -> T:
+        """Returns `fn(store)` for this node's current state, without contacting the cluster.
+
+        The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
+
+        Raises:
+            RuntimeError: The call was made outside the node's home loop.
+        """
+        node = self._node()
+        if asyncio.get_running_loop() is not node.home:
+            raise RuntimeError("stale_read() on another loop than the node's: the store lives there; use read(fn)")
+        return run_reader(fn, self._state())
+
+    async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Passes `data` to the store's `query` method, and returns the result. This is a linearizable read.
+
+        It matches `RaftServiceClient.query`. On a node you can also use `read`, which takes any function.
+        """
+        return (await self._ask(command_bytes(data), None, timeout)).data
+
+    async def _ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
+        refuse_inside_store("query()")
+        arguments = query_arguments(query, known)
+        return cast("Answer", await self._request(lib.raftify_query, *arguments, timeout=timeout))
+
+    @overload
+    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
+    @overload
+    def watch(self, what: Buffer, /) -> Watch[bytes]: ...
+    def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Watch[Any]:
+        """Returns an async iterator that yields a query's current result, and a new one whenever it changes.
+
+        Results never go back in time. Intermediate results are skipped if they follow each other within 50 ms, or if
+        you consume them too slowly. While there is no leader, the iterator waits.
+
+        Args:
+            what: A `@query` method of a `Replicated` class, or bytes for the store's `query` method.
+            *args: Positional arguments for the query.
+            **kwargs: Keyword arguments for the query.
+
+        Example:
+            ```python
+            async for total in raft.watch(Accounts.total):
+                print(total)
+            ```
+        """
+        return self._watch(question_of(what, args, kwargs))
+
+    def _watch(self, question: Question[Any]) -> Watch[Any]:
+        return Watch(self._ask, question, self._config.request_timeout)
