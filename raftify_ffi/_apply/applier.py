@@ -352,7 +352,7 @@ class Applier:
                     self._machine_failed(request, index, "upgrade", error)
                 extra = {"node_id": self._node_id, "term": None, "index": index}
                 self._log.error(
-                    "node %d: the store cannot go over to version %d, and goes on as before: %s",
+                    "node %d: the store failed to upgrade to version %d, and continues with its previous state: %s",
                     self._node_id, version, text_of(error), exc_info=error, extra=extra,
                 )  # fmt: skip
                 text = text_of(error).encode("utf-8", "replace")
@@ -441,7 +441,7 @@ class Applier:
 
     def _machine_failed(self, request: int, index: int, method: str, error: BaseException) -> NoReturn:
         """Stops the node because its store has failed. Always raises."""
-        then = "; once that is mended, start the node again: it applies the command then" if method == "apply" else ""
+        then = "; fix the cause and restart the node, which then applies the command again" if method == "apply" else ""
         reason = f"{method} failed at index {index}: {text_of(error)}{then}".encode("utf-8", "replace")
         if not self._answers.machine_failed(request, index, reason) and isinstance(error, Closed):
             raise MachineStopped from error  # the store failed only because the node had already stopped
@@ -462,13 +462,13 @@ class Applier:
         that claims nothing is missing.
         """
         error = RuntimeError(
-            f"request {self._next} of the library never came here, and {request} did; start the node again"
+            f"expected request {self._next} from the native library, but received request {request}; restart the node"
         )
         # The library accepts this reply only for an apply or a restore. Either the lost request or this one may be a
         # snapshot, but not both, because snapshots are never consecutive. So reply to both.
         self._answers.machine_failed(self._next, self.told_index + 1, text_of(error).encode())
         try:
-            self._machine_failed(request, self.told_index + 1, "the way to it", error)
+            self._machine_failed(request, self.told_index + 1, "request queue", error)
         except MachineStopped:
             self.stop()
 
@@ -488,5 +488,5 @@ def _bytes_of(result: object) -> bytes:
     """Returns the bytes of a buffer that `apply` returned."""
     data = contiguous_bytes(result)
     if data is None:
-        raise TypeError(f"apply returned {type(result).__name__}; it may return bytes, a contiguous buffer, or None")
+        raise TypeError(f"apply must return bytes, a contiguous buffer or None, not {type(result).__name__}")
     return data

@@ -45,8 +45,8 @@ class Refusals:
         self._log = log
         self._timer = asyncio.get_running_loop().call_later(_LOG_INTERVAL_S, self._sum_up)
         log.info(
-            "%s: apply raised at index %d, which is the command's outcome on every node, and its proposer's answer: %s "
-            "(more of them are counted; DEBUG has each, with its traceback)",
+            "%s: apply raised at index %d: %s (this is the command's outcome on every node, and is returned to its "
+            "caller; further exceptions are only counted, unless you enable DEBUG logging)",
             self._name,
             index,
             text,
@@ -65,7 +65,7 @@ class Refusals:
         if count and self._log is not None:
             extra = {"node_id": self._node_id, "term": None, "index": self._index}
             self._log.info(
-                "%s: apply raised on %d more, the last at index %d: %s",
+                "%s: apply raised for %d more command(s), most recently at index %d: %s",
                 self._name,
                 count,
                 self._index,

@@ -116,9 +116,7 @@ class Queries:
     def _answered(self, token: int, answer: object) -> None:
         data = b"" if answer is None else contiguous_bytes(answer)
         if data is None:
-            raise TypeError(
-                f"query returned {type(answer).__name__}; it may return bytes, a contiguous buffer, or None"
-            )
+            raise TypeError(f"query must return bytes, a contiguous buffer or None, not {type(answer).__name__}")
         self._tell(token, 0, data)
 
     def _failed(self, token: int, error: BaseException) -> None:

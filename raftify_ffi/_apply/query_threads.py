@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from .scheduler import Turns
 
 #: The advice included in messages about slow queries.
-SLOW_QUERY_ADVICE: Final = "let it return what it needs from the state, and work on that where it is asked"
+SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
 #: How long the event loop blocks on a thread, in seconds. Most queries finish within this time.
 _BLOCKING_WAIT_S: Final = 0.005
 #: A query faster than `_FAST_QUERY_S` runs on the event loop if it is repeated within `_REPEAT_WINDOW_S`, since the
@@ -255,7 +255,10 @@ class QueryThreads:
                 self._settle(query)
         elif queries and self._lost == self._threads:
             self._line.clear()
-            text = f"node {self._node_id} still runs {self._lost} queries that were given up; ask another node, or start this one again"
+            text = (
+                f"node {self._node_id} has no free query thread, because {self._lost} abandoned queries are still "
+                "running; use another node, or restart this one"
+            )
             for query in queries:
                 _fail(query.future, Refused(text, code="raftify.given_up", committed=False))
 
@@ -358,7 +361,7 @@ class QueryThreads:
             else:
                 self._quick.pop(key, None)
         if seconds >= _SLOW_QUERY_S:
-            self._warn("node %d: the query %s has taken %.1f s; " + SLOW_QUERY_ADVICE, name(), seconds)
+            self._warn("node %d: the query %s took %.1f s; " + SLOW_QUERY_ADVICE, name(), seconds)
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 
@@ -391,12 +394,10 @@ class QueryThreads:
             if self._give_up(query):
                 name = query.name()
                 self._warn(
-                    "node %d: commands have waited %.1f s for the query %s, and go on without its answer; " + SLOW_QUERY_ADVICE,
+                    "node %d: commands waited %.1f s for the query %s, so it was abandoned; " + SLOW_QUERY_ADVICE,
                     self._patience, name,
                 )  # fmt: skip
-                text = (
-                    f"{name} was given up, because commands waited for it on node {self._node_id}; {SLOW_QUERY_ADVICE}"
-                )
+                text = f"{name} was abandoned, because it blocked commands on node {self._node_id}; {SLOW_QUERY_ADVICE}"
                 _fail(query.future, Refused(text, code="raftify.given_up", committed=False))
 
     def _warn(self, text: str, *values: object) -> None:

@@ -25,7 +25,7 @@ def text_of(error: BaseException) -> str:
     try:
         text = str(error)
     except Exception:
-        text = "(its text cannot be made)"
+        text = "(str() failed on this exception)"
     return f"{type(error).__qualname__}: {text}"[:_MAX_MESSAGE_CHARS]
 
 
@@ -81,5 +81,10 @@ class Answers:
         except RaftError as error:
             # The node is stopping, and its CLOSED record gives the reason.
             late = {"node_id": self._node_id, "term": None}
-            self._log.debug("node %d: an answer of the store came too late: %s", self._node_id, error, extra=late)
+            self._log.debug(
+                "node %d: dropped a reply from the store, because the node is stopping: %s",
+                self._node_id,
+                error,
+                extra=late,
+            )
             return False

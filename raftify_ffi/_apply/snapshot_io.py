@@ -32,14 +32,16 @@ def captured(data: object) -> Chunks:
     if isinstance(data, Iterable) and not isinstance(data, (str, dict)):
         return iter(data)
     raise TypeError(
-        f"snapshot returned {type(data).__name__}; it may return bytes, a contiguous buffer, or an iterator of those"
+        f"snapshot must return bytes, a contiguous buffer or an iterator of those, not {type(data).__name__}"
     )
 
 
 def _chunk(part: object) -> bytes:
     data = contiguous_bytes(part)
     if data is None:
-        raise TypeError(f"the iterator of snapshot gave {type(part).__name__}; it may give bytes or contiguous buffers")
+        raise TypeError(
+            f"the iterator that snapshot returns must yield bytes or contiguous buffers, not {type(part).__name__}"
+        )
     return data
 
 

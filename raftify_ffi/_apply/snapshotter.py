@@ -71,7 +71,7 @@ class Snapshotter:
     def _done(self, request: SnapshotRequest, error: BaseException | None) -> None:
         if error is not None and not isinstance(error, (asyncio.CancelledError, RaftError)):
             self._log.error(
-                "node %d: no snapshot at index %d: %s",
+                "node %d: the snapshot at index %d failed: %s",
                 self._node_id,
                 request.at,
                 text_of(error).encode("utf-8", "replace").decode(),

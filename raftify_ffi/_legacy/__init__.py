@@ -1,1 +1,1 @@
-"""Types and argument names that only exist for programs written against raftify-py."""
+"""Code that only exists for compatibility with raftify-py and with earlier releases."""

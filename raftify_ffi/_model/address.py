@@ -11,23 +11,25 @@ def checked_address(value: object, field: str, whose: str = "") -> str:
     """Returns the address as a string, or raises `InvalidConfig` if it is invalid. The error names the field, and
     `whose` address it is if the field has several.
     """
-    shown = f"{whose} has {value!r}, which" if whose else repr(value)
+    shown = f"{value!r} (the address of {whose})" if whose else repr(value)
     if not isinstance(value, str):
-        raise InvalidConfig(f'{field}: {shown} is not text; use "host:port"', field=field, value=value)
+        raise InvalidConfig(f'{field}: {shown} must be a string of the form "host:port"', field=field, value=value)
     if "://" in value or value != value.strip() or len(value.split()) > 1:
         scheme, found, _ = value.partition("://")
-        extra = f"{scheme}:// at its beginning" if found else "a space in it"
+        extra = f"a {scheme}:// prefix" if found else "whitespace"
         raise InvalidConfig(
-            f'{field}: {shown} has {extra}; leave that out, and write "host:port"', field=field, value=value
+            f'{field}: {shown} must not contain {extra}; use the form "host:port"', field=field, value=value
         )
     host, colon, port = value.rpartition(":")
     if not colon or not host or not (value.isascii() and port.isdigit()) or int(port) > 65535:
-        raise InvalidConfig(f'{field}: {shown} is not "host:port" with a port of 0 to 65535', field=field, value=value)
+        raise InvalidConfig(
+            f'{field}: {shown} must have the form "host:port", with a port from 0 to 65535', field=field, value=value
+        )
     return str(value)
 
 
 def checked_node_id(value: object, field: str = "node_id") -> int:
     """Returns the node id. Raises `InvalidConfig` unless it is an integer from 1 to 2**64 - 1."""
     if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**64:
-        raise InvalidConfig(f"{field}: {value!r} is not a whole number from 1 to 2**64 - 1", field=field, value=value)
+        raise InvalidConfig(f"{field}: {value!r} must be an integer from 1 to 2**64 - 1", field=field, value=value)
     return int(value)

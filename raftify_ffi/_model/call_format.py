@@ -22,7 +22,7 @@ class EncodedCall(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 read_call: Final = msgpack.Decoder(EncodedCall).decode
 
 
-def name_of_call(data: bytes, otherwise: str = "of bytes that are no call") -> str:
+def name_of_call(data: bytes, otherwise: str = "(raw bytes)") -> str:
     """Returns the names of the class and method being called, for messages."""
     try:
         call = read_call(data)

@@ -158,7 +158,7 @@ class Config:
         replace_lost_voters: float | None = None,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
-            raise invalid("raft_config", raft_config, "is not a RaftConfig")
+            raise invalid("raft_config", raft_config, "must be a RaftConfig")
         self.tls = checked_tls(tls)
         self.raft_config = raft_config or RaftConfig()
         self.log_dir = os.fspath(checked("log_dir", "path", _or_default("log_dir", log_dir)))
@@ -196,18 +196,19 @@ class Config:
             raise invalid(
                 "bootstrap_from_snapshot",
                 bootstrap_from_snapshot,
-                "is not supported; put the data in through proposals, or join",
+                "is not supported; load the data by proposing commands, or join an existing cluster",
             )
         if save_compacted_logs:
             _log.warning(
-                "Config: save_compacted_logs has no effect here: use trailing_entries to keep entries before a snapshot"
+                "Config: save_compacted_logs has no effect; use trailing_entries to keep log entries from before a "
+                "snapshot"
             )
         self.validate()
 
     def validate(self) -> None:
         """Validates the current settings, and raises `InvalidConfig` if one is invalid."""
         if self.on_apply_error not in APPLY_ERROR_POLICIES:
-            raise invalid("on_apply_error", self.on_apply_error, f"is not one of {', '.join(APPLY_ERROR_POLICIES)}")
+            raise invalid("on_apply_error", self.on_apply_error, f"must be one of {', '.join(APPLY_ERROR_POLICIES)}")
         self.to_native()
         if self.replace_lost_voters is not None:
             checked("replace_lost_voters", "seconds", self.replace_lost_voters)
@@ -217,7 +218,8 @@ class Config:
                 raise invalid(
                     "replace_lost_voters",
                     self.replace_lost_voters,
-                    f"is too short: a voter that is just started again would be removed for good; use at least {least:g}, better 600",
+                    "is too short: a voter that is only restarting would be removed permanently; use at least "
+                    f"{least:g} (600 is recommended)",
                 )
 
     def _hung_program(self) -> float:
@@ -242,7 +244,7 @@ class Config:
         cannot be changed while a node runs.
         """
         if not isinstance(other, Config):
-            raise InvalidConfig(f"cfg: {other!r} is not a Config", field="cfg", value=other)
+            raise InvalidConfig(f"cfg: {other!r} must be a Config", field="cfg", value=other)
         other.validate()
         before, after = self.settings(), other.settings()
         changed = [name for name in {**before, **after} if before.get(name) != after.get(name)]
@@ -252,7 +254,8 @@ class Config:
                 raise invalid(
                     name,
                     after.get(name, getattr(other, name, None)),
-                    f"cannot take effect while the node runs: start it again. These can: {', '.join(_CHANGEABLE)}",
+                    "cannot take effect while the node is running; restart the node. Settings that can change at "
+                    f"runtime: {', '.join(_CHANGEABLE)}",
                 )
         return {name: as_text(after.get(name, _or_default(name, None) or 0)) for name in changed}
 
@@ -283,7 +286,7 @@ class Config:
         values = _known("", settings, Config)
         if (raft := values.pop("raft", None)) is not None:
             if not isinstance(raft, Mapping):
-                raise invalid("raft", raft, "is not a table of RaftConfig's settings")
+                raise invalid("raft", raft, "must be a table of RaftConfig settings")
             values["raft_config"] = raft
         if isinstance(raft := values.get("raft_config"), Mapping):
             values["raft_config"] = RaftConfig(**_known("raft.", raft, RaftConfig))
@@ -311,9 +314,9 @@ class Config:
                 text = file.read().decode("utf-8-sig")
             settings = toml.loads(text.replace("\r\n", "\n"))
         except UnicodeDecodeError as error:
-            raise InvalidConfig(f"{os.fspath(path)}: not UTF-8; save it in that encoding: {error}") from error
+            raise InvalidConfig(f"{os.fspath(path)}: the file must be saved as UTF-8: {error}") from error
         except toml.TOMLDecodeError as error:
-            raise InvalidConfig(f"{os.fspath(path)}: not TOML: {error}") from error
+            raise InvalidConfig(f"{os.fspath(path)}: invalid TOML: {error}") from error
         return cls.from_dict(settings)
 
 
@@ -326,7 +329,7 @@ def _or_default(name: str, value: Any) -> Any:
 def _known(table: str, settings: Mapping[str, Any], taken_by: type) -> dict[str, Any]:
     """Returns the settings as a dict. Raises `InvalidConfig` if the class does not accept one of their names."""
     if not isinstance(settings, Mapping):
-        raise InvalidConfig(f"{settings!r} is not a mapping of settings", value=settings)
+        raise InvalidConfig(f"settings must be a mapping, not {settings!r}", value=settings)
     names = [*inspect.signature(taken_by).parameters, *([] if table else ["raft"])]
     for name in settings:
         if name not in names:
@@ -354,10 +357,10 @@ def _remedy(table: str, name: str, names: list[str]) -> str:
             return (
                 f"this setting belongs in the table {where}{renamed}"
                 if where
-                else "this setting belongs above all tables"
+                else "this setting belongs at the top level, before any table"
             )
     alike = difflib.get_close_matches(name, names, 1)
-    return f"there is no setting of this name{f'; is it {table}{alike[0]}?' if alike else '; leave it out'}"
+    return f"unknown setting{f'; did you mean {table}{alike[0]}?' if alike else '; remove it'}"
 
 
 def _node_id(key: object) -> int:
@@ -369,7 +372,7 @@ def _node_id(key: object) -> int:
         if any(key in inspect.signature(settings).parameters for settings in (Config, RaftConfig)):
             field = f"initial_peers.{key}"
             raise InvalidConfig(f"{field}: {_remedy('initial_peers.', str(key), [])}", field=field) from None
-        raise invalid("initial_peers", key, "is not a node's id: a whole number from 1 on") from None
+        raise invalid("initial_peers", key, "is not a valid node id; use an integer of at least 1") from None
 
 
 def _peer(key: object, given: object) -> Any:
@@ -379,8 +382,8 @@ def _peer(key: object, given: object) -> Any:
     try:
         return Peer(given["addr"], InitialRole.from_str(given.get("role", "voter")))
     except (KeyError, ValueError) as error:
-        reason = "has no addr" if isinstance(error, KeyError) else str(error)
-        raise invalid(f"initial_peers.{key}", dict(given), f"is no member: {reason}") from None
+        reason = "addr is missing" if isinstance(error, KeyError) else str(error)
+        raise invalid(f"initial_peers.{key}", dict(given), f"is not a valid member: {reason}") from None
 
 
 def _toml_reader(path: str | os.PathLike[str]) -> Any:
@@ -389,5 +392,5 @@ def _toml_reader(path: str | os.PathLike[str]) -> Any:
         return importlib.import_module(name)
     except ModuleNotFoundError as error:
         raise InvalidConfig(
-            f"{os.fspath(path)}: reading TOML on Python 3.10 needs the package tomli: pip install tomli"
+            f"{os.fspath(path)}: reading TOML on Python 3.10 requires tomli; run: pip install tomli"
         ) from error

@@ -317,7 +317,9 @@ class EventStream:
     async def __anext__(self) -> Event:
         refuse_inside_store("events()")
         if self._waiter is not None:
-            raise InvalidArgument("another task waits for this iterator's next event; take one for each: raft.events()")
+            raise InvalidArgument(
+                "another task is already waiting on this event iterator; call raft.events() once per task"
+            )
         while True:
             if self._stale:
                 self._stale = False
@@ -338,7 +340,7 @@ class EventStream:
             finally:
                 self._waiter = None
             if not done:
-                raise RaftTimeout(f"no event for {self._timeout:g} s", retryable=True)
+                raise RaftTimeout(f"no event arrived within {self._timeout:g} s", retryable=True)
 
 
 class EventHub:

@@ -98,7 +98,9 @@ class MemberChanges(Call[None]):
     async def _run(self) -> None:
         refuse_inside_store("members")
         if not self._changes:
-            raise InvalidArgument("members: no change was named; use members.add(id, addr), .remove(id) …")
+            raise InvalidArgument(
+                "members: no change was specified; use a method such as members.add(id, addr) or members.remove(id)"
+            )
         await self._submit(list(self._changes), self._timeout)
 
     def __repr__(self) -> str:
@@ -127,7 +129,9 @@ def changes_of(request: ConfChangeV2 | ConfChangeRequest, voters: set[int], lear
         addrs: list[str] = list(request.addrs or ())
         aligned = len(addrs) == len(request.changes)
     elif not isinstance(request, ConfChangeV2):
-        raise InvalidArgument(f"{request!r} is neither a ConfChangeV2 nor a ConfChangeRequest; or use raft.members")
+        raise InvalidArgument(
+            f"expected a ConfChangeV2 or a ConfChangeRequest, not {request!r}; you can also use raft.members"
+        )
     else:
         context: object = request.context
         text = context if isinstance(context, str) else bytes(request.context).decode("utf-8", "replace")
@@ -156,7 +160,10 @@ def changes_of(request: ConfChangeV2 | ConfChangeRequest, voters: set[int], lear
 
 def _kind_of(single: ConfChangeSingle, voters: set[int], learners: set[int]) -> ChangeKind:
     if not isinstance(single, ConfChangeSingle) or single.change_type not in list(ConfChangeType):
-        raise InvalidArgument(f"{single!r} is no change: ConfChangeSingle(node_id, ConfChangeType.AddNode)")
+        raise InvalidArgument(
+            f"{single!r} is not a valid membership change; use, for example, ConfChangeSingle(node_id, "
+            "ConfChangeType.AddNode)"
+        )
     match ConfChangeType(single.change_type):
         case ConfChangeType.RemoveNode:
             return ChangeKind.REMOVE

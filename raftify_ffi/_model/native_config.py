@@ -14,9 +14,9 @@ from .._ffi.library import call, ffi, lib
 
 #: For each kind of value: its name in an error, and the Python types that it may have.
 _KINDS: Final[Mapping[str, tuple[str, tuple[type, ...]]]] = {
-    "count": ("a whole number of 0 or more", (int,)),
-    "integer": ("a whole number", (int,)),
-    "seconds": ("a number of seconds of 0 or more", (int, float)),
+    "count": ("a non-negative integer", (int,)),
+    "integer": ("an integer", (int,)),
+    "seconds": ("a non-negative number of seconds", (int, float)),
     "flag": ("True or False", (bool,)),
     "text": ("text", (str,)),
     "path": ("a path", (str, os.PathLike)),
@@ -33,15 +33,15 @@ def checked(field: str, kind: str, value: object) -> Any:
     """
     says, types = _KINDS[kind]
     if not isinstance(value, types) or (isinstance(value, bool) and kind != "flag"):
-        raise invalid(field, value, f"is not {says}")
+        raise invalid(field, value, f"must be {says}")
     if kind in ("count", "seconds") and not 0 <= value < math.inf:  # type: ignore[operator]
-        raise invalid(field, value, f"is not {says}")
+        raise invalid(field, value, f"must be {says}")
     plain = os.fspath(value) if isinstance(value, os.PathLike) else value
     if isinstance(plain, str):
         try:
             plain.encode()
         except UnicodeEncodeError:
-            raise invalid(field, value, "cannot be written as UTF-8; use another name") from None
+            raise invalid(field, value, "cannot be encoded as UTF-8; use another name") from None
     return plain
 
 

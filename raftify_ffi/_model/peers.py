@@ -24,7 +24,7 @@ class InitialRole(enum.IntEnum):
         try:
             return cls[name.upper()]
         except (KeyError, AttributeError):
-            raise ValueError(f"{name!r} is no role; use leader, voter or learner") from None
+            raise ValueError(f"{name!r} is not a valid role; use leader, voter or learner") from None
 
 
 def checked_role(value: object) -> InitialRole:
@@ -33,7 +33,9 @@ def checked_role(value: object) -> InitialRole:
         return InitialRole(value)  # type: ignore[arg-type]
     except ValueError:
         raise InvalidConfig(
-            f"role: {value!r} is no role; use InitialRole.LEADER, .VOTER or .LEARNER", field="role", value=value
+            f"role: {value!r} is not a valid role; use InitialRole.LEADER, .VOTER or .LEARNER",
+            field="role",
+            value=value,
         ) from None
 
 
@@ -143,6 +145,6 @@ def checked_peers(value: object) -> Peers | None:
         return value
     if not isinstance(value, Mapping):
         raise InvalidConfig(
-            f'peers: {value!r} is neither None, a Peers nor a dict {{id: "host:port"}}', field="peers", value=value
+            f'peers: {value!r} must be None, a Peers object or a dict {{id: "host:port"}}', field="peers", value=value
         )
     return Peers(value)

@@ -94,7 +94,7 @@ class RaftConfig:
             checked(in_seconds, "seconds", value)
             if getattr(self, ticks) is not None:
                 raise invalid(
-                    in_seconds, value, f"is given beside {ticks} ({getattr(self, ticks)}); give one of the two"
+                    in_seconds, value, f"conflicts with {ticks} ({getattr(self, ticks)}); set only one of them"
                 )
         if self.read_only_option not in (ReadOnlyOption.SAFE, None):
             raise invalid("read_only_option", self.read_only_option, "can return stale data; use ReadOnlyOption.SAFE")

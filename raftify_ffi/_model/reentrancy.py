@@ -41,6 +41,6 @@ def refuse_inside_store(what: str) -> None:
     """Raises `RaftError` if the caller is inside the store, where waiting would deadlock."""
     if _inside_store.get():
         raise RaftError(
-            f"{what} was called inside the store's own apply, snapshot, restore or applied_index (or a task they started): it would wait for "
-            "the very method that calls it; do it from outside, for instance from a task started before run()"
+            f"{what} would deadlock inside the store's apply, snapshot, restore or applied_index, or in a task that "
+            "they started; call it from outside the store, for example from a task started before run()"
         )

@@ -194,8 +194,8 @@ def _versions_of(store: object) -> tuple[tuple[int, str], ...]:
         return ()
     if not isinstance(named, (tuple, list)) or not named or not all(type(one) is int and one > 0 for one in named):
         raise InvalidConfig(
-            f"store: {type(store).__name__}.applies_versions is {named!r}; name the versions in which it can apply commands, the oldest first: "
-            "applies_versions = (1, 2)",
+            f"store: {type(store).__name__}.applies_versions is {named!r}, but must list the versions that the store "
+            "supports, oldest first: applies_versions = (1, 2)",
             field="store",
             value=store,
         )
@@ -286,7 +286,9 @@ def inspect_store(store: object) -> StoreMethods:
     """Returns the store's methods. Raises `InvalidConfig` if one is missing or unusable."""
     if inspect.isclass(store):
         raise InvalidConfig(
-            f"store: {store.__name__} is a class; give an object: {store.__name__}()", field="store", value=store
+            f"store: {store.__name__} is a class; pass an instance instead: {store.__name__}()",
+            field="store",
+            value=store,
         )
     of_the_library = getattr(store, "__raftify_methods__", None)
     if of_the_library is not None:
@@ -309,8 +311,8 @@ def inspect_store(store: object) -> StoreMethods:
     body = _function(snapshot)
     if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
         raise InvalidConfig(
-            f"store: {type(store).__name__}.snapshot is a generator function: its body would read the state later, while it "
-            "changes; take a copy first and return an iterator over the copy",
+            f"store: {type(store).__name__}.snapshot must not be a generator function, because it would read the "
+            "state while commands change it; copy the state first, and return an iterator over the copy",
             field="store",
             value=store,
         )
@@ -344,6 +346,6 @@ def command_bytes(value: object) -> bytes:
     """Returns a command as bytes for the log. Raises `InvalidArgument` if it is not a contiguous buffer."""
     command = contiguous_bytes(value)
     if command is None:
-        what = "one with gaps" if isinstance(value, memoryview) else type(value).__name__
-        raise InvalidArgument(f"a command is bytes or a contiguous buffer, not {what}; encode it first")
+        what = "a non-contiguous memoryview" if isinstance(value, memoryview) else type(value).__name__
+        raise InvalidArgument(f"a command must be bytes or a contiguous buffer, not {what}; encode it first")
     return command

@@ -65,7 +65,9 @@ class ClusterJoinTicket:
                 incarnation=str(facts.get("incarnation", "")),
             )
         except (KeyError, TypeError, ValueError, OverflowError) as error:
-            raise InvalidArgument(f"not a ticket: {error!r} in {facts!r}; use what Raft.request_id returned") from error
+            raise InvalidArgument(
+                f"invalid join ticket: {error!r} in {facts!r}; use the ticket that Raft.request_id returned"
+            ) from error
 
     def to_json(self) -> str:
         """Returns the ticket as JSON text. `from_json` reads it."""
@@ -77,9 +79,9 @@ class ClusterJoinTicket:
         try:
             facts = json.loads(text)
         except (TypeError, ValueError, RecursionError) as error:
-            raise InvalidArgument(f"not a ticket: {error}") from error
+            raise InvalidArgument(f"invalid join ticket: {error}") from error
         if not isinstance(facts, Mapping):
-            raise InvalidArgument(f"not a ticket: {facts!r} is not an object")
+            raise InvalidArgument(f"invalid join ticket: {facts!r} is not a JSON object")
         return cls.from_dict(facts)
 
 
@@ -90,6 +92,7 @@ def checked_tickets(given: object) -> list[ClusterJoinTicket]:
         return []
     if not isinstance(tickets, Sequence) or not all(isinstance(one, ClusterJoinTicket) for one in tickets):
         raise InvalidArgument(
-            f"join({given!r}): that is no ticket; Raft.request_id() gives one, and ClusterJoinTicket.from_json() reads one"
+            f"join({given!r}): expected a ClusterJoinTicket; get one from Raft.request_id() or "
+            "ClusterJoinTicket.from_json()"
         )
     return list(tickets)

@@ -56,16 +56,16 @@ class TlsConfig:
         names = {"cert", "key", "ca", "server_name"}
         for name in sorted(settings.keys() - names):
             raise InvalidConfig(
-                f"tls.{name}: there is no setting of this name; use cert, key, ca and server_name", field=f"tls.{name}"
+                f"tls.{name}: unknown setting; the TLS settings are cert, key, ca and server_name", field=f"tls.{name}"
             )
         for name in sorted(names - settings.keys() - {"server_name"}):
             raise InvalidConfig(
-                f"tls.{name}: is not set; TLS takes cert, key and ca together", field=f"tls.{name}", value=None
+                f"tls.{name}: this setting is missing; TLS requires cert, key and ca", field=f"tls.{name}", value=None
             )
         return cls(**settings)
 
 
 def checked_tls(value: object) -> TlsConfig | None:
     if value is not None and not isinstance(value, TlsConfig):
-        raise invalid("tls", value, "is not a TlsConfig")
+        raise invalid("tls", value, "must be a TlsConfig")
     return value

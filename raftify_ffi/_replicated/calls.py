@@ -37,7 +37,9 @@ class Path:
         text = ", ".join(map(repr, path))
         self._text = f"at({text if len(text) <= _MAX_PATH_CHARS else f'{text[:_MAX_PATH_CHARS]}…'})"
         if not path:
-            raise InvalidArgument('at(): it has the name of a part, as in at("locks"), and a key where there are many')
+            raise InvalidArgument(
+                'at() requires the name of a part, as in at("locks"), followed by a key if the field is a dict of parts'
+            )
         try:
             #: The encoded path, which follows the arguments in a log entry.
             self.data = msgpack.encode(path)
@@ -58,7 +60,7 @@ class Path:
             raise InvalidArgument(f"{self}: {error}") from None
         part = place.part
         if not issubclass(part.cls, owner) and owner.__raftify__.name != part.kind:
-            raise InvalidArgument(f"{self} is {part.kind}, and {method!r} is a method of another class")
+            raise InvalidArgument(f"{self} is a {part.kind}, but {method!r} belongs to another class")
         mine = getattr(part.cls, method.__name__, None)
         if isinstance(method, Command):
             name = mine.name if isinstance(mine, Command) else method.name
@@ -79,7 +81,8 @@ class Path:
         place, name, signature = self.look_up(interface, method)
         if signature is None:
             raise refused(
-                f"{method!r} is not there in version {interface.version} of {interface.name}, which is in force",
+                f"{method!r} does not exist in version {interface.version} of {interface.name}, which is the active "
+                "version",
                 interface.version,
             ).of_the_library()
         if isinstance(method, Command):
@@ -91,7 +94,7 @@ class Path:
 def owner_of(method: object) -> type[Any]:
     if not isinstance(method, Method) or method.owner is None:
         raise InvalidArgument(
-            f"call({method!r}): give it a method of the part's class, Lock.…, that is marked with @command or @query"
+            f"call({method!r}): expected a @command or @query method of the part's class, such as Lock.acquire"
         )
     return method.owner
 
@@ -195,7 +198,7 @@ def check_method(method: object, of: str) -> None:
         full = getattr(method, "__qualname__", "")
         one = full if full.count(".") == 1 else f"{of}{name or '…'}"
         raise InvalidArgument(
-            f"call({method!r}): give it a method of the class, {one}, that is marked with @command or @query"
+            f"call({method!r}): expected a @command or @query method, accessed on its class, such as {one}"
         )
 
 
@@ -205,6 +208,4 @@ def with_active_version(error: InvalidArgument, interface: Interface, newest: in
     """
     if interface.version == newest:
         return error
-    return InvalidArgument(
-        f"{error}; this is version {interface.version} of {interface.name}, which is in force, and not version {newest}"
-    )
+    return InvalidArgument(f"{error}; the active version of {interface.name} is {interface.version}, not {newest}")

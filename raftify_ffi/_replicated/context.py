@@ -51,10 +51,10 @@ class Moment:
         """
         if self._entry is None or RUNNING.asks:
             raise RuntimeError(
-                "self.raft.random is there in commands alone: what is drawn elsewhere is not the same on every node"
+                "self.raft.random is only available in commands; numbers drawn elsewhere would differ between nodes"
             )
         if self._random is None or self._random[0] != self.index:
-            self._random = self.index, EntryRandom.of(self._entry, self.index, self.now)
+            self._random = self.index, EntryRandom.of(self._entry, self.index, self.now, self._format)
         return self._random[1]
 
     def _changes(self, query: str, *arguments: object) -> None:
@@ -84,8 +84,8 @@ class Moment:
         def refused(*_: Any, **__: Any) -> Any:
             name = f"{type(state).__name__}.{function.__name__}"
             raise InvalidArgument(
-                f"{name}() outside of a command would change the state of this node alone; use: await raft.call({name}, …), and for a part "
-                "raft.at(…).call"
+                f"{name}() is a command, and calling it directly would change the state on this node only; use "
+                f"`await raft.call({name}, …)`, or `raft.at(…).call` for a part"
             )
 
         return refused

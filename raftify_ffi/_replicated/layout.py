@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from .._legacy.format_1_messages import message_in
 from .._util.introspect import signature
 from .codec.annotations import Kind, fixed_parts
 from .codec.validation import check_shape
@@ -98,7 +99,7 @@ class Part:
                 check_shape(data, key, _encode(key))
             hash(key)
         except (TypeError, ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise ValueError(f"{self.where} is {self.text}: {error}") from None
+            raise ValueError(f"invalid key for {self.where}, which is {self.text}: {error}") from None
         return key
 
     def of(self, attributes: dict[str, Any]) -> Any:
@@ -106,19 +107,19 @@ class Part:
         try:
             value = attributes[self.attribute]
         except KeyError:
-            raise TypeError(f"{self.where} is declared and has no value; a command that sets it mends that") from None
+            raise TypeError(f"{self.where} is declared but has no value; run a command that sets it") from None
         if self.key is None:
             return self.checked(value)
         if type(value) is not dict:
-            raise TypeError(f"{self.where} holds {type(value).__name__}, and is declared as {self.text}")
+            raise TypeError(f"{self.where} holds {type(value).__name__}, but is declared as {self.text}")
         return value
 
     def checked(self, one: Any) -> Any:
         """Returns the object, or raises `TypeError` if it is not exactly of this part's class."""
         if type(one) is not self.cls:
             other = type(one).__name__
-            what = f"another {other}" if other == self.cls.__name__ else other
-            raise TypeError(f"{self.where} holds {what}, and is declared as {self.text}")
+            what = f"a different class named {other}" if other == self.cls.__name__ else other
+            raise TypeError(f"{self.where} holds {what}, but is declared as {self.text}")
         return one
 
     def blank(self, moment: Moment) -> Any:
@@ -135,7 +136,8 @@ class Part:
         finally:
             RUNNING.moment = before
         if missing := sorted(self.layout.attributes - one.__dict__.keys()):
-            raise AttributeError(f"{self.kind}.{missing[0]} is declared, and __init__ does not set it")
+            text = "{kind}.{name} is declared, but __init__ does not set it"
+            raise AttributeError(message_in(moment._format, text, kind=self.kind, name=missing[0]))
         return one
 
     def keeps_data(self, one: Any, moment: Moment) -> bool:

@@ -156,7 +156,7 @@ class Machine:
         try:
             call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise self._wrong(f"a command is [class, version, command, arguments]: {error}") from None
+            raise self._wrong(f"a command must be encoded as [class, version, command, arguments]: {error}") from None
         if is_internal:
             return self._run(self._internal(call), call.arguments, entry, applied)
         if path := bytes(call.path):
@@ -191,7 +191,7 @@ class Machine:
             raise self._wrong(str(error)) from None
         self.versions.check_call(self.interface, f"{place.name}.{name}", version)
         if cls != place.part.kind:
-            raise self._wrong(f"{place.part.where} is {place.part.text}, and the command is for {cls}")
+            raise self._wrong(f"{place.part.where} is {place.part.text}, but the command is for {cls}")
         signature = self.interface.part_commands.get(f"{place.name}.{name}")
         if signature is None:
             raise self._wrong(f"{cls} has no command {name!r}")
@@ -229,7 +229,7 @@ class Machine:
                 if moment._changed is not None:
                     self._watched.ran(signature)
             if isinstance(error, MemoryError) and has_memory():
-                raise ValueError(f"{signature.where} wants more memory than this node has") from None
+                raise ValueError(f"{signature.where} needs more memory than this node has") from None
             raise
         finally:
             moment._entry = RUNNING.moment = None
@@ -238,7 +238,7 @@ class Machine:
         if len(attributes) != self._attributes and (strays := self._tidy()):
             kind = type(state).__name__
             raise AttributeError(
-                f"{signature.where} sets {strays[0]}, which is not declared; write `{strays[0]}: its type` in {kind}"
+                f"{signature.where} sets {strays[0]}, which is not declared; add `{strays[0]}: <type>` to {kind}"
             )
         return answer
 
@@ -249,16 +249,17 @@ class Machine:
         name = self.interface.name
         if call.cls != name:
             places = [part.where for part in self.interface.parts.values() if part.kind == call.cls]
-            hint = f", which is {places[0]} here: call it with at(…)" if places else ""
-            return self._wrong(f"the state machine of this cluster is {name}, and the command is for {call.cls}{hint}")
+            hint = f", which is the part {places[0]}; call it with at(…)" if places else ""
+            return self._wrong(f"the state machine of this cluster is {name}, but the command is for {call.cls}{hint}")
         return self._wrong(
-            f"{name} has no command {call.name!r}; it has {', '.join(sorted(self.interface.commands)) or 'none'}"
+            f"{name} has no command {call.name!r}; available commands: "
+            f"{', '.join(sorted(self.interface.commands)) or 'none'}"
         )
 
     def _taken(self) -> WrongDirectory:
         kind = type(self.state).__name__
         return WrongDirectory(
-            f"the {kind} of this node was given to another one, too; each node needs an object of its own: {kind}()"
+            f"this node's {kind} object was also passed to another node; create a separate {kind}() for each node"
         )
 
     def _tidy(self) -> list[str]:
@@ -349,10 +350,8 @@ class Machine:
         for name, default in new.layout.defaults(1).items():
             attributes.setdefault(name, getattr(old, name, default))  # `upgrade` cannot know the library's fields
         if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
-            what = "sets no" if wrong[0] in new.attributes else "sets an undeclared"
-            raise AttributeError(
-                f"{new.name}.upgrade {what} {wrong[0]}; the cluster goes on with version {self.interface.version}"
-            )
+            what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"
+            raise AttributeError(f"{new.name}.upgrade {what} {wrong[0]}; version {self.interface.version} stays active")
         return state
 
     async def _check_upgraded(self, new: Interface, state: Any, strict: bool) -> None:
@@ -365,7 +364,7 @@ class Machine:
             async for _ in await captured(read_back, state, 0, 0.0, self.versions, self._rest):
                 pass
         except TypeError as error:
-            raise TypeError(f"version {self.interface.version} of {new.name} stays in force: {error}") from None
+            raise TypeError(f"version {self.interface.version} of {new.name} stays active: {error}") from None
 
     def _object(self, interface: Interface) -> Any:
         """Returns an object for the state of that version."""
@@ -404,19 +403,19 @@ class Machine:
         if not entry.startswith(ROW):
             if self.foreign is None and not _is_call(entry):
                 self.foreign = applied
-            raise Refused(f"{self.interface.name} has no state yet; send it again", code="raftify.no_state")
+            raise Refused(f"{self.interface.name} has no state yet; retry the command", code="raftify.no_state")
         if self.has_begun:
             # Do not parse it: nodes on other releases might interpret it differently.
-            raise self._wrong(f"{self.interface.name} has its first state already")
+            raise self._wrong(f"{self.interface.name} already has its initial state")
         try:
             # A state from a later release stops this node. Bytes that are not a state at all stop no node.
             version = head_of(entry)["version"]
             if version != applied.version:
-                raise self._wrong(f"a state of version {version}, while version {applied.version} is in force")
+                raise self._wrong(f"the initial state has version {version}, but version {applied.version} is active")
             self.restore(entry)
             self._moment.index, self._moment.now = applied.index, applied.time
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise self._wrong(f"a state that cannot be read: {error}") from None
+            raise self._wrong(f"cannot decode the initial state: {error}") from None
         self._raise_format(applied.format)
         return b""
 
@@ -425,7 +424,8 @@ class Machine:
     async def snapshot(self) -> AsyncIterator[bytes] | bytes:
         if self.foreign is not None and not self.has_begun:
             raise WrongDirectory(
-                f"the command at index {self.foreign.index} is of another program, and nothing of it would be in the snapshot"
+                f"cannot take a snapshot: the command at index {self.foreign.index} belongs to another application, "
+                "and its data would be lost"
             )
         if not self.has_begun:
             return b""

@@ -29,7 +29,7 @@ class Method(Generic[S_contra, P, R_co]):
 
     def __init__(self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None) -> None:
         if not inspect.isfunction(function):
-            raise TypeError(f"@{self.what} stands directly above a method, not above {function!r}")
+            raise TypeError(f"@{self.what} must be applied directly to a method, not to {function!r}")
         self.function: Callable[..., R_co] = function
         # `help()` and `inspect.signature` follow this.
         self.__wrapped__ = function
@@ -69,8 +69,8 @@ class Method(Generic[S_contra, P, R_co]):
         def __call__(self, *args: object, **kwargs: object) -> None:
             name = f"{self.owner.__name__ if self.owner else '…'}.{self.__name__}"
             raise TypeError(
-                f"{name}(…) has no state to work on: give the method and its arguments to a node or client, `await raft.call({name}, …)`, "
-                f"or call it on an object: `self.{self.__name__}(…)`"
+                f"{name}(…) cannot be called on the class; pass the method and its arguments to a node or client, "
+                f"`await raft.call({name}, …)`, or call it on an instance: `self.{self.__name__}(…)`"
             )
 
     def __repr__(self) -> str:
@@ -128,9 +128,9 @@ def command(function: Any = None, /, *, name: str | None = None, since: int | No
     """
     # Dotted names are reserved for the commands of parts.
     if name is not None and (not isinstance(name, str) or not name or "." in name):
-        raise TypeError(f"@command(name={name!r}): a name is text without a dot")
+        raise TypeError(f"@command(name={name!r}): name must be a non-empty string without dots")
     if since is not None and (type(since) is not int or since < 2):
-        raise TypeError(f"@command(since={since!r}): a version is a number; the first one that can add commands is 2")
+        raise TypeError(f"@command(since={since!r}): since must be an integer of at least 2")
     if function is None:
         return lambda function: Command(function, name, since)
     return Command(function, name, since)

@@ -35,7 +35,7 @@ class Place:
         try:
             left = iter(_read_path(path))
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise ValueError(f"a path is an array of names and keys: {error}") from None
+            raise ValueError(f"a path must be an array of names and keys: {error}") from None
         #: The parts along the path, each with its key if it is stored in a dict.
         self.steps: list[tuple[Part, Any]] = []
         where, above = interface.name, ""
@@ -48,12 +48,12 @@ class Place:
             key = None
             if part.key is not None:
                 if (data := next(left, None)) is None:
-                    raise ValueError(f"{part.where} is {part.text}; its name and a key lead to one of them")
+                    raise ValueError(f"{part.where} is {part.text}, so its name must be followed by a key")
                 key = part.read_key(data)
             self.steps.append((part, key))
             where, above = part.where, f"{part.name}."
         if not self.steps:
-            raise ValueError(f"an empty path leads to no part; {interface.name} itself is called without one")
+            raise ValueError(f"the path must not be empty; omit it to call {interface.name} itself")
         self.part = self.steps[-1][0]
         #: The full name of the part within the state, without keys: `shops.locks`.
         self.name = self.part.name
@@ -68,14 +68,17 @@ def _name(where: str, data: msgspec.Raw) -> str:
     try:
         return msgpack.decode(data, type=str)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise ValueError(f"behind {where} stands the name of a part: {error}") from None
+        raise ValueError(f"expected the name of a part after {where}: {error}") from None
 
 
 def _no_part(interface: Interface, where: str, above: str, name: str) -> str:
     if f"{above}{name}" in interface.fields:
-        return f"{where}.{name} is a plain field, and no part that has commands"
+        return f"{where}.{name} is a plain field, not a part with commands"
     there = [one for one, whose in interface.places() if one in interface.parts and whose == above.rstrip(".")]
-    return f"{where} has no part {name[:_MAX_NAME_CHARS]!a}; it has {', '.join(sorted(there)) or 'none. A part is a field such as `locks: kit.Leases`'}"
+    return (
+        f"{where} has no part {name[:_MAX_NAME_CHARS]!a}; available parts: "
+        f"{', '.join(sorted(there)) or 'none. A part is a field such as `locks: kit.Leases`'}"
+    )
 
 
 class PartMethod(NamedTuple):
@@ -128,7 +131,8 @@ class PartMethod(NamedTuple):
         if part.begins:
             return part.first(self.moment)
         raise Refused(
-            f"{part.where} has no part for this key, and {part.kind}() needs arguments; a command of the class around it makes one",
+            f"{part.where} has no part with this key, and cannot create one because {part.kind}() requires arguments; "
+            "create it in a command of the enclosing class",
             code="raftify.no_part",
         )
 

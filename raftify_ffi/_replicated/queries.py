@@ -48,20 +48,20 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
     try:
         asked = read_call(data)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise _wrong(f"a query is [class, version, query, arguments]: {error}") from None
+        raise _wrong(f"a query must be encoded as [class, version, query, arguments]: {error}") from None
     interface = machine.interface
     if not machine.has_begun:
-        raise Refused(f"{interface.name} has no state yet; ask again", code="raftify.no_state")
+        raise Refused(f"{interface.name} has no state yet; retry the query", code="raftify.no_state")
     if asked.cls == LIBRARY:
         if asked.name != "interface":
-            raise _wrong(f"the library has no query {asked.name!r}; it has interface")
+            raise _wrong(f"the library has no query {asked.name!r}; available queries: interface")
         if bytes(asked.path):
             return _encode(description_of_part(interface, _place(machine, asked).part))
         return _encode(description_of(interface))
     if bytes(asked.path):
         return run_query(machine, _of_part(machine, asked), asked.arguments, ended)
     if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
-        raise _wrong(f"the state machine of this cluster is {interface.name}, and the query is for {asked.cls}")
+        raise _wrong(f"the state machine of this cluster is {interface.name}, but the query is for {asked.cls}")
     return run_query(machine, _signature(machine, asked), asked.arguments, ended)
 
 
@@ -72,7 +72,7 @@ def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
     place = _place(machine, asked)
     part = place.part
     if asked.cls != part.kind and asked.cls not in base_names(part.cls):
-        raise _wrong(f"{part.where} is {part.text}, and the query is for {asked.cls}")
+        raise _wrong(f"{part.where} is {part.text}, but the query is for {asked.cls}")
     query = getattr(part.cls, asked.name, None)
     if not isinstance(query, Query):
         raise _wrong(f"{asked.cls} has no query {asked.name!r} on this node")
@@ -107,5 +107,5 @@ def _signature(machine: Machine, asked: EncodedCall) -> Signature:
         return mine  # an old version that this node no longer has; the types are still checked
     if mine is None and asked.version == in_force:
         have = ", ".join(queries_of(interface)) or "none"
-        raise _wrong(f"{interface.name} has no query {asked.name!r} on this node; it has {have}")
-    raise refused(f"{where} was asked with version {asked.version}, and version {in_force} is in force", in_force)
+        raise _wrong(f"{interface.name} has no query {asked.name!r} on this node; available queries: {have}")
+    raise refused(f"{where} was called with version {asked.version}, but version {in_force} is active", in_force)

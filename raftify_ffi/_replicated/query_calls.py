@@ -33,10 +33,11 @@ def question_of(
     if isinstance(what, Query):
         return Called(what, arguments, named, {} if versions is None else versions)
     if isinstance(what, Command):
-        raise InvalidArgument(f"{what!r} changes the state, and cannot be watched; give a method with @query")
+        raise InvalidArgument(f"{what!r} is a command and cannot be watched; pass a @query method")
     if arguments or named:
         raise InvalidArgument(
-            f"{what!r} takes no arguments: give a query of a class with them, as Accounts.total, or bytes"
+            f"{what!r} does not accept arguments; pass a @query method such as Accounts.total, or bytes without "
+            "arguments"
         )
     return Plain(command_bytes(what))
 
@@ -117,6 +118,6 @@ def _read(signature: Signature, answer: bytes) -> Any:
         return signature.result(answer)
     except (ValueError, msgspec.MsgspecError) as error:
         raise RaftError(
-            f"{signature.where}: the answer is not of the type {signature.result_text} that this program declares ({error}); install the "
-            "program that the nodes have"
+            f"{signature.where}: the result does not match the type {signature.result_text} that this application "
+            f"declares ({error}); use the same class definition as the nodes"
         ) from None

@@ -9,6 +9,9 @@ from collections.abc import MutableSequence, Sequence
 from typing import Any, TypeVar
 from uuid import UUID
 
+from .._legacy.format_1_messages import message_in
+from .formats import NEWEST_FORMAT
+
 T = TypeVar("T")
 
 
@@ -17,22 +20,24 @@ class EntryRandom:
     counter. Existing logs depend on how these bytes are converted to numbers, so that must never change.
     """
 
-    __slots__ = ("_blocks", "_left", "_seed")
+    __slots__ = ("_blocks", "_format", "_left", "_seed")
 
-    def __init__(self, seed: bytes) -> None:
+    def __init__(self, seed: bytes, format: int = NEWEST_FORMAT) -> None:
+        #: The library format, which only affects the wording of errors.
+        self._format = format
         self._seed = seed
         self._blocks = 0
         self._left = b""
 
     @classmethod
-    def of(cls, command: bytes, index: int, time: float) -> EntryRandom:
+    def of(cls, command: bytes, index: int, time: float, format: int = NEWEST_FORMAT) -> EntryRandom:
         """Returns a generator seeded from a command and its position in the log."""
         place = index.to_bytes(8, "big") + round(time * 1e6).to_bytes(8, "big")
-        return cls(hashlib.sha256(place + command).digest())
+        return cls(hashlib.sha256(place + command).digest(), format)
 
     def randbytes(self, n: int) -> bytes:
         if n < 0:
-            raise ValueError(f"there are no {n} bytes")
+            raise ValueError(message_in(self._format, "randbytes(): n must not be negative, but is {n}", n=n))
         if n > len(self._left):
             first = self._blocks
             self._blocks += -(-(n - len(self._left)) // 32)
@@ -52,7 +57,8 @@ class EntryRandom:
         first, end = (0, start) if stop is None else (start, stop)
         count = end - first
         if count <= 0:
-            raise ValueError(f"there is no whole number from {first} up to, and without, {end}")
+            text = "cannot draw an integer from the empty range({first}, {end})"
+            raise ValueError(message_in(self._format, text, first=first, end=end))
         size = (count.bit_length() + 7) // 8
         # Rejection sampling avoids a bias towards low results.
         limit = (1 << (8 * size)) // count * count
@@ -67,7 +73,7 @@ class EntryRandom:
 
     def choice(self, options: Sequence[T]) -> T:
         if not options:
-            raise IndexError("there is nothing to choose from")
+            raise IndexError(message_in(self._format, "choice(): the sequence must not be empty"))
         return options[self.randrange(len(options))]
 
     def shuffle(self, items: MutableSequence[Any]) -> None:
@@ -78,7 +84,8 @@ class EntryRandom:
     def sample(self, options: Sequence[T], k: int) -> list[T]:
         """Returns `k` options chosen without replacement, in the order in which they were drawn."""
         if not 0 <= k <= len(options):
-            raise ValueError(f"there are no {k} different ones among {len(options)}")
+            text = "sample(): k must be from 0 to {size}, the number of options, but is {k}"
+            raise ValueError(message_in(self._format, text, k=k, size=len(options)))
         left = list(options)
         return [left.pop(self.randrange(len(left))) for _ in range(k)]
 

@@ -45,7 +45,8 @@ class ReadBack:
                 changed = loss(value, restored)
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             raise TypeError(
-                f"{where} holds what {field.kind.text} does not: {error}; run a command that corrects the value"
+                f"{where} holds a value that is not a valid {field.kind.text}: {error}; run a command that corrects "
+                "the value"
             ) from None
         text = f"{where} holds {changed}; it is declared as {field.kind.text}"
         if fails:

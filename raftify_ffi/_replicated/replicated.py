@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 from msgspec import msgpack
 
 from .._errors import InvalidConfig
+from .._legacy.format_1_messages import message_in
 from .codec.annotations import Kind
 from .codec.generics import filled, home_of, open_parameters, types_given
 from .codec.hints import enclosing_names, field_hints, method_hints
@@ -121,8 +122,8 @@ def _layout_of(cls: type[Any]) -> Layout:
     if not declared.layouts:
         if cls in _CLASSES_BEING_INSPECTED:
             raise TypeError(
-                f"{cls.__name__} is a part of itself, so that its state would have no end; keep all of them in one dict, and name those "
-                "below by their keys"
+                f"{cls.__name__} contains itself as a part, which is not supported; store the objects in one dict, "
+                "and refer to children by key"
             )
         _CLASSES_BEING_INSPECTED.append(cls)
         try:
@@ -136,7 +137,8 @@ def _layout_of(cls: type[Any]) -> Layout:
 def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     if parameters := open_parameters(cls):
         raise TypeError(
-            f"{cls.__name__} leaves {parameters[0]} open; derive a class that says what it is, as in `class Numbers({cls.__name__}[int])`"
+            f"{cls.__name__} does not bind the type parameter {parameters[0]}; define a subclass that does, as in "
+            f"`class Numbers({cls.__name__}[int])`"
         )
     hints, given = field_hints(cls, names), types_given(cls)
     if RESERVED_ATTRIBUTE in hints:
@@ -150,7 +152,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             continue
         if typing.get_origin(annotation) is Final or annotation is Final:
             raise TypeError(
-                f"{where}: Final does not say whether it is state; for a constant write `{field}: ClassVar[…] = …`"
+                f"{where}: Final is ambiguous, because it could mark a field or a constant; for a constant, write "
+                f"`{field}: ClassVar[…] = …`"
             )
         annotation, marker = without_marker(annotation)
         if marker is not None:
@@ -158,7 +161,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         annotation = filled(annotation, given[home_of(cls, field)])
         if (part := _part(where, field, annotation)) is not None:
             if marker is not None:
-                raise TypeError(f"{where}: a library format can add plain fields, but no parts")
+                raise TypeError(f"{where}: a library format can add plain fields, but not parts")
             parts[field] = part
         else:
             fields[field] = look_at(where, annotation)
@@ -168,7 +171,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     for attribute, method in _methods_of(cls).items():
         where = f"{cls.__name__}.{attribute}"
         if attribute in hints:
-            raise TypeError(f"{where} is a field and a {method.what}; choose another name for one of them")
+            raise TypeError(f"{where} is both a field and a {method.what}; rename one of them")
         types_here = {} if method.home is None else given.get(method.home, {})
         annotations = method_hints(method.function, method.home or cls, names)
         method.signature = Signature(
@@ -176,7 +179,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         )
         if isinstance(method, Command):
             if method.name in commands:
-                raise TypeError(f"{where}: another command has the name {method.name!r} in the log already")
+                raise TypeError(f"{where}: another command already uses the name {method.name!r} in the log")
             commands[method.name] = method.signature
             if method.since is not None:
                 since[method.name] = method.since
@@ -198,16 +201,19 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
     declared = annotation.__raftify__
     if declared.version != 1 or declared.before is not None or declared.activate is not None:
         raise TypeError(
-            f"{where}: a part has the version of the class in which it stands; delete version=, before= and activate= of {kind}"
+            f"{where}: a part uses the version of its enclosing class; remove version=, before= and activate= from "
+            f"{kind}"
         )
     if not layout.attributes:
-        raise TypeError(f"{where}: {kind} has no fields, so there is nothing to keep; make its commands functions")
+        raise TypeError(
+            f"{where}: a part must have at least one field, but {kind} has none; use plain functions instead"
+        )
     for name in layout.attributes:
         if isinstance(getattr(annotation, name, None), types.MemberDescriptorType):
-            raise TypeError(f"{where}: {kind} has __slots__, also by slots=True; delete that")
+            raise TypeError(f"{where}: {kind} uses __slots__ or slots=True, which is not supported; remove it")
     keys = None if key is None else look_at(where, key)
     if keys is not None and keys.nans:
-        raise TypeError(f"{where}: keys of parts are no float and no Decimal, because nan would lead to none of them")
+        raise TypeError(f"{where}: the key of a part cannot be a float or a Decimal, because NaN never equals a key")
     if annotation.__setattr__ is object.__setattr__:
         annotation.__setattr__ = _set_declared  # type: ignore[method-assign]
     return Part(where, field, annotation, layout, keys)
@@ -218,8 +224,8 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
     diverge after a restart.
     """
     if name not in part.__dict__ and name not in layout_of(type(part)).attributes:
-        kind = type(part).__name__
-        raise AttributeError(f"{kind}.{name} is set and not declared; write `{name}: its type` in {kind}")
+        text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
+        raise AttributeError(message_in(part.raft._format, text, kind=type(part).__name__, name=name))
     object.__setattr__(part, name, value)
 
 
@@ -237,7 +243,7 @@ def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
 
 def _ours(cls: type[Any]) -> TypeError:
     return TypeError(
-        f"{cls.__name__}.{RESERVED_ATTRIBUTE} is the library's: in commands it has now, index and random; choose another name"
+        f"{cls.__name__}.{RESERVED_ATTRIBUTE} is reserved: it provides now, index and random in commands; choose another name"
     )
 
 
@@ -295,14 +301,14 @@ class Replicated:
         super().__init_subclass__(**more)
         kind = cls.__name__
         if name is not None and (not isinstance(name, str) or not name):
-            raise TypeError(f"class {kind}(name={name!r}): a name is text")
+            raise TypeError(f"class {kind}(name={name!r}): name must be a non-empty string")
         if type(version) is not int or version < 1:
-            raise TypeError(f"class {kind}(version={version!r}): versions are numbers from 1 on")
+            raise TypeError(f"class {kind}(version={version!r}): version must be an integer of at least 1")
         if activate not in (None, "auto"):
-            raise TypeError(f'class {kind}(activate={activate!r}): it is "auto", or left out')
+            raise TypeError(f'class {kind}(activate={activate!r}): activate must be "auto" or omitted')
         name = kind if name is None else name
         if name == LIBRARY:
-            raise TypeError(f"class {kind}: the name {LIBRARY!r} is the library's in the log; choose another one")
+            raise TypeError(f"class {kind}: the name {LIBRARY!r} is reserved for the library; choose another name")
         if before is not None:
             _check_before(cls, name, version, before)
         if RESERVED_ATTRIBUTE in cls.__dict__:
@@ -342,18 +348,18 @@ def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
     kind = cls.__name__
     if not isinstance(before, type) or not issubclass(before, Replicated) or before is Replicated:
         raise TypeError(
-            f"class {kind}(before={before!r}): it is the class of the version before, which derives from Replicated"
+            f"class {kind}(before={before!r}): before must be the previous version's class, a subclass of Replicated"
         )
     old = before.__raftify__
     if old.version != version - 1:
         raise TypeError(
-            f"class {kind}(version={version}, before={before.__name__}): {before.__name__} has version {old.version}, so this is version "
-            f"{old.version + 1}"
+            f"class {kind}(version={version}, before={before.__name__}): {before.__name__} has version {old.version}, "
+            f"so this class must have version {old.version + 1}"
         )
     if old.name != name:
         raise TypeError(
-            f"class {kind}(before={before.__name__}): in the log the old class is {old.name!r} and the new one {name!r}; write "
-            f"`class {before.__name__}(…, name={name!r})`"
+            f"class {kind}(before={before.__name__}): both classes must have the same name in the log, but the old "
+            f"one is {old.name!r} and the new one is {name!r}; write `class {before.__name__}(…, name={name!r})`"
         )
 
 
@@ -376,13 +382,13 @@ def layout_of(cls: type[Any]) -> Layout:
 
 def _named(cls: type[Any], look: Callable[[type[Any]], T]) -> T:
     if cls is Replicated:
-        raise TypeError("Replicated is the base of state machines; derive a class from it")
+        raise TypeError("Replicated is a base class; define a subclass and use that instead")
     try:
         return look(cls)
     except NameError as error:
         raise TypeError(
-            f"{cls.__name__} names {error.name} in an annotation, and nothing has that name when the program runs; import it outside of "
-            "`if TYPE_CHECKING:`"
+            f"{cls.__name__} uses {error.name} in an annotation, but that name is not defined at runtime; import it "
+            "outside of `if TYPE_CHECKING:`"
         ) from None
 
 
@@ -409,7 +415,7 @@ def interface_of(cls: type[Any]) -> Interface:
 def signature_of(method: Method[Any, Any, Any]) -> Signature:
     if method.signature is None:
         if method.owner is None:
-            raise TypeError(f"{method.__name__} is a {method.what} outside of a class that derives from Replicated")
+            raise TypeError(f"{method.__name__} is a {method.what}, so it must be defined in a subclass of Replicated")
         layout_of(method.owner)
     assert method.signature is not None
     return method.signature
@@ -427,7 +433,8 @@ def check_fields(state: Any, interface: Interface) -> None:
     kind = interface.cls.__name__
     if more := sorted(have - want):
         raise InvalidConfig(
-            f"store: {kind}.{more[0]} is set and not declared, so that no snapshot would have it; write `{more[0]}: its type` in the class",
+            f"store: {kind}.{more[0]} is set but not declared, so snapshots would not include it; add "
+            f"`{more[0]}: <type>` to the class",
             field="store",
             value=state,
         )
@@ -435,16 +442,18 @@ def check_fields(state: Any, interface: Interface) -> None:
         shared = getattr(interface.cls, missing[0], None)
         if isinstance(shared, types.MemberDescriptorType):
             raise InvalidConfig(
-                f"store: {kind} has __slots__, also by slots=True; delete that", field="store", value=state
+                f"store: {kind} uses __slots__ or slots=True, which is not supported; remove it",
+                field="store",
+                value=state,
             )
-        has = "no value" if shared is None else "only a value that all objects of the class share"
-        cure = "set it in __init__, or write @dataclass above the class"
+        has = "no value" if shared is None else "only a class-level value, which all instances share"
+        cure = "set it in __init__, or decorate the class with @dataclass"
         if shared is not None:
-            cure += f"; for a constant write `{missing[0]}: ClassVar[…] = …`"
+            cure += f"; for a constant, write `{missing[0]}: ClassVar[…] = …`"
         if home := _home_that_sets(interface.cls, missing[0]):
-            cure = f"{home} sets it, so begin {kind}.__init__ with super().__init__()"
+            cure = f"{home} sets it, so call super().__init__() at the start of {kind}.__init__"
         raise InvalidConfig(
-            f"store: {kind}.{missing[0]} is declared and has {has}; {cure}",
+            f"store: {kind}.{missing[0]} is declared but has {has}; {cure}",
             field="store",
             value=state,
         )

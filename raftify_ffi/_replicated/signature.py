@@ -45,26 +45,28 @@ class Signature:
             or inspect.isgeneratorfunction(function)
         ):
             raise TypeError(
-                f"{where} is {'a generator' if inspect.isgeneratorfunction(function) else 'async'}: others would see its state half changed; "
-                "make it plain, and do what has to be awaited before the call or after it"
+                f"{where} must not be {'a generator' if inspect.isgeneratorfunction(function) else 'async'}, because "
+                "other calls could see a partly updated state; make it a regular method, and await any I/O before or "
+                "after the call"
             )
         self._signature = inspect.signature(function)
         _, *parameters = self._signature.parameters.values()
         for one in parameters:
             if one.kind not in _SUPPORTED_PARAMETER_KINDS:
                 raise TypeError(
-                    f"{where}: {one} has no names for its arguments, by which they are sent; name each, or take a list or a dict"
+                    f"{where}: {one} is not supported, because arguments are sent by name; declare each parameter, or "
+                    "accept a list or a dict"
                 )
             if one.name not in hints:
-                raise TypeError(f"{where}: {one.name} has no annotation; its type decides how it is sent")
+                raise TypeError(f"{where}: {one.name} needs a type annotation, which determines how it is serialized")
         if "return" not in hints:
-            raise TypeError(f"{where}: it has no annotation for its result; write `-> None` if it has none")
+            raise TypeError(f"{where}: a return annotation is required; write `-> None` if the method returns nothing")
         #: The type information of each parameter.
         self.kinds = kinds = {one.name: look_at(f"{where}: {one.name}", hints[one.name]) for one in parameters}
         for one in parameters:
             if one.default is not _Parameter.empty:
                 _check_default(f"{where}: {one}", one.default, hints[one.name])
-        result = look_at(f"{where}: its result", hints["return"])
+        result = look_at(f"{where}: return type", hints["return"])
         self.result_kind = result
         self.result_text = result.text
         #: The `inspect.Parameter` objects, by name.
@@ -114,7 +116,7 @@ class Signature:
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             hint = ""
             if "timeout" in named and "timeout" not in self.kinds:
-                hint = f"; a deadline stands before the call: within({named['timeout']!r}).call(…)"
+                hint = f"; to set a timeout, write within({named['timeout']!r}).call(…)"
             raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
         return data
 
@@ -143,7 +145,7 @@ class Signature:
     def values(self, data: msgspec.Raw) -> tuple[Any, ...]:
         """Decodes the arguments of a call. Raises `ValueError` if the codec accepts several encodings of them."""
         if self._exactly:
-            raise ValueError(f"{self.where} has arguments of several forms")
+            raise ValueError(f"the arguments of {self.where} have more than one possible encoding")
         return _values_of(self._decode(data))
 
     def run(
@@ -174,7 +176,8 @@ class Signature:
             return self._answer(value, state)
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             raise TypeError(
-                f"{self.where} was carried out, and what it returned, {type(value).__name__}, is not what it declares: {error}"
+                f"{self.where} was applied, but its return value ({type(value).__name__}) does not match its return "
+                f"annotation: {error}"
             ) from None
 
     def ask(
@@ -193,7 +196,7 @@ class Signature:
         if changed:
             self.ask = self.run  # type: ignore[method-assign]
             raft_log.error(
-                "%s is a query, and has changed %s on this node alone, so the nodes drift apart; mark it with @command",
+                "%s is a query, but it changed %s on this node only, so the nodes have diverged; mark it with @command",
                 self.where, ", ".join(changed), extra={"node_id": None, "term": None},
             )  # fmt: skip
         return answer
@@ -211,7 +214,7 @@ def _check_default(where: str, default: object, annotation: Any) -> None:
     try:
         msgpack.decode(_encode(default), type=annotation)
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
-        raise TypeError(f"{where}: the default is not of that type: {error}") from None
+        raise TypeError(f"{where}: the default value does not match the annotation: {error}") from None
 
 
 def look_at(where: str, annotation: Any) -> Any:

@@ -54,13 +54,14 @@ def head_of(state: bytes) -> dict[str, Any]:
     """
     read = msgpack.decode(state[5 : 5 + int.from_bytes(state[1:5], "big")])
     if not (isinstance(read, list) and len(read) >= 2 and read[0] == _MAGIC and isinstance(read[1], int)):
-        raise ValueError("it does not begin like one")
+        raise ValueError("the data does not start with a state header")
     if read[1] > NEWEST_FORMAT:
         raise FormatTooNew(
-            f"the state was written by a later release of raftify_ffi (format {read[1]}, and this one knows {NEWEST_FORMAT}); install that release"
+            f"the state was written by a newer release of raftify_ffi (format {read[1]}; this release supports up to "
+            f"{NEWEST_FORMAT}); upgrade raftify_ffi"
         )
     if len(read) != 3 or not isinstance(read[2], dict) or not read[2].keys() >= _REQUIRED_HEAD_KEYS:
-        raise ValueError("its head is not whole")
+        raise ValueError("the state header is incomplete")
     return {**read[2], "format": max(read[1], 1)}
 
 
@@ -204,8 +205,8 @@ class Reading:
 
     def _foreign(self) -> WrongDirectory:
         return WrongDirectory(
-            f"the state there is not one of a class that derives from Replicated, and this node's store is: {self.interface.cls.__name__}; "
-            "give it a directory of its own, or go on with the store that wrote it"
+            "the stored state was not written by a Replicated class, but this node's store is "
+            f"{self.interface.cls.__name__}; use a separate directory, or run the store that wrote the state"
         )
 
     def _row(self, row: bytes) -> None:
@@ -214,14 +215,14 @@ class Reading:
             self._filling = Filling(self._moment, self.interface)
             return
         if self._ended:
-            raise ValueError("it goes on after its end")
+            raise ValueError("unexpected data after the end of the state")
         if row == _END_MARKER:
             self._ended = True
             return
         name, raw = msgpack.decode(row[5:], type=tuple[str, msgspec.Raw])
         field = self.interface.fields.get(name)
         if field is None:
-            raise ValueError(f"it has a field {name}, which its head does not name")
+            raise ValueError(f"the state contains the field {name}, which its header does not list")
         # The initial state is a log entry, so it must decode the same way in every release.
         decode = field.codec.restore if self.head["index"] else field.codec.read
         self._filling.put(field, decode(raw))
@@ -236,13 +237,14 @@ class Reading:
         if name == self.interface.name and isinstance(version, int):
             if version > max(self._interfaces):
                 raise FormatTooNew(
-                    f"the state is of version {version} of {name}, and this program knows {max(self._interfaces)}; start the new program here"
+                    f"the state has version {version} of {name}, but this application only supports up to version "
+                    f"{max(self._interfaces)}; deploy the newer application on this node"
                 )
             if version < min(self._interfaces):
                 raise WrongDirectory(
-                    f"the cluster's state is of version {version} of {name}, and this {kind} begins with version {min(self._interfaces)}; keep "
-                    f"the class of version {version} in the program, too, and write `before=` its name, until `raftify_cli version show` "
-                    "says that it may go"
+                    f"the cluster's state has version {version} of {name}, but the oldest version that this {kind} "
+                    f"supports is {min(self._interfaces)}; keep the class for version {version} and pass it as "
+                    "`before=`, until `raftify_cli version show` reports that it can be removed"
                 )
             self.interface = self._interfaces[version]
         self.interface = self.interface.in_format(theirs["format"])
@@ -250,13 +252,15 @@ class Reading:
         if found := _difference(mine, theirs):
             cure = _cure(kind, mine, theirs, self.interface.version + 1)
             raise WrongDirectory(
-                f"the cluster's state is not of this {kind}: {found}; start the program that it was made with{cure}"
+                f"the cluster's state does not match this {kind}: {found}; run the application that wrote the "
+                f"state{cure}"
             )
         recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)
         if change := next(renumbered(recorded, enums_of(self.interface)), ""):
             raise WrongDirectory(
-                f"the cluster's state is not of this {kind}: {change}, so stored values would change their meaning; give each "
-                "member its original value explicitly, because auto() depends on the order of the members"
+                f"the cluster's state does not match this {kind}: {change}, so stored values would change their "
+                "meaning; give each member its original value explicitly, because auto() depends on the order of the "
+                "members"
             )
         return theirs
 
@@ -268,23 +272,23 @@ class Reading:
     def into(self, state: Any) -> None:
         """Sets all fields of the state in one step. Raises `ValueError` if the state is incomplete."""
         if self._data or not self._ended or not self._filling.is_whole(self.interface):
-            raise ValueError(f"the state of {self.interface.name} is not whole")
+            raise ValueError(f"the state of {self.interface.name} is incomplete")
         state.__dict__.update(self._filling.attributes)
 
 
 def _difference(mine: dict[str, Any], theirs: dict[str, Any]) -> str:
     for what in ("class", "version"):
         if mine[what] != theirs.get(what):
-            return f"its {what} is {theirs.get(what)!r}, here {mine[what]!r}"
+            return f"the {what} is {theirs.get(what)!r} in the cluster, but {mine[what]!r} here"
     for what, one in (("fields", "field"), ("commands", "command")):
         for name in sorted({*mine[what], *theirs.get(what, {})}):
             here, there = mine[what].get(name), theirs.get(what, {}).get(name)
             if there is None:
-                return f"it has no {one} {name}, which is {here} here"
+                return f"the {one} {name} is {here} here, but does not exist in the cluster"
             if here is None:
-                return f"its {one} {name}, {there}, is not there here"
+                return f"the {one} {name} is {there} in the cluster, but does not exist here"
             if here != there:
-                return f"its {one} {name} is {there}, here {here}"
+                return f"the {one} {name} is {there} in the cluster, but {here} here"
     return ""
 
 
@@ -297,6 +301,6 @@ def _cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int)
     if mine["fields"] == theirs.get("fields") and before.items() <= mine["commands"].items():
         return f". To add commands, write `class {kind}(Replicated, version={version})`, and `@command(since={version})` above {', '.join(added)}"
     return (
-        f". To change fields or commands, keep the old class in the program, and write `class {kind}(Replicated, version={version}, "
-        "before=…)` for the new one"
+        ". To change fields or commands, keep the old class, and declare the new one as "
+        f"`class {kind}(Replicated, version={version}, before=…)`"
     )

@@ -66,7 +66,7 @@ def _value(interface: Interface, field: Field, attributes: dict[str, Any]) -> An
         return attributes[field.attribute]
     except KeyError:
         raise TypeError(
-            f"{interface.cls.__name__}.{field.name} is declared and has no value; a command that sets it mends that"
+            f"{interface.cls.__name__}.{field.name} is declared but has no value; run a command that sets it"
         ) from None
 
 

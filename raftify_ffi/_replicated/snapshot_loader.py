@@ -58,7 +58,7 @@ class Filling:
             attributes[name] = value
             self._set[field.name] += 1
         elif field.own.container is None:
-            raise ValueError(f"it has the field {field.name} twice")
+            raise ValueError(f"the state contains the field {field.name} twice")
         elif type(value) is list:
             attributes[name].extend(value)
         else:

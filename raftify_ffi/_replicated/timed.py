@@ -150,7 +150,7 @@ class Timed(Replicated):
 
     def on_alarm(self, name: str) -> None:
         """Override this to handle an alarm. Like a command, it runs on every node and may change the state."""
-        raise NotImplementedError(f"{type(self).__name__} sets alarms and has no on_alarm(self, name)")
+        raise NotImplementedError(f"{type(self).__name__} sets alarms, so it must define on_alarm(self, name)")
 
     @internal_from(2)
     @command
@@ -190,8 +190,8 @@ def timed_parts(interface: Interface) -> list[tuple[str, ...]]:
 
 def _in_dict(keyed: Part, part: Part) -> str:
     return (
-        f"{keyed.where} is {keyed.text}, and {part.kind} sets alarms, which are found in a single part alone; let one {part.kind} keep all of "
-        "them by their keys"
+        f"{keyed.where} is {keyed.text}, but {part.kind} sets alarms, which are not supported in a dict of parts; use "
+        f"a single {part.kind} that stores all the entries by key"
     )
 
 

@@ -17,16 +17,17 @@ def lowest_version(cls: type[Any], version: int, before: int, marked: set[int], 
     """
     lowest, kind = min(marked, default=version + 1) - 1, cls.__name__
     if marked and max(marked) > version:
-        raise TypeError(f"{kind} has a command since version {max(marked)}; write version={max(marked)} in the class")
+        raise TypeError(f"{kind} has a command with since={max(marked)}; declare the class with version={max(marked)}")
     if marked and lowest <= before:
         raise TypeError(
-            f"{kind} has a command since version {lowest + 1}, and `before=` names the class of version {before}, which tells that; "
-            f"delete since={lowest + 1}"
+            f"{kind} has a command with since={lowest + 1}, but the `before=` class already defines the commands of "
+            f"version {before}; remove since={lowest + 1}"
         )
     if missing := set(range(lowest + 1, version + 1)) - marked - of_parts:
         raise TypeError(
-            f"{kind}: no command is marked with since={min(missing)}; if version {min(missing)} changed something else, keep the old class "
-            f"beside the new one and write `before=` its name; if no log has a version below {version} any more, delete since= everywhere"
+            f"{kind}: no command is marked with since={min(missing)}. If version {min(missing)} changed something "
+            f"else, keep the old class and pass it as `before=`. If no log still contains a version below {version}, "
+            "remove every since="
         )
     # A part may be used in several classes, so its markers need not match all of them.
     while lowest > before + 1 and lowest in of_parts:
@@ -43,18 +44,19 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
         was = old.part_commands.get(name)
         if was is not None and was.text != signature.text and old.parts[part].kind == new.parts[part].kind:
             raise TypeError(
-                f"{signature.where} takes or returns something else than {was.where}, and has the same name in the log; callers of a part do "
-                f'not know which version is in force, so write `@command(name="…", since={new.version})` with a new name'
+                f"{signature.where} has the same name in the log as {was.where}, but different parameter or return "
+                "types; callers of a part do not know which version is active, so give it a new name with "
+                f'`@command(name="…", since={new.version})`'
             )
     if has_upgrade(cls):
         return
     had = old.described()["fields"]
     for name, text in new.described()["fields"].items():
         if had.get(name) != text:
-            was_there = f"{had[name]} in" if name in had else "not in"
+            was_there = f"{had[name]} in" if name in had else "does not exist in"
             raise TypeError(
-                f"{cls.__name__}.{name} is {text}, and {was_there} {before.__name__}; write `def upgrade(self, old: "
-                f"{before.__name__}) -> None:`, which sets every field of the new state"
+                f"{cls.__name__}.{name} is {text}, but {was_there} {before.__name__}; define "
+                f"`def upgrade(self, old: {before.__name__}) -> None:`, and set every field of the new state in it"
             )
 
 

@@ -66,14 +66,14 @@ class Versions:
         name, since = interface.name, self.since.get(command, 1)
         if version > self.in_force:
             raise refused(
-                f"{name}.{command} was called with version {version}, and version {self.in_force} is in force; when every member has the new "
-                f"program: raftify_cli version set ADDR {self.in_force + 1}",
+                f"{name}.{command} was called with version {version}, but version {self.in_force} is active; once "
+                f"every member runs the new application, run: raftify_cli version set ADDR {self.in_force + 1}",
                 self.in_force,
             )
         if version < since:
             raise refused(
-                f"{name}.{command} was called with version {version}, and has changed in version {since}; install the new program where the "
-                "call came from",
+                f"{name}.{command} was called with version {version}, but it changed in version {since}; upgrade the "
+                "application that made the call",
                 self.in_force,
             )
 

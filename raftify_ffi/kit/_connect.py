@@ -46,7 +46,9 @@ class Shared:
     def __init__(self, cluster: Raft[Any] | RaftServiceClient, parts: Paths) -> None:
         known = sorted(layout_of(SharedState).parts)
         if unknown := sorted(parts.keys() - known):
-            raise InvalidArgument(f"{unknown[0]}={parts[unknown[0]]!r}: the parts are {', '.join(known)}")
+            raise InvalidArgument(
+                f"{unknown[0]}={parts[unknown[0]]!r}: unknown part; the kit's parts are {', '.join(known)}"
+            )
         self._cluster = cluster
         #: The deadline set by `within`.
         self._limit: Timeout = DEFAULT

@@ -15,6 +15,7 @@ from msgspec import Meta
 from .. import Refused, Replicated, command
 from .._errors import InvalidArgument
 from .._ffi.timeouts import Timeout, seconds
+from .._legacy.format_1_messages import message_in
 from ._common.errors import NotAcquired
 from ._common.part import Place
 from ._common.runner import BlockingHandle
@@ -51,7 +52,8 @@ class Limits(Replicated):
     def take(self, name: str, rate: Rate, burst: Count, count: Count = 1) -> float:
         """Admits `count` operations and returns 0, or admits none and returns the seconds until it could."""
         if count > burst:
-            raise Refused(f"the limit {name[:100]!r} never lets {count} pass at once, but {burst}", code="never")
+            text = "the rate limiter {name!r} can never admit {count} at once, because its burst is {burst}"
+            raise Refused(message_in(self.raft._format, text, name=name[:100], count=count, burst=burst), code="never")
         now = round(self.raft.now * 1_000_000) * 1000
         after = max(now, self.free.get(name, 0)) + int(count * _NS_PER_SECOND / rate)
         wait = after - now - int(burst * _NS_PER_SECOND / rate)
@@ -92,7 +94,8 @@ class Limiter:
         while left := await self._take(count):  # poll, because there is no notification
             if self._limit is not None and time.monotonic() + left > begun + self._limit:
                 raise NotAcquired(
-                    f"the limit {self.name} lets it pass in {left:g} s, and not within {self._limit:g} s",
+                    f"the rate limiter {self.name} would admit this request in {left:g} s, which exceeds the timeout "
+                    f"of {self._limit:g} s",
                     retryable=True,
                 )
             await asyncio.sleep(left)

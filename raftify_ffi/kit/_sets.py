@@ -107,8 +107,8 @@ def _members(found: list[bytes]) -> set[Any]:
 
 def _member(member: object) -> bytes:
     if type(member) not in (str, int, bytes):
-        raise InvalidArgument(f"{member!r}: a member of a set is text, a whole number or bytes")
-    return written("a member", member)
+        raise InvalidArgument(f"a set member must be a string, an integer or bytes, not {member!r}")
+    return written("set member", member)
 
 
 class BlockingSet(BlockingHandle[Set]):

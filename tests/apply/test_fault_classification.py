@@ -138,7 +138,7 @@ async def test_a_store_whose_file_was_locked_for_a_while_has_every_command_in_th
         with closing(sqlite3.connect(three.store.path, isolation_level=None)) as tool:
             tool.execute("BEGIN EXCLUSIVE")
             await one.propose(b"meanwhile")
-            with pytest.raises(MachineFailed, match="database is locked; once that is mended, start the node again"):
+            with pytest.raises(MachineFailed, match="database is locked; fix the cause and restart the node"):
                 await three.wait(timeout=60)
             tool.execute("COMMIT")
         await one.propose(b"after")

@@ -34,7 +34,7 @@ async def test_the_log_says_once_that_commands_are_refused_and_then_how_many(
                 assert {type(outcome) for outcome in outcomes} == {ApplyError}
             await raft.propose(b"a=1")
         first, rest = told(caplog)
-        assert "ValueError: not yours" in first.getMessage() and "raised on 299 more" in rest.getMessage()
+        assert "ValueError: not yours" in first.getMessage() and "raised for 299 more" in rest.getMessage()
         assert {(record.levelno, record.exc_info) for record in (first, rest)} == {(logging.INFO, None)}
 
 

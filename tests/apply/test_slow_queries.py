@@ -133,11 +133,11 @@ async def test_nobody_else_is_held_up_by_a_query_that_takes_long(
                 assert await caller.within(PATIENCE).call(Purse.count) == done
         for task in slow:
             with pytest.raises(
-                Refused, match=f"Purse.slow was given up, because commands waited .*; {SLOW_QUERY_ADVICE}"
+                Refused, match=f"Purse.slow was abandoned, because it blocked commands .*; {SLOW_QUERY_ADVICE}"
             ) as told:
                 await task
             assert (told.value.code, told.value.committed, told.value.retryable) == ("raftify.given_up", False, False)
-        assert "commands have waited 0.5 s for the query Purse.slow" in caplog.text
+        assert "commands waited 0.5 s for the query Purse.slow" in caplog.text
         assert (leader.status.role, leader.status.term) == ("leader", term), "the leader stays"
         gate.opened.set()
         for raft in rafts:
@@ -198,9 +198,9 @@ async def test_queries_that_never_end_are_no_more_than_a_few(tmp_path: Path, gat
             slow = asyncio.create_task(raft.within(PATIENCE).call(Purse.slow, number))
             await gate.wait_for()
             await raft.within(PATIENCE).call(Purse.put, number)
-            with pytest.raises(Refused, match="was given up"):
+            with pytest.raises(Refused, match="was abandoned"):
                 await slow
-        with pytest.raises(Refused, match="node 1 still runs 8 queries that were given up; ask another node"):
+        with pytest.raises(Refused, match="because 8 abandoned queries are still running; use another node"):
             await raft.within(PATIENCE).call(Purse.slow, 8)
         assert await raft.call(Purse.put, 8) == 9, "commands go on"
         gate.opened.set()

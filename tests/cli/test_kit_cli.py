@@ -97,7 +97,7 @@ def test_a_program_is_killed_with_all_it_has_started_when_its_lock_is_lost(
     ) as one:
         one.wait_for_line("has it", PATIENCE)
         busy = run_command([*CLI, "lock", "--timeout", "0", addrs[1], "report", "true"], tmp_path, ENVIRONMENT)
-        assert (busy.returncode, "lock/report is not free" in busy.stderr) == (7, True)
+        assert (busy.returncode, "lock/report is not available" in busy.stderr) == (7, True)
         with started(tmp_path, "lock", addrs[1], "report", "true") as waits:
             with connect_blocking(addrs[1]) as client:
                 while client.at("leases").call(Leases.head, "lock/report", 0) == ANY:

@@ -435,7 +435,7 @@ async def test_inside_an_event_loop_it_says_what_to_use_instead() -> None:
 async def test_inside_a_store_it_refuses_what_would_wait_for_the_store(raft_cluster: RaftClusters) -> None:
     class Asks(KeyValue):
         def apply(self, data: bytes) -> bytes:
-            with pytest.raises(RaftError, match=r"propose\(\) was called inside the store's own apply"):
+            with pytest.raises(RaftError, match=r"propose\(\) would deadlock inside the store's apply"):
                 client.propose(b"")
             return b"asked"
 

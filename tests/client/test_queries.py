@@ -85,7 +85,7 @@ async def test_a_query_that_fails_is_an_error_at_its_caller_and_nowhere_else(tmp
         for how, kind, said in [
             ("refuse", Refused, "not now"),
             ("exit", ApplyError, "SystemExit: 3"),
-            ("type", ApplyError, "what it returned, str, is not what it declares"),
+            ("type", ApplyError, r"its return value \(str\) does not match its return annotation"),
             ("system", ApplyError, "No space left on device"),
         ]:
             with pytest.raises(kind, match=said) as caught:
@@ -111,9 +111,11 @@ async def test_what_the_program_of_the_cluster_does_not_know_is_refused_by_name(
         pass
 
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
-        with pytest.raises(Refused, match="Purse has no query 'least' on this node; it has all, broken, bytes, total"):
+        with pytest.raises(
+            Refused, match="Purse has no query 'least' on this node; available queries: all, broken, bytes, total"
+        ):
             await client.call(Newer.least)
-        with pytest.raises(Refused, match="the state machine of this cluster is Purse, and the query is for Other"):
+        with pytest.raises(Refused, match="the state machine of this cluster is Purse, but the query is for Other"):
             await client.call(Other.total)
         for junk in (b"", b"\xc1", b"\x94\xa5Purse\x01\xa5total\x90"):
             with pytest.raises(Refused) as caught:
@@ -168,11 +170,11 @@ async def test_a_query_is_answered_in_the_version_in_force(tmp_path: Path) -> No
     state.coins = []
     new, old = RaftServiceClient.connect(addr), RaftServiceClient.connect(addr)
     async with Raft.build(1, addr, state, config) as raft, new, old:
-        assert await new.within(30.0).call(New.total) == 1, "version 1 is in force"
+        assert await new.within(30.0).call(New.total) == 1, "version 1 is active"
         await raft.set_version(2, timeout=30)
         assert await new.call(New.total) == [1]
         assert await old.call(Old.count) == 1, "this query is the same in both"
-        with pytest.raises(RaftError, match="not of the type int that this program declares"):
+        with pytest.raises(RaftError, match="does not match the type int that this application declares"):
             await old.call(Old.total)
 
 
@@ -209,7 +211,7 @@ async def test_a_part_answers_queries_of_clients(tmp_path: Path) -> None:
             await client.at("boxes", "a").call(Box.put, "doll")
             assert await asyncio.wait_for(anext(watch), 30) in ("car", "doll")
             await client.at("boxes", "a").call(Box.put, "car")
-        with pytest.raises(Refused, match="has no part 'bags'; it has boxes"):
+        with pytest.raises(Refused, match="has no part 'bags'; available parts: boxes"):
             await client.at("bags").call(Box.last)
         with pytest.raises(Refused, match="the query is for Purse"):
             await client.at("boxes", "a").call(Purse.total)

@@ -210,7 +210,9 @@ def test_the_command_line_has_dicts_and_queues(service: Service) -> None:
     version = int(service.type("raftify_cli set --json --if-version 0 127.0.0.1:7001 config sizes '[1, null]'"))
     assert json.loads(service.type("raftify_cli get 127.0.0.1:7001 config sizes")) == [1, None]
     refused = service.cli("set", "--if-version", "0", service.addr, "config", "sizes", "-5")
-    assert refused[0] == 4 and f"'sizes' has version {version} in the dict 'config', and not 0" in refused[2]
+    assert (
+        refused[0] == 4 and f"key 'sizes' in the dict 'config' has version {version}, not the expected 0" in refused[2]
+    )
     service.type("raftify_cli set --ttl 1h 127.0.0.1:7001 config -name '5'")
     assert service.type("raftify_cli get --raw 127.0.0.1:7001 config -name") == "5\n"
     service.type("raftify_cli delete 127.0.0.1:7001 config -name")
@@ -240,7 +242,7 @@ def test_the_command_line_has_dicts_and_queues(service: Service) -> None:
         == "every 1 day, 0:00:00, into files"
     )
     missing = service.cli("queue", "dead", service.addr, "flies")
-    assert missing[0] == 4 and "there is no queue 'flies'" in missing[2]
+    assert missing[0] == 4 and "no queue named 'flies'" in missing[2]
     assert service.cli("queue", "work", service.addr, "files", "no-such-program")[0] == 2
 
 

@@ -74,7 +74,7 @@ async def test_a_deadline_limits_what_is_waited_for_and_not_what_goes_on(raft_cl
                 await shared.queue("mail").take()
         assert await elected
         assert await shared.limiter("hourly", rate=1 / 3600).allows()
-        with pytest.raises(RaftTimeout, match=r"the limit hourly .* not within 0.2 s"):
+        with pytest.raises(RaftTimeout, match=r"the rate limiter hourly .* exceeds the timeout of 0.2 s"):
             await shared.limiter("hourly", rate=1 / 3600).wait()
         done = asyncio.Event()
 

@@ -17,7 +17,9 @@ def test_a_write_with_versions_changes_all_its_keys_or_none() -> None:
     dicts = Dicts()
     first = dicts.write("money", {"ann": b"5", "bob": b"0"}, {"ann": 0}, {})
     assert dicts.get("money", "ann") == Item(b"5", first)
-    with pytest.raises(Refused, match=rf"'ann' has version {first} in the dict 'money', and not 0") as refused:
+    with pytest.raises(
+        Refused, match=rf"key 'ann' in the dict 'money' has version {first}, not the expected 0"
+    ) as refused:
         dicts.write("money", {"bob": b"9", "ann": None}, {"bob": first, "ann": 0}, {})
     assert (refused.value.code, refused.value.data) == ("changed", {"version": first})
     assert dicts.contents("money").items == {"ann": Item(b"5", first), "bob": Item(b"0", first)}
@@ -109,7 +111,7 @@ def test_a_limit_lets_its_burst_pass_and_then_its_rate() -> None:
     assert limits.take("mail", 3.0, 7, 7) > 2.3
     limits.raft.now = now + 100.0
     assert limits.take("mail", 3.0, 7, 7) == 0.0
-    with pytest.raises(Refused, match="never lets 8 pass"):
+    with pytest.raises(Refused, match="can never admit 8 at once"):
         limits.take("mail", 3.0, 7, 8)
     for number in range(5000):
         limits.raft.now += 3.0

@@ -47,7 +47,7 @@ async def test_who_loses_something_because_its_event_loop_stood_still_is_told_so
         async with kit.connect(cluster.addrs[1]) as shared:
             await shared.queue("mail").put("a letter")
             has = shared.lock("report", ttl=0.3) if what == "lock" else await shared.queue("mail").take(lease=0.3)
-            with pytest.raises(kit.LeaseLost, match=r"stood still for .* asyncio\.to_thread"):
+            with pytest.raises(kit.LeaseLost, match=r"was blocked for .* asyncio\.to_thread"):
                 async with has:
                     begun.set()
                     gone.wait()  # holds the event loop of this program
@@ -70,7 +70,7 @@ async def test_an_async_function_is_refused_where_nothing_awaits_it(raft_cluster
         with kit.connect_blocking(*cluster.addrs.values()) as shared:
             queue, theme = shared.queue("mail"), shared.dict("theme")
             queue.put("ann")
-            with pytest.raises(InvalidArgument, match=r"work\(\): send is async, and nothing awaits it here"):
+            with pytest.raises(InvalidArgument, match=r"work\(\): send is async, but the blocking API cannot await it"):
                 queue.work(send)
             with pytest.raises(InvalidArgument, match=r"transaction\(\): send is async"):
                 theme.transaction(send)
@@ -113,7 +113,7 @@ async def test_the_log_shows_where_a_job_has_failed(
                 await asyncio.sleep(0.01)
             working.cancel()
             await asyncio.wait([working])
-    assert f"job {number} of the queue mail has failed at attempt 1: TypeError" in caplog.text
+    assert f"job {number} of the queue mail failed on attempt 1: TypeError" in caplog.text
     assert 'letter["to"]' in caplog.text
 
 

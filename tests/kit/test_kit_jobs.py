@@ -86,7 +86,7 @@ async def test_a_worker_that_waits_hears_of_a_job_and_can_end_its_wait(
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared, kit.on(cluster.followers[0].raft) as member:
         queue = shared.queue("mail")
-        with pytest.raises(kit.QueueEmpty, match="there is no job in the queue mail") as none:
+        with pytest.raises(kit.QueueEmpty, match="no job is ready in the queue mail") as none:
             await queue.take(timeout=0)
         assert none.value.committed is False
         with pytest.raises(RaftTimeout, match="mail"):
@@ -150,7 +150,7 @@ async def test_work_tries_a_job_again_and_then_makes_it_a_dead_letter(
         await cluster.at("queues").call(Queues.put, "mail", b"\xc1")
         assert (await queue.take()).value == b"\xc1"
         await queue.delete()
-        with pytest.raises(Refused, match="there is no queue 'mail'"):
+        with pytest.raises(Refused, match="no queue named 'mail'"):
             await queue.counts()
 
 
@@ -271,37 +271,37 @@ async def test_wrong_arguments_are_told_to_their_caller(raft_cluster: RaftCluste
         itself: list[Any] = []
         itself.append(itself)
         for value, reason in (
-            ({1, 2}, "there is set in it"),
-            (datetime.now(), r"there is datetime in it; write its isoformat\(\)"),
-            ({5: 1}, "a key in it is not text"),
-            ([float("nan")], "nan or inf"),
-            (1 << 70, "a value is what JSON can say, or bytes"),
-            (itself, "a value is what JSON can say, or bytes"),
-            ("\udcff", "a value is what JSON can say, or bytes"),
+            ({1, 2}, "set is not supported"),
+            (datetime.now(), r"datetime is not supported; convert it with isoformat\(\)"),
+            ({5: 1}, "dict keys must be strings"),
+            ([float("nan")], "nan and inf are not supported"),
+            (1 << 70, "value must be JSON-serializable or bytes"),
+            (itself, "value must be JSON-serializable or bytes"),
+            ("\udcff", "value must be JSON-serializable or bytes"),
         ):
             with pytest.raises(InvalidArgument, match=reason):
                 await queue.put(value)
         with pytest.raises(ProposalTooLarge):
             await queue.put("a" * 100_000)
-        with pytest.raises(InvalidArgument, match="delay: 'soon' is no time; give seconds"):
+        with pytest.raises(InvalidArgument, match="delay: 'soon' is not a valid duration; use a number of seconds"):
             await queue.put("a", delay="soon")
-        with pytest.raises(InvalidArgument, match="lease=0: give a time of more than 0 seconds"):
+        with pytest.raises(InvalidArgument, match="lease=0: the duration must be greater than 0"):
             await queue.take(lease=0)
-        with pytest.raises(InvalidArgument, match="delay=-1: give a time of 0 seconds or more"):
+        with pytest.raises(InvalidArgument, match="delay=-1: the duration must be at least 0"):
             await queue.put("a", delay=-1)
-        with pytest.raises(InvalidArgument, match="ttl='0s': give a time of more than 0 seconds"):
+        with pytest.raises(InvalidArgument, match="ttl='0s': the duration must be greater than 0"):
             await shared.dict("theme").set("colour", "blue", ttl="0s")
-        with pytest.raises(InvalidArgument, match="a key: 5 is no text"):
+        with pytest.raises(InvalidArgument, match="dict key: expected a string, not 5"):
             await shared.dict("theme").set(5, "blue")  # type: ignore[arg-type]
-        with pytest.raises(InvalidArgument, match=r"queue\(\): 5 is no text"):
+        with pytest.raises(InvalidArgument, match=r"queue\(\): expected a string, not 5"):
             shared.queue(5)  # type: ignore[arg-type]
-        with pytest.raises(InvalidArgument, match="until='5s': give an event"):
+        with pytest.raises(InvalidArgument, match=r"until must be an asyncio\.Event or a threading\.Event, not '5s'"):
             await queue.work(print, until="5s")  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match="with a time zone"):
             await timers.at("launch", datetime(2030, 1, 1), queue="jobs")
         with pytest.raises(InvalidArgument, match="five fields"):
             await timers.cron("nightly", "daily", queue="jobs")
-        with pytest.raises(Refused, match="there is no queue 'mial'"):
+        with pytest.raises(Refused, match="no queue named 'mial'"):
             await shared.queue("mial").counts()
 
 

@@ -59,10 +59,10 @@ async def test_one_has_the_lock_at_a_time_in_the_order_in_which_they_came(raft_c
             for number in range(8):
                 tasks.append(asyncio.create_task(work(number)))
                 await waiting(cluster, number + 1)
-            with pytest.raises(kit.NotAcquired, match="lock/report is not free"):
+            with pytest.raises(kit.NotAcquired, match="lock/report is not available"):
                 async with shared.lock("report", timeout=0):
                     pass
-            with pytest.raises(InvalidArgument, match="is held by whoever asks for it"):
+            with pytest.raises(InvalidArgument, match="is already held by this caller"):
                 async with lock:
                     pass
         await asyncio.gather(*tasks)
@@ -312,7 +312,10 @@ async def test_threads_have_the_same_as_tasks(raft_cluster: RaftClusters) -> Non
             prices = shared.rwlock("prices", timeout=0)
             with prices.read(), prices.read(), pytest.raises(RaftTimeout), prices.write():
                 pass
-            with shared.semaphore("cards", 1) as held, pytest.raises(InvalidArgument, match="is held by whoever"):
+            with (
+                shared.semaphore("cards", 1) as held,
+                pytest.raises(InvalidArgument, match="is already held by this caller"),
+            ):
                 assert [one.token for one in shared.semaphore("cards", 1).holders()] == [held.token]
                 with shared.semaphore("cards", 1):
                     pass
@@ -400,11 +403,11 @@ async def test_a_member_that_was_taken_for_gone_comes_back(raft_cluster: RaftClu
 @pytest.mark.parametrize(
     ("make", "said"),
     [
-        (lambda shared: shared.lock(5), r"lock\(5\): a name is text"),
-        (lambda shared: shared.lock("a", ttl="soon"), r"lock\('a'\): 'soon' is no time"),
-        (lambda shared: shared.lock("a", ttl=0), r"lock\('a', ttl=0\): use a number of seconds above 0"),
-        (lambda shared: shared.semaphore("a", 0), r"semaphore\('a', 0\): use a whole number of 1 or more"),
-        (lambda shared: shared.group("a", 5), r"group\('a', 5\): a value is text"),
+        (lambda shared: shared.lock(5), r"lock\(5\): the name must be a string"),
+        (lambda shared: shared.lock("a", ttl="soon"), r"lock\('a'\): 'soon' is not a valid duration"),
+        (lambda shared: shared.lock("a", ttl=0), r"lock\('a', ttl=0\): ttl must be greater than 0"),
+        (lambda shared: shared.semaphore("a", 0), r"semaphore\('a', 0\): the count must be an integer of at least 1"),
+        (lambda shared: shared.group("a", 5), r"group\('a', 5\): the value must be a string"),
         (lambda shared: shared.lock("a", timeout=-1), r"timeout=-1"),
     ],
 )
@@ -415,5 +418,5 @@ def test_wrong_arguments_are_named_at_once(make: Any, said: str) -> None:
 
 
 def test_a_part_that_does_not_exist_is_named() -> None:
-    with pytest.raises(InvalidArgument, match=r"lease='locks': the parts are .*leases"):
+    with pytest.raises(InvalidArgument, match=r"lease='locks': unknown part; the kit's parts are .*leases"):
         kit.on(RaftServiceClient.connect(NOBODY), lease="locks")

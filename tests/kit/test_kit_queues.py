@@ -143,7 +143,7 @@ def test_a_queue_that_nobody_has_used_is_named_in_the_error() -> None:
     assert queues.delete("mail") == 0
     queues.put("post", b"a")
     for look in (queues.counts, queues.dead_letters, queues.delete):
-        with pytest.raises(Refused, match=r"there is no queue 'mail'.*There are: 'post'") as refused:
+        with pytest.raises(Refused, match=r"no queue named 'mail'.*Existing queues: 'post'") as refused:
             look("mail")
         assert refused.value.code == "no_queue"
 

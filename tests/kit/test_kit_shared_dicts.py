@@ -125,7 +125,7 @@ async def test_who_was_away_for_too_long_has_to_begin_again(
         first = await theme.set("size", 0)
         for number in range(1, 6):
             await theme.set("size", number)
-        with pytest.raises(kit.BeginAgain, match=f"the dict 'theme' after version {first} are not kept any more"):
+        with pytest.raises(kit.BeginAgain, match=f"the dict 'theme' after version {first} are no longer kept"):
             await anext(theme.changes(since=first))
 
 
@@ -138,7 +138,7 @@ async def test_counters_sets_and_limits_count_for_all_programs(raft_cluster: Raf
             version = theme.set("size", 5)
             theme.transaction(lambda keys: keys.set("size", keys.get("size") + 1))
             changes, sizes = theme.changes(since=version), theme.watch("size")
-            with pytest.raises(Refused, match="somebody else has changed it"):
+            with pytest.raises(Refused, match="not the expected"):
                 theme.set("size", 9, if_version=version)
             return [
                 shared.counter("visits").add(5),
@@ -160,7 +160,7 @@ async def test_counters_sets_and_limits_count_for_all_programs(raft_cluster: Raf
         assert [await limiter.allows(), await limiter.allows()] == [True, False]
         await shared.limiter("quick", 1000, 1).wait()
         await shared.limiter("quick", 1000, 1).wait()
-        with pytest.raises(InvalidArgument, match=r"1\.5: a member of a set is text, a whole number or bytes"):
+        with pytest.raises(InvalidArgument, match=r"a set member must be a string, an integer or bytes, not 1\.5"):
             await seen.add(1.5)  # type: ignore[arg-type]
-        with pytest.raises(Refused, match="never lets 3 pass at once"):
+        with pytest.raises(Refused, match="can never admit 3 at once"):
             await limiter.wait(3)

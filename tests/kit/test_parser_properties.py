@@ -224,7 +224,7 @@ def test_a_cron_line_fires_at_the_first_minute_that_matches(fields: tuple[Field,
     line = " ".join(one.text for one in fields)
     expected = first_match(fields, after)
     if expected is None:
-        with pytest.raises(InvalidArgument, match="no such day"):
+        with pytest.raises(InvalidArgument, match="no date matches"):
             times_of(line)
     else:
         assert next_time(times_of(line), after, format=2) == expected

@@ -95,13 +95,13 @@ def test_plain_data_that_cannot_work_is_named(field: str, settings: dict[str, An
     [("request_timeout", {"request_timout": 3}), ("raft.election_tick", {"raft": {"election_ticks": 3}})],
 )
 def test_a_name_with_a_slip_is_told_with_the_one_that_was_meant(meant: str, settings: dict[str, Any]) -> None:
-    with pytest.raises(InvalidConfig, match=f"is it {meant}\\?"):
+    with pytest.raises(InvalidConfig, match=f"did you mean {meant}\\?"):
         Config.from_dict(settings)
 
 
 def test_what_is_no_mapping_is_no_plain_data() -> None:
     nothing: Any = None
-    with pytest.raises(InvalidConfig, match="None is not a mapping"):
+    with pytest.raises(InvalidConfig, match="settings must be a mapping, not None"):
         Config.from_dict(nothing)
 
 
@@ -212,14 +212,14 @@ def test_the_settings_are_documented_with_their_defaults() -> None:
         ('[peers]\n1 = "a:1"\n', r"^peers: .* belong in the table \[initial_peers\]"),
         ('[raft.peers]\n1 = "a:1"\n', r"^raft.peers: .* belong in the table \[initial_peers\]"),
         ("election_tick = 10\n", r"^election_tick: this setting belongs in the table \[raft\]"),
-        ("[raft]\nsnapshot_entries = 10\n", r"^raft.snapshot_entries: this setting belongs above all tables"),
+        ("[raft]\nsnapshot_entries = 10\n", r"^raft.snapshot_entries: this setting belongs at the top level"),
         ('tls_cert = "c.pem"\n', r"^tls_cert: this setting belongs in the table \[tls\] as cert"),
         (
             '[initial_peers]\n1 = "a:1"\nlog_dir = "."\n',
-            r"^initial_peers.log_dir: this setting belongs above all tables",
+            r"^initial_peers.log_dir: this setting belongs at the top level",
         ),
         ("[initial_peers]\npriority = 1\n", r"^initial_peers.priority: this setting belongs in the table \[raft\]"),
-        ("[raft]\nelection_tik = 10\n", r"is it raft.election_tick\?"),
+        ("[raft]\nelection_tik = 10\n", r"did you mean raft.election_tick\?"),
     ],
 )
 def test_a_setting_in_the_wrong_table_is_sent_to_the_right_one(tmp_path: Path, text: str, said: str) -> None:
@@ -236,13 +236,11 @@ def test_a_file_means_the_same_however_an_editor_has_saved_it(tmp_path: Path) ->
         path.write_bytes(encoded)
         assert Config.from_toml(path) == clean
     path.write_bytes(text.encode("utf-16"))
-    with pytest.raises(InvalidConfig, match="not UTF-8; save it in that encoding"):
+    with pytest.raises(InvalidConfig, match="the file must be saved as UTF-8"):
         Config.from_toml(path)
 
 
-@pytest.mark.parametrize(
-    ("addr", "said"), [("http://a:1", "has http:// at its beginning"), (" a:1", "has a space in it")]
-)
+@pytest.mark.parametrize(("addr", "said"), [("http://a:1", "a http:// prefix"), (" a:1", "whitespace")])
 def test_what_is_too_much_in_an_address_is_named(addr: str, said: str) -> None:
-    with pytest.raises(InvalidConfig, match=f"node 1 has '{addr}', which {said}; leave that out"):
+    with pytest.raises(InvalidConfig, match=rf"'{addr}' \(the address of node 1\) must not contain {said}"):
         Peers({1: addr})

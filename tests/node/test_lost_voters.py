@@ -64,7 +64,9 @@ def test_a_pause_of_the_program_makes_nobody_lost() -> None:
 
 
 def test_a_time_in_which_a_node_can_be_started_again_is_refused() -> None:
-    with pytest.raises(InvalidConfig, match=r"^replace_lost_voters: 5 is too short.*use at least 10, better 600"):
+    with pytest.raises(
+        InvalidConfig, match=r"^replace_lost_voters: 5 is too short.*use at least 10 .600 is recommended"
+    ):
         Config(replace_lost_voters=5)
     assert Config(replace_lost_voters=10).replace_lost_voters == 10
 

@@ -338,7 +338,7 @@ async def test_what_earlier_releases_needed_may_be_called(tmp_path: Path) -> Non
 async def test_what_is_no_ticket_and_no_id_is_refused(tmp_path: Path) -> None:
     async with one_node(tmp_path, KeyValue()) as raft:
         for ticket in ("text", ["text"], 7):
-            with pytest.raises(InvalidArgument, match="ticket"):
+            with pytest.raises(InvalidArgument, match="expected a ClusterJoinTicket"):
                 await raft.join(ticket)  # type: ignore[arg-type]
         async with RaftServiceClient.connect(raft.addr) as client:
             for node_id in (-1, "x", 1.5):
@@ -350,17 +350,20 @@ async def test_what_is_no_ticket_and_no_id_is_refused(tmp_path: Path) -> None:
     ("part", "call"),
     [
         ("bytes or a contiguous buffer, not str", lambda raft, node, client: node.propose("text")),
-        ("bytes or a contiguous buffer, not one with gaps", lambda raft, *_: raft.propose(memoryview(b"abcd")[::2])),
+        (
+            "bytes or a contiguous buffer, not a non-contiguous memoryview",
+            lambda raft, *_: raft.propose(memoryview(b"abcd")[::2]),
+        ),
         ("bytes or a contiguous buffer, not str", lambda raft, node, client: client.propose()),
         ("index", lambda raft, *_: raft.wait_for(applied="5")),
         ("ConfChangeV2", lambda raft, node, client: node.change_config(5)),
         ("ConfChangeV2", lambda raft, node, client: client.change_config(5)),
         ("no Message", lambda raft, node, client: node.send_message(5)),
         ("no Message", lambda raft, node, client: client.send_message(5)),
-        ("no role", lambda raft, node, client: node.add_peer(2, "127.0.0.1:1", "learner")),
-        ("no ticket", lambda raft, node, client: node.join_cluster([5])),
+        ("not a valid role", lambda raft, node, client: node.add_peer(2, "127.0.0.1:1", "learner")),
+        ("expected a ClusterJoinTicket", lambda raft, node, client: node.join_cluster([5])),
         ("list of addresses", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", KeyValue(), seeds=raft.addr)),
-        ("not a Config", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", KeyValue(), {}, seeds=[raft.addr])),  # type: ignore[arg-type]
+        ("cfg: .* a Config", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", KeyValue(), {}, seeds=[raft.addr])),  # type: ignore[arg-type]
         ("has no method apply", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", None, seeds=[raft.addr])),
     ],
 )

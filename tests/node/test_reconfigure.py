@@ -35,7 +35,9 @@ async def test_deadlines_and_conditions_of_snapshots_change_while_the_node_runs(
             ({"on_apply_error": "stop"}, "on_apply_error"),
             ({"replace_lost_voters": 600.0}, "replace_lost_voters"),
         ):
-            with pytest.raises(InvalidConfig, match=f"^{field}: .* cannot take effect while the node runs") as caught:
+            with pytest.raises(
+                InvalidConfig, match=f"^{field}: .* cannot take effect while the node is running"
+            ) as caught:
                 raft.reconfigure(quick_config(tmp_path, **{**never, **other}))
             assert caught.value.field == field
             assert raft.config == changed, "nothing has changed then"

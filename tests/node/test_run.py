@@ -310,9 +310,9 @@ def test_a_node_that_fails_ends_the_program_with_the_reason(tmp_path: Path) -> N
     [
         ({"node_id": 1}, "node 1 did not start: nodes: there are none; give the addresses"),
         ({"node_id": 1, "nodes": {}}, "node 1 did not start: nodes: there are none"),
-        ({"node_id": 1, "nodes": ["a:1"]}, "node 1 did not start: nodes: .* is neither"),
-        ({"node_id": 1, "nodes": {1: "a"}}, 'node 1 did not start: nodes: node 1 has .a., which is not "host:port"'),
-        ({"node_id": "1", "nodes": NODES}, "node 1 did not start: node_id: '1' is not a whole number"),
+        ({"node_id": 1, "nodes": ["a:1"]}, "node 1 did not start: nodes: .* must be None, a Peers object"),
+        ({"node_id": 1, "nodes": {1: "a"}}, 'node 1 did not start: nodes: .a. .the address of node 1. must have the form "host:port"'),
+        ({"node_id": "1", "nodes": NODES}, "node 1 did not start: node_id: '1' must be an integer"),
         ({"node_id": 4, "nodes": NODES}, "node 4 did not start: node_id: 4 is none of the nodes, which are 1, 2, 3; add it"),
     ],
 )  # fmt: skip

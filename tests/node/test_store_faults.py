@@ -85,7 +85,7 @@ async def test_a_node_whose_command_was_lost_stops_also_where_a_snapshot_comes_n
         while not lost:
             await asyncio.sleep(0.01)
         ended.append(asyncio.create_task(raft.snapshot()))  # type: ignore[arg-type]
-        with pytest.raises(MachineFailed, match="never came here"):
+        with pytest.raises(MachineFailed, match="but received request"):
             await raft.wait(timeout=PATIENCE)
         assert all(isinstance(error, RaftError) for error in await asyncio.gather(*ended, return_exceptions=True))
 

@@ -76,7 +76,7 @@ def test_a_peer_that_cannot_be_is_refused(entry: tuple[Any, Any]) -> None:
 
 @pytest.mark.parametrize("addr", ["bad", "b:99999", 5])
 def test_an_address_among_peers_that_cannot_be_is_told_with_its_node(addr: Any) -> None:
-    with pytest.raises(InvalidConfig, match=f"^peers: node 2 has {addr!r}, which is not") as caught:
+    with pytest.raises(InvalidConfig, match=rf"^peers: {addr!r} \(the address of node 2\) must") as caught:
         Peers({1: "a:1", 2: addr})
     assert (caught.value.field, caught.value.value) == ("peers", addr)
 
@@ -104,7 +104,7 @@ def test_a_ticket_travels_as_json() -> None:
     ],
 )
 def test_what_is_no_ticket_is_not_read_as_one(bad: Any) -> None:
-    with pytest.raises(InvalidArgument, match="not a ticket"):
+    with pytest.raises(InvalidArgument, match="invalid join ticket"):
         ClusterJoinTicket.from_json(bad)
 
 

@@ -69,7 +69,7 @@ async def test_an_enum_that_a_new_version_reorders_is_not_mixed_up_with_the_old_
     replica.machine.restore(snapshot)
     await replica.upgrade(2)
     assert replica.machine.snapshot_is_due.is_set()
-    with pytest.raises(Refused, match="has changed in version 2"):
+    with pytest.raises(Refused, match="it changed in version 2"):
         replica.apply(msgpack.encode(["Shop", 1, "echo", {"status": Status.PAID}]))
 
 
@@ -126,7 +126,7 @@ class Till(Replicated):
 
 REJECTED = [
     (Hall, r"Hall\.book\(seat\): Seat is a pydantic dataclass"),
-    (Till, r"after __init__, Till\.price holds 500, which would come back as 50000"),
+    (Till, r"after __init__, Till\.price holds 500, which would be restored as 50000"),
 ]
 
 

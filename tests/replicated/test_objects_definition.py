@@ -127,7 +127,7 @@ def defined(annotation: Any) -> type[Replicated]:
     ("annotation", "said"),
     [
         (Any, "Any"),
-        (list, r"Any is not taken, nor is a list .* write list\[int\]"),
+        (list, r"Any is not supported, nor is a list .* write list\[int\]"),
         (Rights, "Rights"),
         (object, "object"),
         (Counter[str], "Counter"),
@@ -142,12 +142,12 @@ def defined(annotation: Any) -> type[Replicated]:
         (str | datetime.datetime, "str-like"),
         (list[int] | set[int], "array-like"),
         (Money | Late, "dataclass"),
-        (Tree, "Tree contains itself, .* keep all of them in one dict"),
-        (dict[Money, int], "keys of a dict are plain values, .* make a NamedTuple"),
+        (Tree, "Tree is recursive, .* store the objects in one dict"),
+        (dict[Money, int], "dict keys must be scalars, .* make the key's class a NamedTuple"),
         (Journal[int], r"Journal is generic; .* `class Numbers\(Journal\[int\]\)`"),
         (dict[str, Journal[int]], "Journal is generic"),
-        (typing.Final, "for a constant write `field: ClassVar"),
-        (typing.Final[int], "for a constant write `field: ClassVar"),
+        (typing.Final, "for a constant, write `field: ClassVar"),
+        (typing.Final[int], "for a constant, write `field: ClassVar"),
         (Sparse, "Sparse has omit_defaults=True"),
     ],
 )
@@ -194,25 +194,27 @@ def test_a_type_that_is_taken_comes_back_and_has_the_same_name_everywhere(
 
 
 def test_methods_that_others_could_not_call_are_refused() -> None:
-    with pytest.raises(TypeError, match=r"Slow.wait is async: .* make it plain"):
+    with pytest.raises(TypeError, match=r"Slow.wait must not be async, .* make it a regular method"):
 
         class Slow(Replicated):
             @command
             async def wait(self) -> None: ...
 
-    with pytest.raises(TypeError, match=r"Loose.add: \*amounts.* has no names"):
+    with pytest.raises(TypeError, match=r"Loose.add: \*amounts.* arguments are sent by name"):
 
         class Loose(Replicated):
             @command
             def add(self, *amounts: int) -> None: ...
 
-    with pytest.raises(TypeError, match=r"Plain.add: amount has no annotation"):
+    with pytest.raises(TypeError, match=r"Plain.add: amount needs a type annotation"):
 
         class Plain(Replicated):
             @command
             def add(self, amount) -> None: ...  # type: ignore[no-untyped-def]
 
-    with pytest.raises(TypeError, match=r"Absent.add: amount.* the default is not of that type: Expected `int`"):
+    with pytest.raises(
+        TypeError, match=r"Absent.add: amount.* the default value does not match the annotation: Expected `int`"
+    ):
 
         class Absent(Replicated):
             @command
@@ -224,7 +226,7 @@ def test_methods_that_others_could_not_call_are_refused() -> None:
             @command
             def add(self, amount: int): ...  # type: ignore[no-untyped-def]
 
-    with pytest.raises(TypeError, match=r"Both.total is a field and a query"):
+    with pytest.raises(TypeError, match=r"Both.total is both a field and a query"):
 
         class Both(Replicated):
             total: int
@@ -232,7 +234,7 @@ def test_methods_that_others_could_not_call_are_refused() -> None:
             @query
             def total(self) -> int: ...  # type: ignore[no-redef]
 
-    with pytest.raises(TypeError, match=r"Twice.b: another command has the name 'a'"):
+    with pytest.raises(TypeError, match=r"Twice.b: another command already uses the name 'a'"):
 
         class Twice(Replicated):
             @command
@@ -276,17 +278,17 @@ def test_a_result_is_the_same_bytes_whatever_the_order_of_its_sets() -> None:
         assert data == msgspec.msgpack.encode(encoded), annotation
         assert Codec(look(annotation)).read(data) == value
     for annotation, value in ((list[str], {"a"}), (dict[str, list[str]], {"a": {"b"}}), (list[list[int]], [[1], {2}])):
-        with pytest.raises(TypeError, match="another order on each node"):
+        with pytest.raises(TypeError, match="order of a set differs between nodes"):
             answering(look(annotation))(value)
 
 
 def test_one_name_is_the_librarys_and_all_others_are_free() -> None:
-    with pytest.raises(TypeError, match=r"Ours\.raft is the library's"):
+    with pytest.raises(TypeError, match=r"Ours\.raft is reserved"):
 
         class Ours(Replicated):
             raft: int  # type: ignore[assignment]
 
-    with pytest.raises(TypeError, match=r"Mine\.raft is the library's"):
+    with pytest.raises(TypeError, match=r"Mine\.raft is reserved"):
 
         class Mine(Replicated):
             @command
@@ -354,21 +356,24 @@ def test_a_state_that_is_not_what_the_class_declares_is_refused_at_build() -> No
         count: int = 0
 
     for cls, said in (
-        (Undeclared, "Undeclared.cache is set and not declared"),
-        (Unset, "Unset.count is declared and has no value"),
-        (Counting, "Counting.votes holds Counter, which would come back as something else"),
-        (Deep, "Deep.votes holds Counter, which would come back as something else"),
-        (Slots, "Slots has __slots__, also by slots=True"),
-        (Ringing, r"alarms is declared .*; Timed sets it, so begin Ringing.__init__ with super\(\).__init__\(\)"),
+        (Undeclared, "Undeclared.cache is set but not declared"),
+        (Unset, "Unset.count is declared but has no value"),
+        (Counting, "Counting.votes holds Counter, which would be restored as a different type"),
+        (Deep, "Deep.votes holds Counter, which would be restored as a different type"),
+        (Slots, "Slots uses __slots__ or slots=True"),
+        (
+            Ringing,
+            r"alarms is declared .*; Timed sets it, so call super\(\).__init__\(\) at the start of Ringing.__init__",
+        ),
         (
             Shared,
-            "Shared.votes is declared and has only a value that all objects of the class share; .* @dataclass .* ClassVar",
+            "Shared.votes is declared but has only a class-level value, which all instances share; .* @dataclass; .* ClassVar",
         ),
-        (Wrong, "Wrong.count holds what int does not: Expected `int`, got `float`"),
+        (Wrong, "Wrong.count holds a value that is not a valid int: Expected `int`, got `float`"),
     ):
         with pytest.raises(InvalidConfig, match=said):
             Raft.build(1, "127.0.0.1:1", cls())
-    with pytest.raises(InvalidConfig, match="is a class; give an object"):
+    with pytest.raises(InvalidConfig, match="is a class; pass an instance"):
         Raft.build(1, "127.0.0.1:1", Accounts)
 
 
@@ -462,9 +467,9 @@ def test_draws_are_even_and_within_their_bounds() -> None:
     assert sorted(drawn.sample("abcde", 5)) == list("abcde")
     assert len(drawn.randbytes(10_000_000)) == 10_000_000
     for call, said in (
-        (lambda: drawn.randrange(5, 5), "no whole number from 5"),
-        (lambda: drawn.sample("ab", 3), "no 3 different ones among 2"),
-        (lambda: drawn.randbytes(-1), "no -1 bytes"),
+        (lambda: drawn.randrange(5, 5), r"empty range\(5,"),
+        (lambda: drawn.sample("ab", 3), "k must be from 0 to 2, the number of options, but is 3"),
+        (lambda: drawn.randbytes(-1), "n must not be negative, but is -1"),
     ):
         with pytest.raises(ValueError, match=said):
             call()
@@ -486,7 +491,7 @@ def test_a_type_that_is_there_for_the_type_checker_alone_is_named() -> None:
     class Checked(Replicated):
         money: Money2  # type: ignore[name-defined]  # noqa: F821
 
-    with pytest.raises(TypeError, match=r"Checked names Money2 in an annotation, .* outside of `if TYPE_CHECKING:`"):
+    with pytest.raises(TypeError, match=r"Checked uses Money2 in an annotation, .* outside of `if TYPE_CHECKING:`"):
         Raft.build(1, "127.0.0.1:1", Checked())
 
 
@@ -503,10 +508,10 @@ def test_a_refusal_keeps_code_and_data_as_json_has_them() -> None:
 
 
 def test_what_call_is_given_is_a_method_of_the_class() -> None:
-    with pytest.raises(TypeError, match="stands directly above a method"):
+    with pytest.raises(TypeError, match="must be applied directly to a method"):
         command(5)  # type: ignore[call-overload]
     for name in ("", "locks.acquire"):
-        with pytest.raises(TypeError, match="a name is text without a dot"):
+        with pytest.raises(TypeError, match="name must be a non-empty string without dots"):
             command(name=name)
     with pytest.raises(TypeError, match=r"`await raft.call\(Accounts.deposit, …\)`, .* `self.deposit\(…\)`"):
         Accounts.deposit("ann", 5)  # type: ignore[operator]

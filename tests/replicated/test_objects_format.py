@@ -148,18 +148,18 @@ async def test_what_is_nothing_at_all_stops_no_node(tmp_path: Path) -> None:
             assert error.retryable is (error.code == "raftify.no_state")
         await rafts[0].call(Count.add)
         for entry in junk:
-            with pytest.raises(Refused, match="has its first state already"):
+            with pytest.raises(Refused, match="already has its initial state"):
                 await rafts[1].propose(entry)
         # A second first state, as a leader writes it that did not hear of the one before; and one of a
         # later release, from anybody.
         for entry in (rows(["raftify", 1, head], ["value", 77], None), rows(["raftify", 2, {"version": 2}])):
-            with pytest.raises(Refused, match="has its first state already"):
+            with pytest.raises(Refused, match="already has its initial state"):
                 await rafts[1].propose(entry)
         assert [await raft.call(Count.add) for raft in rafts] == [2, 3, 4]
 
 
 def test_a_first_state_of_a_later_release_stops_a_node_that_does_not_know_it() -> None:
     machine = Machine(Count())
-    with pytest.raises(FormatTooNew, match=r"format 3, and this one knows 2\); install that release") as caught:
+    with pytest.raises(FormatTooNew, match=r"format 3; this release supports up to 2\); upgrade raftify_ffi") as caught:
         machine.apply(rows(["raftify", 3, {"version": 2}]), Applied(1, 1, 1.0))
     assert is_of_this_node(caught.value)

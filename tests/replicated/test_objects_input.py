@@ -173,7 +173,7 @@ def test_a_dataclass_has_all_its_fields_and_no_others() -> None:
 def test_a_command_that_wants_too_much_memory_is_refused_everywhere() -> None:
     machine = Machine(Shelf())
     machine.apply(machine.first, Applied(1, 1, 1.0))
-    with pytest.raises(ValueError, match=r"Shelf\.pad wants more memory than this node has") as caught:
+    with pytest.raises(ValueError, match=r"Shelf\.pad needs more memory than this node has") as caught:
         machine.apply(call("pad", {"length": 2**62}), Applied(2, 1, 2.0))
     assert not is_of_this_node(caught.value)
 

@@ -103,8 +103,8 @@ async def test_a_wrong_argument_is_refused_before_anything_is_proposed(tmp_path:
             (Accounts.withdraw, ("ann", 5), {"to": 1}, "Unexpected keyword argument 'to'"),
             (Accounts.total, ("5",), {}, "Expected `int`, got `str`"),
             (Accounts.put, ({"ann": object()},), {}, "object"),
-            (KeyValue.apply, (b"",), {}, r"of the class, KeyValue\.apply, that is marked with @command or @query"),
-            ([], (), {}, "marked with @command or @query"),
+            (KeyValue.apply, (b"",), {}, r"expected a @command or @query method, .* such as KeyValue\.apply"),
+            ([], (), {}, "expected a @command or @query method"),
         ]
         for method, arguments, named, said in calls:
             with pytest.raises(InvalidArgument, match=said) as caught:
@@ -146,9 +146,9 @@ async def test_a_mistake_in_a_command_is_its_outcome_on_every_node(tmp_path: Pat
             [
                 (
                     "text",
-                    "odd was carried out, and what it returned, str, is not what it declares: Expected `int`, got `str`",
+                    r"odd was applied, but its return value \(str\) does not match its return annotation: Expected `int`, got `str`",
                 ),
-                ("stray", "odd sets cache, which is not declared; write `cache: its type` in Accounts"),
+                ("stray", "odd sets cache, which is not declared; add `cache: <type>` to Accounts"),
                 ("ours", "AttributeError: "),
                 ("stray and more", "KeyError: 'stray and more'"),
             ],
@@ -210,7 +210,7 @@ async def test_a_moment_is_the_same_on_every_node_and_at_each_replay(raft_cluste
     for node in cluster.nodes:
         assert await node.raft.call(Accounts.place) == told[-1][:2]
         assert node.store.log == told
-        with pytest.raises(ApplyError, match="in commands alone") as caught:
+        with pytest.raises(ApplyError, match="only available in commands") as caught:
             await node.raft.call(Accounts.draws)
         assert caught.value.committed is False
     first = cluster[1]
@@ -241,7 +241,8 @@ async def test_no_log_is_cut_before_the_class_has_read_its_snapshot(tmp_path: Pa
         await raft.call(Accounts.halve, "ann")
         before = raft.status.snapshot_index
         with pytest.raises(
-            SnapshotFailed, match=r"Accounts\.balance holds what dict\[str, int\] does not: Expected `int`, got `float`"
+            SnapshotFailed,
+            match=r"Accounts\.balance holds a value that is not a valid dict\[str, int\]: Expected `int`, got `float`",
         ):
             await raft.snapshot()
         assert raft.status.snapshot_index == before
@@ -314,16 +315,19 @@ async def test_a_call_of_another_language_is_checked_on_each_node(tmp_path: Path
             (["Accounts", 1, "withdraw", {"who": "ann", "amount": 1, "to": 5}], "unknown field `to`"),
             (["Accounts", 1, "withdraw", {"who": "ann", "amount": "1"}], "Expected `int`, got `str`"),
             (["Accounts", 1, "withdraw", ["ann", 1]], "Expected `object`, got `array`"),
-            (["Accounts", 1, "total", {"least": 0}], "Accounts has no command 'total'; it has deposit, halve,"),
-            (["Locks", 1, "withdraw", {"who": "ann", "amount": 1}], "is Accounts, and the command is for Locks"),
-            (["Accounts", 1, "withdraw", {"who": "ann", "amount": 1}, 5], "a path is an array of names and keys"),
-            (5, "a command is"),
+            (
+                ["Accounts", 1, "total", {"least": 0}],
+                "Accounts has no command 'total'; available commands: deposit, halve,",
+            ),
+            (["Locks", 1, "withdraw", {"who": "ann", "amount": 1}], "is Accounts, but the command is for Locks"),
+            (["Accounts", 1, "withdraw", {"who": "ann", "amount": 1}, 5], "a path must be an array of names and keys"),
+            (5, "a command must be encoded as"),
         ]
         for call, said in refused:
             with pytest.raises(Refused, match=said) as caught:
                 await rafts[2].propose(msgspec.msgpack.encode(call))
             assert caught.value.code == "raftify.wrong_call"
-        with pytest.raises(Refused, match="was called with version 2, and version 1 is in force") as caught:
+        with pytest.raises(Refused, match="was called with version 2, but version 1 is active") as caught:
             await rafts[2].propose(msgspec.msgpack.encode(["Accounts", 2, "withdraw", {"who": "ann", "amount": 1}]))
         assert (caught.value.code, caught.value.data) == ("raftify.version", {"version": 1})
         for junk in (b"", b"\xc1", b"\x91" * 100_000):
@@ -363,11 +367,11 @@ async def test_a_class_with_other_commands_stops_and_names_the_difference(tmp_pa
     stopped: list[tuple[Replicated, str]] = [
         (
             Changed(),
-            rf"its command deposit is \(amount: int, who: str\) -> int, here \(amount: float, who: str\) -> int{to_write}",
+            rf"the command deposit is \(amount: int, who: str\) -> int in the cluster, but \(amount: float, who: str\) -> int{to_write}",
         ),
-        (More(), f"it has no field owner, which is str here{to_write}"),
-        (Longer(), r"it has no command close.*\(Replicated, version=2\)`, and `@command\(since=2\)` above close"),
-        (type("Other", (Accounts,), {})(), "its class is 'Accounts', here 'Other'"),
+        (More(), f"the field owner is str here, but does not exist in the cluster{to_write}"),
+        (Longer(), r"the command close.*\(Replicated, version=2\)`, and `@command\(since=2\)` above close"),
+        (type("Other", (Accounts,), {})(), "the class is 'Accounts' in the cluster, but 'Other' here"),
     ]
     for snapshot in (False, True):
         for store, said in stopped:
@@ -388,13 +392,13 @@ async def test_a_log_of_another_program_is_not_begun_in(tmp_path: Path) -> None:
     async with Raft.build(1, addr, Accounts(), quick_config(tmp_path)) as raft:
         with pytest.raises(RaftTimeout, match="is of another program, so Accounts does not begin in it"):
             await raft.within(1.0).call(Accounts.total)
-        with pytest.raises(SnapshotFailed, match="is of another program"):
+        with pytest.raises(SnapshotFailed, match="belongs to another application"):
             await raft.snapshot()
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path)) as other:
         assert await other.read(lambda store: store.data) == {"a": "1"}
         await other.snapshot()
     node = Raft.build(1, addr, Accounts(), quick_config(tmp_path))
-    with pytest.raises(MachineFailed, match="not one of a class that derives from Replicated"):
+    with pytest.raises(MachineFailed, match="not written by a Replicated class"):
         await node.run()
 
 
@@ -404,18 +408,18 @@ async def test_an_object_that_two_nodes_were_given_stops_the_first(tmp_path: Pat
         await raft.call(Accounts.deposit, "ann")
         async with one_node(tmp_path / "two", accounts) as other:
             await other.call(Accounts.deposit, "ann")
-            with pytest.raises(Exception, match="given to another one, too"):
+            with pytest.raises(Exception, match="was also passed to another node"):
                 await raft.call(Accounts.deposit, "ann")
-            with pytest.raises(MachineFailed, match=r"needs an object of its own: Accounts\(\)"):
+            with pytest.raises(MachineFailed, match=r"create a separate Accounts\(\)"):
                 await raft.wait()
 
 
 async def test_a_command_is_not_carried_out_on_one_node_alone(tmp_path: Path) -> None:
     async with one_node(tmp_path, Accounts()) as raft:
         await raft.call(Accounts.deposit, "ann", 5)
-        with pytest.raises(InvalidArgument, match=r"use: await raft\.call\(Accounts\.deposit, …\)"):
+        with pytest.raises(InvalidArgument, match=r"use `await raft\.call\(Accounts\.deposit, …\)"):
             raft.store.deposit("ann", 5)
-        with pytest.raises(ApplyError, match=r"use: await raft\.call\(Accounts\.deposit, …\)"):
+        with pytest.raises(ApplyError, match=r"use `await raft\.call\(Accounts\.deposit, …\)"):
             await raft.call(Accounts.changes)
         assert raft.store.total() == 5
 

@@ -104,7 +104,7 @@ async def test_a_state_that_lacks_a_field_of_a_part_is_not_taken() -> None:
         if pieces[left_out].endswith(b"\x80"):
             continue  # that no account has an owner is said by their balances, too
         other = Machine(Shop())
-        with pytest.raises(ValueError, match="is not whole"):
+        with pytest.raises(ValueError, match="is incomplete"):
             other.restore(b"".join(pieces[:left_out] + pieces[left_out + 1 :]))
         assert not other.begun.is_set()
 
@@ -181,16 +181,16 @@ def test_what_cannot_be_a_part_is_refused_when_the_class_is_defined() -> None:
         return type("Odd", (Replicated,), {"__annotations__": {"field": annotation}})
 
     for annotation, said in (
-        (list[Lock], "Lock derives from Replicated; such a part .* `many: dict"),
+        (list[Lock], "Lock derives from Replicated, so it can only be .* `many: dict"),
         (Lock | None, "Lock derives from Replicated"),
         (dict[str, dict[str, Lock]], "Lock derives from Replicated"),
         (dict[Lock, int], "Lock derives from Replicated"),
-        (Replicated, "derive a class from it"),
-        (dict[float, Lock], "keys of parts are no float"),
-        (dict[tuple[int, decimal.Decimal], Lock], "keys of parts are no float and no Decimal"),
-        (Newer, "a part has the version of the class in which it stands; delete version="),
-        (Empty, "Empty has no fields"),
-        (Slotted, "Slotted has __slots__"),
+        (Replicated, "define a subclass"),
+        (dict[float, Lock], "key of a part cannot be a float"),
+        (dict[tuple[int, decimal.Decimal], Lock], "key of a part cannot be a float or a Decimal"),
+        (Newer, "a part uses the version of its enclosing class; remove version="),
+        (Empty, "at least one field, but Empty has none"),
+        (Slotted, "Slotted uses __slots__"),
     ):
         with pytest.raises(TypeError, match=said):
             interface_of(defined(annotation))
@@ -210,7 +210,7 @@ class Chain(Replicated):
 
 
 def test_a_class_that_is_a_part_of_itself_is_refused() -> None:
-    with pytest.raises(TypeError, match="Chain is a part of itself"):
+    with pytest.raises(TypeError, match="Chain contains itself as a part"):
         Machine(Chain())
 
 
@@ -256,7 +256,7 @@ class Strays(Replicated):
 async def test_a_mistake_in_a_part_is_an_outcome_and_cuts_no_log(tmp_path: Path) -> None:
     async with one_node(tmp_path, Strays()) as raft:
         for what, said in (
-            ("stray", r"Stray\.cache is set and not declared; write `cache: its type` in Stray"),
+            ("stray", r"Stray\.cache is set but not declared; add `cache: <type>` to Stray"),
             ("ours", "AttributeError"),
         ):
             for place in (raft.at("one"), raft.at("many", "a")):
@@ -264,10 +264,15 @@ async def test_a_mistake_in_a_part_is_an_outcome_and_cuts_no_log(tmp_path: Path)
                     await place.call(Stray.set, what)
         assert await raft.read(lambda store: store.many) == {}
         for method, place, what, said in (
-            (Stray.set, raft.at("one"), "type", r"Strays\.one\.value holds what int does not"),
-            (Stray.set, raft.at("many", "a"), "type", r"Strays\.many\.value holds what dict\[str, int\] does not"),
-            (Strays.put, raft, "other", r"Strays\.many holds Lock, and is declared as dict\[str, Stray\]"),
-            (Strays.put, raft, "none", r"Strays\.one holds NoneType, and is declared as Stray"),
+            (Stray.set, raft.at("one"), "type", r"Strays\.one\.value holds a value that is not a valid int"),
+            (
+                Stray.set,
+                raft.at("many", "a"),
+                "type",
+                r"Strays\.many\.value holds a value that is not a valid dict\[str, int\]",
+            ),
+            (Strays.put, raft, "other", r"Strays\.many holds Lock, but is declared as dict\[str, Stray\]"),
+            (Strays.put, raft, "none", r"Strays\.one holds NoneType, but is declared as Stray"),
         ):
             await cast("Any", place).call(method, what)
             with pytest.raises(SnapshotFailed, match=said):
@@ -400,7 +405,7 @@ async def test_parts_go_over_to_the_classes_of_the_new_version(tmp_path: Path) -
         await raft.at("tickets", "a").call(TicketV1.take, "ann")
         await raft.at("first").call(TicketV1.take, "bob")
     async with Raft.build(1, addr, Wrong(), config) as raft:
-        with pytest.raises(ApplyError, match=r"version 1 of Hall stays in force: .*tickets holds TicketV1"):
+        with pytest.raises(ApplyError, match=r"version 1 of Hall stays active: .*tickets holds TicketV1"):
             await switched(raft)
         versions = raft.status.versions
         assert versions is not None
@@ -417,7 +422,7 @@ async def test_parts_go_over_to_the_classes_of_the_new_version(tmp_path: Path) -
         assert await raft.at("tickets", "a").call(Ticket.take, "dora") == "DORA"
         await switched(raft, 3)
         assert await client.at("tickets", "a").call(Sold.take, "eve", 5) == "eve"
-        with pytest.raises(Refused, match=r"Hall\.tickets is dict\[str, Sold\], and the command is for Ticket"):
+        with pytest.raises(Refused, match=r"Hall\.tickets is dict\[str, Sold\], but the command is for Ticket"):
             await client.at("tickets", "a").call(Ticket.take, "fay")
         await raft.snapshot()
     async with Raft.build(1, addr, Later(), config) as raft:
@@ -432,7 +437,7 @@ def test_a_command_of_a_part_keeps_its_arguments_under_its_name() -> None:
         def take(self, owner: str, price: int) -> str:
             return owner
 
-    with pytest.raises(TypeError, match=r"Changed\.take takes .* else than TicketV1\.take, and has the same name"):
+    with pytest.raises(TypeError, match=r"Changed\.take has the same name in the log as TicketV1\.take, but different"):
 
         class Hall(Replicated, version=2, before=HallV1):
             tickets: dict[str, Changed]

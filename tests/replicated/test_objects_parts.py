@@ -95,9 +95,12 @@ async def test_a_part_is_written_once_for_values_of_any_type(tmp_path: Path) -> 
         await raft.at("names", "a").call(Names.keep, "ann")
         with pytest.raises(InvalidArgument, match="Expected `str`, got `int`"):
             await raft.at("names", "a").call(Names.put, "a", 5)  # type: ignore[arg-type]
-        with pytest.raises(TypeError, match=r"Table leaves ~V open; derive a class .* `class Numbers\(Table\[int\]\)`"):
+        with pytest.raises(
+            TypeError,
+            match=r"Table does not bind the type parameter ~V; define a subclass .* `class Numbers\(Table\[int\]\)`",
+        ):
             await client.at("sizes").call(Table.put, "a", (6, 0.5))
-    with pytest.raises(TypeError, match="Table leaves ~V open"):
+    with pytest.raises(TypeError, match="Table does not bind the type parameter ~V"):
         Raft.build(1, "127.0.0.1:1", Table())
 
 
@@ -145,7 +148,7 @@ async def test_a_part_that_has_to_be_opened_is_not_made_by_a_call(tmp_path: Path
     async with one_node(tmp_path, Shop()) as raft, RaftServiceClient.connect(raft.addr) as client:
         await raft.call(Shop.open, "ann")
         for place in (raft.at("accounts", "bob"), client.at("accounts", "bob")):
-            with pytest.raises(Refused, match="no part for this key") as caught:
+            with pytest.raises(Refused, match="no part with this key") as caught:
                 await place.call(Account.deposit, 5)
             assert (caught.value.code, caught.value.committed) == ("raftify.no_part", False)
 
@@ -170,19 +173,24 @@ async def test_a_part_that_has_to_be_opened_is_not_made_by_a_call(tmp_path: Path
 
 
 WRONG: list[tuple[tuple[Any, ...], Any, tuple[Any, ...], str]] = [
-    (("nothing",), Lock.claim, ("a",), r"Shop has no part 'nothing'; it has accounts, locks, shelves, till"),
+    (("nothing",), Lock.claim, ("a",), r"Shop has no part 'nothing'; available parts: accounts, locks, shelves, till"),
     (("version",), Lock.claim, ("a",), r"Shop\.version is a plain field"),
-    (("locks",), Lock.claim, ("a",), r"Shop\.locks is dict\[str, Lock\]; its name and a key lead to one"),
-    (("locks", 5), Lock.claim, ("a",), r"Shop\.locks is dict\[str, Lock\]: Expected `str`, got `int`"),
+    (("locks",), Lock.claim, ("a",), r"Shop\.locks is dict\[str, Lock\], so its name must be followed by a key"),
+    (
+        ("locks", 5),
+        Lock.claim,
+        ("a",),
+        r"invalid key for Shop\.locks, which is dict\[str, Lock\]: Expected `str`, got `int`",
+    ),
     (("locks", None), Lock.claim, ("a",), r"Expected `str`, got `None`"),
     (("shelves", "5"), Shelf.put, ("a",), r"Expected `int`, got `str`"),
-    (("shelves", 5, "locks", (1,)), Lock.claim, ("a",), r"Shop\.shelves\.locks .*Expected `array` of length 2"),
-    (("till", "a"), Lock.claim, ("a",), r"Shop\.till has no part 'a'; it has none"),
+    (("shelves", 5, "locks", (1,)), Lock.claim, ("a",), r"Shop\.shelves\.locks, .*Expected `array` of length 2"),
+    (("till", "a"), Lock.claim, ("a",), r"Shop\.till has no part 'a'; available parts: none"),
     (("locks", "a", "claims"), Lock.claim, ("a",), r"Shop\.locks\.claims is a plain field"),
-    (("locks", "a", *"b" * 5000), Lock.claim, ("a",), r"Shop\.locks has no part 'b'; it has none"),
+    (("locks", "a", *"b" * 5000), Lock.claim, ("a",), r"Shop\.locks has no part 'b'; available parts: none"),
     (("shelves.door",), Lock.claim, ("a",), r"Shop has no part 'shelves\.door'"),
     (("shelves", 5, "door.claims"), Lock.claim, ("a",), "plain field"),
-    ((5,), Lock.claim, ("a",), r"behind Shop stands the name of a part"),
+    ((5,), Lock.claim, ("a",), r"expected the name of a part after Shop"),
     (("locks", "a"), Account.deposit, (5,), "Account"),
 ]
 
@@ -195,14 +203,14 @@ async def test_a_path_that_leads_to_no_such_part_is_refused_before_anything_is_p
             with pytest.raises(InvalidArgument, match=said) as caught:
                 await raft.at(*path).call(method, *arguments)
             assert caught.value.committed is False and len(str(caught.value)) < 500
-        for path, said in (((), "it has the name of a part"), (("locks", object()), "object")):
+        for path, said in (((), "requires the name of a part"), (("locks", object()), "object")):
             with pytest.raises(InvalidArgument, match=said):
                 raft.at(*path)
         with pytest.raises(InvalidArgument, match=r"Expected `str`, got `int` - at `\$\.owner`"):
             await raft.at("locks", "a").call(Lock.claim, 5)  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match=r"not one of Shop.*; Shop\.till is Lock: raft\.at\('till'"):
             await raft.call(Lock.claim, "ann")  # type: ignore[arg-type]
-        with pytest.raises(InvalidArgument, match="marked with @command"):
+        with pytest.raises(InvalidArgument, match="expected a @command"):
             await raft.at("locks", "a").call(Shop.__init__)  # type: ignore[arg-type]
         assert raft.status.last_index == before
 
@@ -217,15 +225,15 @@ async def test_what_clients_and_other_languages_send_is_refused_by_every_node_al
             with pytest.raises(Refused, match=said) as caught:
                 await client.at(*path).call(method, *arguments)
             assert (caught.value.code, caught.value.committed) == ("raftify.wrong_call", False)
-        with pytest.raises(Refused, match=r"for Lock, which is Shop\.till here: call it with at"):
+        with pytest.raises(Refused, match=r"for Lock, which is the part Shop\.till; call it with at"):
             await client.call(Lock.claim, "ann")
         claim = {"owner": "ann", "ttl": 5.0}
         for entry, said in (
-            (["Lock", 1, "claim", claim, []], "an empty path leads to no part"),
-            (["Lock", 1, "claim", claim, "till"], "a path is an array"),
+            (["Lock", 1, "claim", claim, []], "the path must not be empty"),
+            (["Lock", 1, "claim", claim, "till"], "a path must be an array"),
             (["Lock", 1, "claim", claim, ["till"], 5], "at most length 5, got 6"),
             (["Lock", 1, "nothing", claim, ["till"]], "Lock has no command 'nothing'"),
-            (["Lock", 2, "claim", claim, ["till"]], "called with version 2, and version 1 is in force"),
+            (["Lock", 2, "claim", claim, ["till"]], "called with version 2, but version 1 is active"),
             (["Lock", 1, "claim", {"owner": "ann"}, ["till"]], "missing required field `ttl`"),
             (["Shop", 1, "till.claim", claim], r"Shop has no command 'till\.claim'"),
         ):
@@ -240,9 +248,9 @@ async def test_what_clients_and_other_languages_send_is_refused_by_every_node_al
 
 async def test_a_class_without_parts_refuses_a_path(tmp_path: Path) -> None:
     async with one_node(tmp_path, Lock()) as raft:
-        with pytest.raises(InvalidArgument, match="Lock has no part 'till'; it has none"):
+        with pytest.raises(InvalidArgument, match="Lock has no part 'till'; available parts: none"):
             await raft.at("till").call(Lock.claim, "ann")
-        with pytest.raises(Refused, match="Lock has no part 'till'; it has none"):
+        with pytest.raises(Refused, match="Lock has no part 'till'; available parts: none"):
             await raft.propose(msgpack.encode(["Lock", 1, "claim", {}, ["till"]]))
         assert await raft.call(Lock.claim, "ann") is not None
 

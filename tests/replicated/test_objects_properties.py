@@ -121,6 +121,6 @@ def test_an_argument_or_result_that_would_lose_data_is_rejected(typed: Typed, da
     try:
         result = replica.call(holder.get)
     except TypeError as error:
-        assert_starts_with(error, "Holder.get was carried out")
+        assert_starts_with(error, "Holder.get was applied")
     else:
         assert fingerprint(result) == fingerprint(value)

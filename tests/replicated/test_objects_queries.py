@@ -56,8 +56,8 @@ async def test_a_query_that_changes_the_state_is_named_in_the_log(
                 await raft.call(Ticket.draw)
                 await client.call(Ticket.seat, "ann")
         first, second = caplog.messages
-        assert first.startswith("Ticket.draw is a query, and has changed last on this node alone")
-        assert second.startswith("Ticket.seat is a query, and has changed seats on this node alone")
+        assert first.startswith("Ticket.draw is a query, but it changed last on this node only")
+        assert second.startswith("Ticket.seat is a query, but it changed seats on this node only")
 
 
 async def test_what_a_query_keeps_for_itself_is_not_the_fault_of_the_next_command(tmp_path: Path) -> None:
@@ -71,9 +71,9 @@ async def test_what_a_query_keeps_for_itself_is_not_the_fault_of_the_next_comman
 async def test_a_method_that_cannot_be_called_is_named_with_the_one_that_can(tmp_path: Path) -> None:
     async with one_node(tmp_path, Ticket()) as raft:
         for wrong in ("take", raft.store.take, Ticket().take):
-            with pytest.raises(InvalidArgument, match=r"give it a method of the class, Ticket\.take, that is marked"):
+            with pytest.raises(InvalidArgument, match=r"expected a @command or @query method, .* such as Ticket\.take"):
                 await raft.call(wrong)  # type: ignore[arg-type]
-        with pytest.raises(InvalidArgument, match=r"'timeout'; a deadline stands before the call: within\(2\)\.call"):
+        with pytest.raises(InvalidArgument, match=r"'timeout'; to set a timeout, write within\(2\)\.call"):
             await raft.call(Ticket.take, timeout=2)  # type: ignore[call-arg]
-        with pytest.raises(InvalidArgument, match=r"Ticket\.plain, that is marked with @command or @query"):
+        with pytest.raises(InvalidArgument, match=r"expected a @command or @query method, .* such as Ticket\.plain"):
             await raft.call(Ticket.plain)  # type: ignore[arg-type]

@@ -119,7 +119,7 @@ async def test_a_snapshot_that_was_cut_short_is_not_taken_for_a_state() -> None:
     whole = b"".join([piece async for piece in cast("AsyncIterator[bytes]", await log.machine.snapshot())])
     for size in range(1, len(whole), 7):
         other = Machine(Many())
-        with pytest.raises(Exception, match="is not whole"):
+        with pytest.raises(Exception, match="is incomplete"):
             other.restore(whole[:size])
         assert not other.begun.is_set()
 

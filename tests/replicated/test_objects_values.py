@@ -100,7 +100,7 @@ async def test_post_init_still_normalizes_input_and_derives_attributes() -> None
 def test_an_argument_that_post_init_would_change_is_rejected() -> None:
     holder = holder_of(Price)
     with pytest.raises(
-        InvalidArgument, match=r"500\.0, which would come back as 50000\.0, in Price\.cents; __post_init__"
+        InvalidArgument, match=r"500\.0, which would be restored as 50000\.0, in Price\.cents; __post_init__"
     ):
         Replica(holder).call(holder.put, Price(5.0))
 
@@ -153,11 +153,11 @@ def job_with(**attributes: Any) -> Job:
 
 
 CHANGED_BY_A_RESTORE = [
-    (Job, job_with(status="done"), r"str, which would come back as something else \(Status\), in Job\.status"),
+    (Job, job_with(status="done"), r"str, which would be restored as a different type \(Status\), in Job\.status"),
     (Job, job_with(tries=3), r"the attribute Job\.tries, which is not a field"),
     (User, {"name": "ann", "mail": "a@b"}, "the key 'mail', which the declared type does not have"),
-    (datetime, datetime(2030, 1, 1, tzinfo=SeasonalZone()), "datetime.datetime.* which would come back as"),
-    (dict[Status, int], {"done": 1}, r"str, which would come back as something else \(Status\)"),
+    (datetime, datetime(2030, 1, 1, tzinfo=SeasonalZone()), "datetime.datetime.* which would be restored as"),
+    (dict[Status, int], {"done": 1}, r"str, which would be restored as a different type \(Status\)"),
 ]
 
 
@@ -186,7 +186,7 @@ async def test_the_snapshots_of_an_existing_cluster_keep_working_and_warn_once(
 async def test_an_existing_cluster_still_fails_the_snapshots_that_it_failed_before(annotation: Any, value: Any) -> None:
     replica = Replica(holder_of(annotation), legacy=True)
     replica.state.values["a"] = value
-    with pytest.raises(TypeError, match="which would come back as something else"):
+    with pytest.raises(TypeError, match="which would be restored as a different type"):
         await replica.snapshot()
 
 
@@ -242,7 +242,7 @@ async def test_a_dict_whose_keys_once_had_another_type_can_be_saved() -> None:
 
 
 LOST_IN_A_CALL = [
-    (Job, UrgentJob("mail"), r"UrgentJob, which would come back as something else \(Job\)"),
+    (Job, UrgentJob("mail"), r"UrgentJob, which would be restored as a different type \(Job\)"),
     (list[Box[Job]], [Box(UrgentJob("mail"))], r"UrgentJob, .* in Box\.item"),
     (Job, job_with(tries=3), r"the attribute Job\.tries"),
     (User, {"name": "ann", "mail": "a@b"}, "the key 'mail'"),
@@ -258,7 +258,7 @@ def test_an_argument_or_a_result_that_would_lose_data_is_rejected(annotation: An
     with pytest.raises(InvalidArgument, match=f"value contains {message}"):
         replica.call(holder.put, value)
     replica.state.values["a"] = value
-    with pytest.raises(TypeError, match=f"Holder.get was carried out, .* it contains {message}"):
+    with pytest.raises(TypeError, match=f"Holder.get was applied, .* it contains {message}"):
         replica.call(holder.get)
 
 

@@ -309,7 +309,9 @@ async def test_an_upgrade_that_fails_leaves_the_old_class_in_use_until_it_is_men
         await raft.call(Old.deposit, "ann", 5)
         addr = raft.addr
     async with Raft.build(1, addr, Wrong(), quick_config(tmp_path)) as raft:
-        with pytest.raises(ApplyError, match=r"version 1 of Accounts stays in force: .*balance holds what"):
+        with pytest.raises(
+            ApplyError, match=r"version 1 of Accounts stays active: .*balance holds a value that is not"
+        ):
             await switched(raft)
         assert await raft.call(Old.deposit, "ann", 1) == 6
         await asyncio.to_thread(asyncio.run, cli_main(["raftify_cli", "version", "show", addr]))
@@ -351,16 +353,14 @@ async def test_clients_of_either_program_go_on(tmp_path: Path) -> None:
         assert await old.call(Old.deposit, "ann", 1) == 6
         assert await new.call(New.deposit, "ann", 1) == 7
         for caller in (new, raft):
-            with pytest.raises(
-                InvalidArgument, match="this is version 1 of Accounts, which is in force, and not version 2"
-            ):
+            with pytest.raises(InvalidArgument, match="the active version of Accounts is 1, not 2"):
                 await caller.call(New.deposit, "ann", 1, "USD")
-        with pytest.raises(Refused, match="version 1 is in force"):
+        with pytest.raises(Refused, match="version 1 is active"):
             await new.call(New.close, "ann")
         await switched(raft)
         assert (await old.call(Old.touch), await new.call(New.touch)) == (2, 2)
         assert await new.call(New.deposit, "ann", 1, "USD") == 1
-        with pytest.raises(Refused, match="has changed in version 2; install the new program") as caught:
+        with pytest.raises(Refused, match="it changed in version 2; upgrade the application") as caught:
             await old.call(Old.deposit, "ann", 1)
         assert (caught.value.committed, caught.value.code) == (False, "raftify.version")
         await new.call(New.close, "ann")
@@ -390,23 +390,23 @@ def test_a_class_says_what_is_missing_for_its_version() -> None:
         exec(text, {"Replicated": Replicated, "command": command, "Old": Old, "New": New, "Raft": Raft})
 
     for text, said in (
-        ("class A(Replicated, version=0): pass", "versions are numbers from 1 on"),
+        ("class A(Replicated, version=0): pass", "version must be an integer of at least 1"),
         ("class A(Replicated, version=2, before=Old): pass", r"write `class Old\(…, name='A'\)`"),
         (
             "class A(Replicated, name='Accounts', version=3, before=Old): pass",
-            "Old has version 1, so this is version 2",
+            "Old has version 1, so this class must have version 2",
         ),
-        ("class A(Replicated, version=2, before=int): pass", "derives from Replicated"),
-        ("class A(Replicated, activate='now'): pass", '"auto", or left out'),
-        ("class A(Replicated, name='raftify'): pass", "is the library's"),
+        ("class A(Replicated, version=2, before=int): pass", "a subclass of Replicated"),
+        ("class A(Replicated, activate='now'): pass", '"auto" or omitted'),
+        ("class A(Replicated, name='raftify'): pass", "is reserved for the library"),
         (
             "class A(Replicated, name='Accounts', version=2, before=Old):\n x: int",
-            r"A\.x is int, and not in Old; write `def upgrade",
+            r"A\.x is int, but does not exist in Old; define `def upgrade",
         ),
         (
             # As a part of another class it would be right.
             "class A(Replicated):\n @command(since=2)\n def f(self) -> None: pass\nRaft.build(1, 'a:1', A())",
-            "write version=2 in the class",
+            "declare the class with version=2",
         ),
         (
             "class A(Replicated, version=3):\n @command(since=2)\n def f(self) -> None: pass",
@@ -414,7 +414,7 @@ def test_a_class_says_what_is_missing_for_its_version() -> None:
         ),
         (
             "class A(Replicated, name='Accounts', version=2, before=Old):\n @command(since=2)\n def f(self) -> None: pass",
-            "delete since=2",
+            "remove since=2",
         ),
     ):
         with pytest.raises(TypeError, match=said):

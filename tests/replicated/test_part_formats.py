@@ -73,11 +73,11 @@ def test_if_version_accepts_the_version_of_a_change_until_its_key_is_written_aga
         stale = [replica.write(1, "a"), replica.write(1, "a") - 1, replica.write(2, "a"), replica.write(2, "a")]
         replica.write(2, "abcdefghi"[:count])
         for version in stale:
-            with pytest.raises(Refused, match="somebody else has changed it"):
+            with pytest.raises(Refused, match="not the expected"):
                 replica.write(2, "", a=version)
         first_change = replica.change_versions()[-count]
         replica.write(2, "a", a=first_change)
-        with pytest.raises(Refused, match="somebody else has changed it"):
+        with pytest.raises(Refused, match="not the expected"):
             replica.write(2, "", a=first_change)
 
 

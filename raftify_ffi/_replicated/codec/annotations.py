@@ -137,8 +137,8 @@ class _Look:
         if isinstance(kind, seen.DictType):
             if isinstance(kind.key_type, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.DictType)):
                 raise TypeError(
-                    "the keys of a dict are plain values, tuples or NamedTuples, which all languages can read; make a NamedTuple of "
-                    "the class that is the key"
+                    "dict keys must be scalars, tuples or NamedTuples, so that clients in any language can read them; "
+                    "make the key's class a NamedTuple"
                 )
             self.fixed = False
             key, value = self.text(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
@@ -154,20 +154,24 @@ class _Look:
             return self._class(kind, path)
         if isinstance(kind, seen.AnyType):
             raise TypeError(
-                f"Any is not taken, nor is a list or dict that does not say what is in it: write list[int]; these are taken: {SUPPORTED_TYPES}"
+                "Any is not supported, nor is a list or dict without item types; write list[int], for example. "
+                f"Supported types: {SUPPORTED_TYPES}"
             )
         named = getattr(kind, "cls", None)
         name = named.__name__ if isinstance(named, type) else type(kind).__name__.removesuffix("Type")
         if isinstance(named, type) and hasattr(named, "__raftify__"):
             if open_parameters(named):
                 raise TypeError(
-                    f"{name} is generic; derive a class that says of which type it is, and name that one here: `class Numbers({name}[int])`"
+                    f"{name} is generic; define a subclass with concrete type arguments, and use that here: "
+                    f"`class Numbers({name}[int])`"
                 )
             raise TypeError(
-                f"{name} derives from Replicated; such a part of a state is a field of its own, or the values of a dict: `one: {name}`, "
-                f"`many: dict[str, {name}]`"
+                f"{name} derives from Replicated, so it can only be the type of a field or of a dict's values: "
+                f"`one: {name}`, `many: dict[str, {name}]`"
             )
-        raise TypeError(f"{name} is not taken, since it would not come back as it was; these are: {SUPPORTED_TYPES}")
+        raise TypeError(
+            f"{name} is not supported, because it cannot be serialized and restored unchanged. Supported types: {SUPPORTED_TYPES}"
+        )
 
     def _class(
         self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType, path: str
@@ -176,8 +180,8 @@ class _Look:
         cls: Any = typing.get_origin(kind.cls) or kind.cls
         if kind.cls in self._within:
             raise TypeError(
-                f"{cls.__name__} contains itself, so that anybody could nest it without an end, and no snapshot could be taken; keep all of "
-                "them in one dict, and name those below by their keys"
+                f"{cls.__name__} is recursive, which is not supported because deep nesting would break snapshots; "
+                "store the objects in one dict, and refer to children by key"
             )
         ordered = isinstance(kind, seen.NamedTupleType)
         tag = ""
@@ -186,7 +190,8 @@ class _Look:
         if isinstance(kind, seen.StructType):
             if cls.__struct_config__.omit_defaults:
                 raise TypeError(
-                    f"{cls.__name__} has omit_defaults=True: what is left out would change with the defaults of the program; delete it"
+                    f"{cls.__name__} has omit_defaults=True, so stored values would change whenever its defaults do; "
+                    "remove that option"
                 )
             self.fixed &= cls.__struct_config__.frozen
             ordered = kind.array_like

@@ -196,7 +196,7 @@ class _Walk:
             value, decoded = sorted(value, key=_sort_key), sorted(decoded, key=_sort_key)
         # A conversion may fill in the defaults of a NamedTuple.
         if len(value) > len(decoded) or (len(value) < len(decoded) and type(decoded) in _COLLECTIONS):
-            yield f"{len(value)} items, which would come back as {len(decoded)}"
+            yield f"{len(value)} items, which would be restored as {len(decoded)}"
         for item, decoded_item in zip(value, decoded):
             yield from self.compare(item, decoded_item)
 
@@ -287,5 +287,5 @@ def _sort_key(value: Any) -> bytes:
 
 def _changed(value: Any, decoded: Any) -> str:
     if type(value) is type(decoded):
-        return f"{_shortened.repr(value)}, which would come back as {_shortened.repr(decoded)}"
-    return f"{type(value).__name__}, which would come back as something else ({type(decoded).__name__})"
+        return f"{_shortened.repr(value)}, which would be restored as {_shortened.repr(decoded)}"
+    return f"{type(value).__name__}, which would be restored as a different type ({type(decoded).__name__})"

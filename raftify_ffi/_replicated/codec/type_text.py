@@ -55,7 +55,7 @@ class _Reader:
 
     def expect(self, part: str) -> None:
         if not self.next_is(part):
-            raise ValueError(f"{self.text!r} is no type: {part!r} is missing at {self.at}")
+            raise ValueError(f"{self.text!r} is not a valid type: expected {part!r} at position {self.at}")
 
     def word(self) -> str:
         found = _WORD.match(self.text, self.at)
@@ -86,7 +86,7 @@ class _Reader:
         if name in SCALARS:
             return self.limited(SCALARS[name])
         if name not in _COLLECTION_BY_NAME:
-            raise ValueError(f"{self.text!r} is no type that this release knows: {name!r}")
+            raise ValueError(f"{self.text!r} contains a type that this release does not support: {name!r}")
         return self.limited(self.collection(_COLLECTION_BY_NAME[name]))
 
     def collection(self, kind: Any) -> Any:
@@ -157,5 +157,5 @@ def type_of(text: str) -> Any:
     reader = _Reader(text)
     kind = reader.union()
     if reader.at != len(text):
-        raise ValueError(f"{text!r} is no type: it goes on at {reader.at}")
+        raise ValueError(f"{text!r} is not a valid type: unexpected text at position {reader.at}")
     return kind

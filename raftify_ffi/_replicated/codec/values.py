@@ -166,7 +166,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
 
     def reject_sets(value: Any) -> None:
         if not kind.sets and not types_in(value).isdisjoint(SETS):
-            raise TypeError("a set has another order on each node; give sorted(…)")
+            raise TypeError("the order of a set differs between nodes; use sorted(…)")
 
     return answer
 

@@ -169,4 +169,7 @@ class Renewal:
         """Returns advice for an error message if a blocked event loop was the likely reason for the loss."""
         if self._stall < self.ttl / 3:
             return ""
-        return f"; the event loop of this program stood still for {self._stall:.1f} s: run what blocks it with asyncio.to_thread(…)"
+        return (
+            f"; this process's event loop was blocked for {self._stall:.1f} s, so move blocking code to "
+            "asyncio.to_thread(…)"
+        )

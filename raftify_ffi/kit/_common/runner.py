@@ -99,7 +99,8 @@ def refuse_async(what: str, function: Callable[..., Any]) -> None:
     if inspect.iscoroutinefunction(function):
         name = getattr(function, "__name__", repr(function))
         raise InvalidArgument(
-            f"{what}: {name} is async, and nothing awaits it here; give a plain function, or use kit.connect(…) in async code"
+            f"{what}: {name} is async, but the blocking API cannot await it; pass a regular function, or use "
+            "kit.connect(…) in async code"
         )
 
 
@@ -108,7 +109,8 @@ def plain(what: str, result: T) -> T:
     if inspect.iscoroutine(result):
         result.close()
         raise InvalidArgument(
-            f"{what}: the function returned a coroutine, which nothing awaits here, so it has done nothing"
+            f"{what}: the function returned a coroutine, which the blocking API cannot await, so it never ran; pass a "
+            "regular function"
         )
     return result
 

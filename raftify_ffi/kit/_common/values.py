@@ -39,29 +39,29 @@ def written(where: str, value: object) -> bytes:
         if type(value) not in _PLAIN_TYPES:
             _check(value)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
-        raise InvalidArgument(f"{where}: a value is what JSON can say, or bytes: {error}") from None
+        raise InvalidArgument(f"{where}: value must be JSON-serializable or bytes: {error}") from None
     return data
 
 
 def _check(value: object) -> None:
     for kind, ones in contents(value):
         if kind not in _ALLOWED_TYPES:
-            raise TypeError(f"there is {kind.__name__} in it{_instead(kind)}")
+            raise TypeError(f"{kind.__name__} is not supported{_instead(kind)}")
         if kind is float and not all(map(math.isfinite, ones)):
-            raise ValueError("there is nan or inf in it")
+            raise ValueError("nan and inf are not supported")
         if kind is dict and not all(type(key) is str for one in ones for key in one):
-            raise TypeError("a key in it is not text")
+            raise TypeError("dict keys must be strings")
 
 
 def _instead(kind: type[Any]) -> str:
     """Returns a hint about what to store instead of a value of this type, if there is one."""
     if issubclass(kind, (date, time)):
-        return "; write its isoformat()"
+        return "; convert it with isoformat()"
     if issubclass(kind, (Decimal, UUID)):
-        return "; write its str(…)"
+        return "; convert it with str(…)"
     if issubclass(kind, (set, frozenset)):
-        return "; write a list"
-    return "; write dataclasses.asdict(…)" if dataclasses.is_dataclass(kind) else ""
+        return "; convert it to a list"
+    return "; convert it with dataclasses.asdict(…)" if dataclasses.is_dataclass(kind) else ""
 
 
 def value_of(data: bytes) -> Any:
@@ -76,7 +76,7 @@ def value_of(data: bytes) -> Any:
 def text_of(where: str, text: object) -> str:
     """Returns `text` if it is a string, and raises `InvalidArgument` otherwise."""
     if not isinstance(text, str):
-        raise InvalidArgument(f"{where}: {text!r} is no text")
+        raise InvalidArgument(f"{where}: expected a string, not {text!r}")
     return text
 
 
@@ -92,8 +92,10 @@ def time_of(where: str, span: object, *, may_be_0: bool = False) -> float:
     """Converts a duration to seconds, and checks that it is in the range that the state machine accepts."""
     length = seconds_of(where, span)
     if not (0 < length <= MAX_DURATION_S or (may_be_0 and length == 0)):
-        least = "0 seconds or more" if may_be_0 else "more than 0 seconds"
-        raise InvalidArgument(f"{where}={span!r}: give a time of {least}, up to {MAX_DURATION_S:,.0f}")
+        least = "at least 0" if may_be_0 else "greater than 0"
+        raise InvalidArgument(
+            f"{where}={span!r}: the duration must be {least} and at most {MAX_DURATION_S:,.0f} seconds"
+        )
     return length
 
 
@@ -105,14 +107,17 @@ def seconds_of(where: str, span: object) -> float:
         try:
             return float(span)
         except OverflowError:
-            raise InvalidArgument(f"{where}: a time must be between 0 and {MAX_DURATION_S:,.0f} seconds") from None
+            raise InvalidArgument(
+                f"{where}: the duration must be between 0 and {MAX_DURATION_S:,.0f} seconds"
+            ) from None
     try:
         if not isinstance(span, str) or not span.split():
             raise ValueError
         return sum(_seconds(part) for part in span.split())
     except ValueError:
         raise InvalidArgument(
-            f"{where}: {span!r} is no time; give seconds, a timedelta, or text as '90s', '15m', '1h 30m', '1d'"
+            f"{where}: {span!r} is not a valid duration; use a number of seconds, a timedelta, or a string such as "
+            "'90s', '15m', '1h 30m' or '1d'"
         ) from None
 
 

@@ -89,7 +89,7 @@ class Dict:
         """
         if if_version is not None:
             return await self._write({key: value}, {key: if_version}, ttl)
-        values: dict[str, bytes | None] = {text_of("a key", key): written(repr(key), value)}
+        values: dict[str, bytes | None] = {text_of("dict key", key): written(repr(key), value)}
         return await self._calls.write(self._at, Write(values, {} if ttl is None else {key: time_of("ttl", ttl)}))
 
     async def delete(self, key: str, *, if_version: int | None = None) -> None:
@@ -201,7 +201,7 @@ class Transaction:
 
     def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
         """Sets a key when the transaction commits. `ttl` works as in `Dict.set`."""
-        self._values[text_of("a key", key)] = written(repr(key), value)
+        self._values[text_of("dict key", key)] = written(repr(key), value)
         self._ttls.pop(key, None)
         if ttl is not None:
             self._ttls[key] = time_of("ttl", ttl)

@@ -18,6 +18,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 from msgspec import Meta
 
 from ... import Refused, Timed, command, query
+from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import Added, added_in
 from .._common.rows import Rows, pair, unpair
 from .._common.values import Seconds
@@ -108,11 +109,16 @@ class Dicts(Timed):
             item = self.items.get(name, key)
             has = 0 if item is None else item.version
             if version != has and not self._is_same_write(version, has):
-                raise Refused(
-                    f"{key[:100]!r} has version {has} in the dict {name[:100]!r}, and not {version}: somebody else has changed it",
-                    code="changed",
-                    data={"version": has},
+                text = message_in(
+                    self.raft._format,
+                    "key {key!r} in the dict {name!r} has version {actual}, not the expected {expected}; "
+                    "read it again and retry",
+                    key=key[:100],
+                    name=name[:100],
+                    actual=has,
+                    expected=version,
                 )
+                raise Refused(text, code="changed", data={"version": has})
         return self._write(name, values, ttls)
 
     @added_in(2)
@@ -219,7 +225,13 @@ class Dicts(Timed):
         before, newest = self.versions.get(name, (self.gone, self.gone))
         if version < before:
             raise Refused(
-                f"the changes of the dict {name[:100]!r} after version {version} are not kept any more; read the dict, and go on from there",
+                message_in(
+                    self.raft._format,
+                    "changes to the dict {name!r} after version {version} are no longer kept; "
+                    "read the dict again, then resume",
+                    name=name[:100],
+                    version=version,
+                ),
                 code="begin_again",
             )
         found, size = list[Change](), 0

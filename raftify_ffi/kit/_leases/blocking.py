@@ -124,7 +124,10 @@ class BlockingLease(BlockingHandle[L]):
         claimed = held._claimed
         if held._pid != os.getpid():
             if kind is None:
-                raise LeaseLost(f"{claimed.terms.name} belongs to the process from which this one was forked")
+                raise LeaseLost(
+                    f"{claimed.terms.name} was acquired before this process was forked, so only the parent process "
+                    "holds it"
+                )
             return
         with suppress(RaftError):  # if the release fails, the lease expires
             self._run("a lease", lambda lease: lease._release(claimed))

@@ -41,17 +41,18 @@ def terms(
 ) -> Terms:
     """Builds the terms of a claim. Raises `InvalidArgument` if an argument is invalid."""
     if not isinstance(name, str):
-        raise InvalidArgument(f"{kind}({name!r}): a name is text")
+        raise InvalidArgument(f"{kind}({name!r}): the name must be a string")
     length = seconds_of(f"{kind}({name!r})", ttl)
     if not 0 < length <= MAX_DURATION_S:
         raise InvalidArgument(
-            f"{kind}({name!r}, ttl={ttl!r}): use a number of seconds above 0, up to {MAX_DURATION_S:,.0f}"
+            f"{kind}({name!r}, ttl={ttl!r}): ttl must be greater than 0 and at most {MAX_DURATION_S:,.0f} seconds"
         )
     if value is None:
         value = f"{socket.gethostname()}:{os.getpid()}"
     elif not isinstance(value, str):
         raise InvalidArgument(
-            f"{kind}({name!r}, {value!r}): a value is text, such as an address or what json.dumps(…) returns"
+            f"{kind}({name!r}, {value!r}): the value must be a string, such as an address or the result of "
+            "json.dumps(…)"
         )
     return Terms(f"{kind}/{name}", max(length, MIN_TTL_S), room, together, value, limit)
 
@@ -59,7 +60,7 @@ def terms(
 def count(kind: str, name: str, number: int) -> int:
     """Returns `number` if it is a valid count, and raises `InvalidArgument` otherwise."""
     if isinstance(number, bool) or not isinstance(number, int) or not 1 <= number < ANY:
-        raise InvalidArgument(f"{kind}({name!r}, {number!r}): use a whole number of 1 or more")
+        raise InvalidArgument(f"{kind}({name!r}, {number!r}): the count must be an integer of at least 1")
     return number
 
 
@@ -71,7 +72,7 @@ async def claimants(leases: Place, name: str) -> list[Claimant]:
         if error.code != "raftify.wrong_call" or "has no query" not in error.text:
             raise
         raise Refused(
-            "the node that was asked runs an older release of raftify_ffi, which does not tell who has the locks; upgrade all nodes",
+            "the node runs an older release of raftify_ffi, which cannot list lock holders; upgrade all nodes",
             code="raftify.older_release",
         ).of_the_library() from None
 

@@ -81,7 +81,8 @@ class Claimed:
         if self.had_it is False or self.renewal.has_lapsed:
             return LeaseLost(f"{name} was lost, because it was not renewed for {ttl:g} s{why}", lease=name)
         return LeaseLost(
-            f"{name} may be lost: the cluster has confirmed no renewal for {ttl:g} s, so somebody else may have it{why}",
+            f"{name} may be lost: the cluster has not confirmed a renewal for {ttl:g} s, so another client may hold "
+            f"it{why}",
             lease=name,
         )
 
@@ -122,7 +123,9 @@ class Keeper:
                 held.depth += 1  # a second claim could queue behind a writer that waits for the first
                 return held
             if timeout is None and 1 in (terms.room, held.terms.room):
-                raise InvalidArgument(f"{terms.name} is held by whoever asks for it, who would wait for themselves")
+                raise InvalidArgument(
+                    f"{terms.name} is already held by this caller, so waiting for it would deadlock; release it first"
+                )
         waits, scope, timer = timeout != 0, CancelScope(), None
         if terms.limit is not DEFAULT and not is_patient:
             timeout, is_patient = timeout or terms.limit, True
@@ -134,7 +137,7 @@ class Keeper:
             while True:
                 token: int | None = await _call(partial(self._ask, claimed, waits), retries)
                 if token == 0 and not waits:
-                    raise NotAcquired(f"{terms.name} is not free", retryable=True)
+                    raise NotAcquired(f"{terms.name} is not available", retryable=True)
                 is_answered, retries = True, retries or waits
                 self._keep(claimed)
                 token = token or await self._wait_for_token(claimed)
@@ -167,7 +170,7 @@ class Keeper:
             await released  # it shows whether the cluster still answers
         if claimed.had_it is None:
             raise unavailable(terms.name, timeout)
-        outcome = "did not open" if terms.together > 1 else "was not free"
+        outcome = "did not open" if terms.together > 1 else "was not acquired"
         raise NotAcquired(f"{terms.name} {outcome} within {timeout:g} s", retryable=True)
 
     async def _ask(self, claimed: Claimed, waits: bool) -> int:
@@ -293,5 +296,6 @@ def _call(call: Callable[[], Awaitable[T]], is_patient: bool) -> Awaitable[T]:
 
 def _too_slow(terms: Terms) -> LeaseLost:
     return LeaseLost(
-        f"{terms.name} was granted too late: calls take longer than its ttl, {terms.ttl:g} s; use a longer ttl"
+        f"{terms.name} was granted too late, because calls take longer than its ttl of {terms.ttl:g} s; use a longer "
+        "ttl"
     )

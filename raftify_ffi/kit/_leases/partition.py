@@ -29,10 +29,12 @@ class Partition:
         name = terms.name.partition("/")[2]
         if "/" in name:
             raise InvalidArgument(
-                f"partition({name[:_MAX_QUOTED_CHARS]!r}): its name has no /, which stands before an item"
+                f'partition({name[:_MAX_QUOTED_CHARS]!r}): the name must not contain "/", which separates it from an item'
             )
         if isinstance(items, str):
-            raise InvalidArgument(f"partition({name!r}, {items[:_MAX_QUOTED_CHARS]!r}): give a list of items")
+            raise InvalidArgument(
+                f"partition({name!r}, {items[:_MAX_QUOTED_CHARS]!r}): items must be a list of strings, not a single string"
+            )
         self._keeper = keeper
         self._terms = terms
         self._items = sorted({text_of(f"partition({name!r})", item) for item in items})

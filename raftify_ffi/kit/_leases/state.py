@@ -18,6 +18,7 @@ from typing import Annotated, ClassVar, Final
 from msgspec import Meta
 
 from ... import Refused, Timed, command, query
+from ..._legacy.format_1_messages import message_in
 from .._common.rows import Rows
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
@@ -128,7 +129,8 @@ class Leases(Timed):
             self._grant(name)
             head_moved(self, name, head)
         elif claim.name != name:
-            raise Refused(f"{owner!r} has a claim of {claim.name!r}; each claim has an owner of its own")
+            text = "owner {owner!r} already holds or is waiting for {name!r}; use a separate owner for each lease"
+            raise Refused(message_in(self.raft._format, text, owner=owner, name=claim.name))
         token = self.claims[owner].token
         if token or wait:
             self.alarms.set(owner, ttl)

@@ -65,7 +65,9 @@ class BlockingJob:
         if self._pid == os.getpid():
             self._queue._run("a job", lambda _: self._job._end(error, is_shutdown=is_interruption(error)))
         elif error is None:
-            raise LeaseLost(f"{self._job} belongs to the process from which this one was forked")
+            raise LeaseLost(
+                f"{self._job} was taken before this process was forked, so only the parent process can finish it"
+            )
 
 
 class BlockingQueue(BlockingHandle[Queue]):

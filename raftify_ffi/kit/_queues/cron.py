@@ -39,11 +39,14 @@ _SHORTHANDS: Final = {
 def times_of(text: str) -> Times:
     """Parses a cron expression. Raises `InvalidArgument` if it is invalid or would never fire."""
     if not isinstance(text, str):
-        raise InvalidArgument(f"cron {text!r}: it is text, for instance '30 3 * * *' for each day at 3:30 UTC")
+        raise InvalidArgument(
+            f"cron {text!r}: the schedule must be a string, such as '30 3 * * *' for every day at 3:30 UTC"
+        )
     words = _SHORTHANDS.get(text.strip().lower(), text).split()
     if len(words) != len(_FIELDS):
         raise InvalidArgument(
-            f"cron {text!r}: it has five fields, {', '.join(field.name for field in _FIELDS)}: '30 3 * * *' is each day at 3:30 UTC"
+            f"cron {text!r}: expected five fields ({', '.join(field.name for field in _FIELDS)}); "
+            "for example, '30 3 * * *' is every day at 3:30 UTC"
         )
     try:
         minutes, hours, days, months, weekdays = (_numbers(field, word) for field, word in zip(_FIELDS, words))
@@ -53,7 +56,7 @@ def times_of(text: str) -> Times:
     either = not words[2].startswith("*") and not words[4].startswith("*")
     times = Times(minutes, hours, days, months, tuple(sorted({day % 7 for day in weekdays})), either)
     if next_time(times, 0.0) is None:
-        raise InvalidArgument(f"cron {text!r}: there is no such day")
+        raise InvalidArgument(f"cron {text!r}: no date matches this schedule")
     return times
 
 
@@ -62,7 +65,7 @@ def _numbers(field: _Field, word: str) -> tuple[int, ...]:
     for part in word.split(","):
         span, slash, step = part.partition("/")
         if slash and not (_is_number(step) and int(step)):
-            raise ValueError(f"{part!r}: behind the / stands a number from 1 on")
+            raise ValueError(f"{part!r}: the step after / must be an integer of at least 1")
         first, dash, last = span.partition("-")
         if span == "*":
             begin, end = field.first, field.last
@@ -72,7 +75,7 @@ def _numbers(field: _Field, word: str) -> tuple[int, ...]:
             if end == 0 and field is _FIELDS[-1] and begin:
                 end = 7  # `fri-sun`
         if end < begin:
-            raise ValueError(f"{part!r}: {last} comes before {first}")
+            raise ValueError(f"{part!r}: the range must be ascending, but {last} comes before {first}")
         found.update(range(begin, end + 1, int(step) if slash else 1))
     return tuple(sorted(found))
 
@@ -87,4 +90,4 @@ def _number(field: _Field, word: str) -> int:
     if _is_number(word) and field.first <= int(word) <= field.last:
         return int(word)
     names = f", or {field.names[0]} to {field.names[-1]}" if field.names else ""
-    raise ValueError(f"the {field.name} is {field.first} to {field.last}{names}, and not {word!r}")
+    raise ValueError(f"the {field.name} must be {field.first} to {field.last}{names}, not {word!r}")

@@ -123,7 +123,7 @@ class Queue:
                         "use a longer lease"
                     )
                 job = await (patiently(ask) if waits else ask())  # asking again restarts the lease of the same job
-            raise QueueEmpty(f"there is no job in the queue {self.name}", retryable=True)
+            raise QueueEmpty(f"no job is ready in the queue {self.name}", retryable=True)
         except (asyncio.CancelledError, Exception) as error:
             timed_out = scope.ends(type(error))
             if not is_answered and getattr(error, "committed", None) is False:
@@ -139,7 +139,7 @@ class Queue:
             await asyncio.wait([left], timeout=RELEASE_WAIT_S)  # it shows whether the cluster still answers
         if not (left.done() and left.result()):
             raise unavailable(f"queue {self.name}", limit)
-        raise QueueEmpty(f"no job came in the queue {self.name} within {limit:g} s", retryable=True)
+        raise QueueEmpty(f"no job arrived in the queue {self.name} within {limit:g} s", retryable=True)
 
     async def _called(self, worker: str) -> None:
         """Waits until a job is assigned to the worker, or its position in the wait queue expires."""
@@ -157,7 +157,7 @@ class Queue:
         scope = CancelScope()
         end = None if until is None else asyncio.ensure_future(_end_of(until))
         if end is not None:
-            end.add_done_callback(lambda task: None if task.cancelled() else scope.cancel("the worker ends"))
+            end.add_done_callback(lambda task: None if task.cancelled() else scope.cancel("the worker is stopping"))
         try:
             while True:
                 try:
@@ -229,7 +229,7 @@ class Queue:
 def has_ended(until: Event | None) -> bool:
     """Returns whether the worker should stop taking jobs."""
     if until is not None and not hasattr(until, "is_set"):
-        raise InvalidArgument(f"work(): until={until!r}: give an event, asyncio.Event() or threading.Event()")
+        raise InvalidArgument(f"work(): until must be an asyncio.Event or a threading.Event, not {until!r}")
     return until is not None and until.is_set()
 
 
@@ -242,7 +242,7 @@ def warn(job: Job, error: BaseException) -> None:
     """Logs why a job failed, with the traceback if it includes the user's code."""
     files = (frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__))
     shown = error if any(not file.startswith(_PACKAGE_DIR) for file in files) and _can_be_written(error) else None
-    text = "%s has failed at attempt %d: %s: %s"
+    text = "%s failed on attempt %d: %s: %s"
     reason = printable(str(error))
     raft_log.warning(text, job, job.attempt, type(error).__name__, reason, exc_info=shown, extra=_CLIENT_LOG_FIELDS)
 

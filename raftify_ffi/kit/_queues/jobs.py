@@ -169,7 +169,7 @@ class Job:
             if self._settled is None and not self._renewal.lost:
                 await self.done()
             if not self._settled:
-                raise LeaseLost(f"{self} was lost before it was done, so another worker may do it, too{hint}")
+                raise LeaseLost(f"{self} was lost before it was done, so another worker may also run it{hint}")
         elif self._settled is None:
             with self._calls.releases.coming():
                 try:

@@ -16,6 +16,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 from msgspec import Meta
 
 from ... import Refused, command, query
+from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import Added
 from .._common.rows import Rows, pair, unpair
 from .._common.values import Seconds
@@ -365,7 +366,7 @@ class Queues(Timers):
             number = int(text)
             job = self._job(queue, number)
             if job.worker:
-                self._retry(queue, number, "its lease has ended", first=True)
+                self._retry(queue, number, message_in(self.raft._format, "the lease expired"), first=True)
             else:
                 self._wait(queue, number, job)
         elif name.startswith(_WORKER_ALARM_PREFIX):
@@ -447,6 +448,12 @@ class Queues(Timers):
         if queue not in names:
             there = ", ".join(map(repr, names[:10])) or "none"
             raise Refused(
-                f"there is no queue {queue[:100]!r}; it begins with its first job, worker or timer. There are: {there[:1000]}",
+                message_in(
+                    self.raft._format,
+                    "no queue named {name!r}; a queue is created by its first job, worker or timer. "
+                    "Existing queues: {existing}",
+                    name=queue[:100],
+                    existing=there[:1000],
+                ),
                 code="no_queue",
             )

@@ -44,7 +44,8 @@ class Timers:
         """
         if not isinstance(date, datetime) or date.tzinfo is None:
             raise InvalidArgument(
-                f"at({name!r}, {date!r}): give a datetime with a time zone: datetime(…, tzinfo=timezone.utc)"
+                f"at({name!r}, {date!r}): the date must be a datetime with a time zone, such as datetime(…, "
+                "tzinfo=timezone.utc)"
             )
         if await self._place.call(Queues.at, name, date.timestamp(), queue, _data(name, value), priority, attempts):
             return True
@@ -71,7 +72,7 @@ class Timers:
 
 
 def _data(name: object, value: Any) -> bytes:
-    return written("value", text_of("a timer", name) if value is None else value)
+    return written("value", text_of("timer name", name) if value is None else value)
 
 
 def _shown(timer: Timer) -> str:

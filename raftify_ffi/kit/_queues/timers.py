@@ -12,6 +12,7 @@ from typing import Annotated, Final, NamedTuple
 from msgspec import Meta
 
 from ... import Refused, Timed, command, query
+from ..._legacy.format_1_messages import message_in
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
 
@@ -81,7 +82,8 @@ class Timers(Timed):
         times = in_order(times)
         date = next_time(times, self.raft.now, self.raft._format)
         if date is None:
-            raise Refused(f"the timer {name!r} would never fire: there is no such day", code="never")
+            text = "the timer {name!r} would never fire: no date matches its schedule"
+            raise Refused(message_in(self.raft._format, text, name=name), code="never")
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
 
     @command
