@@ -1,28 +1,6 @@
-"""The errors that this library raises, as one tree of classes.
+"""The errors that this library raises. All of them derive from `RaftError`.
 
-    RaftError                      .retryable, .committed (True, False, None)
-      InvalidConfig (ValueError)   names field, value, remedy
-      InvalidArgument (ValueError)
-      NotLeader                    .leader_id, .leader_addr
-      Overloaded, ProposalTooLarge
-      LeadershipLost               outcome unknown
-      RaftTimeout (TimeoutError; on 3.10 also asyncio.TimeoutError)
-        NoLeader                   nothing was ever sent
-      ApplyError                   `apply` raised
-        Refused                    a command's answer: .code, .data
-      ResultLost, SnapshotFailed, StateDiverged, MachineFailed
-      HistoryLost                  names the path
-      SessionExpired
-      MembershipError
-        Removed
-      StorageError                 names the path
-        DiskFull, CorruptData, WrongDirectory, DirectoryInUse, FormatTooNew
-      ConnectionFailed
-        TlsError, ClusterMismatch
-      Closed, Forked
-      InternalError                a caught panic: the node is stopped
-
-Every error pickles (without `__cause__`, as all exceptions do). The numbers are those of the C header (`RAFTIFY_ERR_*`).
+Every error can be pickled. As with any exception, that drops `__cause__`.
 """
 
 from __future__ import annotations
@@ -40,44 +18,17 @@ from ._util.canonical import ordered
 
 E = TypeVar("E", bound="RaftError")
 
-__all__ = [
-    "ApplyError",
-    "Closed",
-    "ClusterMismatch",
-    "ConnectionFailed",
-    "CorruptData",
-    "DecodingError",
-    "DirectoryInUse",
-    "DiskFull",
-    "EncodingError",
-    "Forked",
-    "FormatTooNew",
-    "HistoryLost",
-    "InternalError",
-    "InvalidArgument",
-    "InvalidConfig",
-    "LeadershipLost",
-    "MachineFailed",
-    "MembershipError",
-    "NoLeader",
-    "NotLeader",
-    "Overloaded",
-    "ProposalTooLarge",
-    "RaftError",
-    "RaftTimeout",
-    "Refused",
-    "Removed",
-    "RestoreError",
-    "ResultLost",
-    "SessionExpired",
-    "SnapshotError",
-    "SnapshotFailed",
-    "StateDiverged",
-    "StorageError",
-    "TlsError",
-    "WrongArgumentError",
-    "WrongDirectory",
-]
+_CLASS_BY_CODE: Final[dict[int, type[RaftError]]] = {}
+
+
+def _status(code: int) -> Callable[[type[E]], type[E]]:
+    """Declares the class to raise for a status code of the native library (`RAFTIFY_ERR_*`)."""
+
+    def register(kind: type[E]) -> type[E]:
+        _CLASS_BY_CODE[code] = kind
+        return kind
+
+    return register
 
 
 class RaftError(Exception):
@@ -145,28 +96,34 @@ def _unpickle(kind: type[E], message: str, state: dict[str, Any]) -> E:
     return error
 
 
+@_status(-1)
 class InvalidConfig(RaftError, ValueError):
     """A setting is invalid. `field` and `value` identify it, and the message says what is allowed."""
 
 
+@_status(-2)
 class InvalidArgument(RaftError, ValueError):
     """An argument is invalid, or the call is not allowed in the current state."""
 
 
+@_status(-3)
 class NotLeader(RaftError):
     """The request needs the leader, but went to another node. `leader_id` and `leader_addr` identify the leader, if
     known.
     """
 
 
+@_status(-5)
 class Overloaded(RaftError):
     """One of the node's queues is full, so the command was not proposed. Retry with backoff."""
 
 
+@_status(-6)
 class ProposalTooLarge(RaftError):
     """The command is larger than `max_proposal_size`, and was not proposed."""
 
 
+@_status(-7)
 class LeadershipLost(RaftError):
     """The leader was lost before it replied, so the outcome of the command is unknown.
 
@@ -179,19 +136,23 @@ class LeadershipLost(RaftError):
 
 if sys.version_info >= (3, 11):
 
+    @_status(-8)
     class RaftTimeout(RaftError, TimeoutError):
         """The call's deadline passed. `committed` says whether the command took effect."""
 
 else:  # on Python 3.10 `asyncio.TimeoutError` is a class of its own
 
+    @_status(-8)
     class RaftTimeout(RaftError, TimeoutError, asyncio.TimeoutError):
         """The call's deadline passed. `committed` says whether the command took effect."""
 
 
+@_status(-4)
 class NoLeader(RaftTimeout):
     """No leader was found before the call's deadline. Nothing was sent."""
 
 
+@_status(-9)
 class ApplyError(RaftError):
     """The store's `apply` raised an exception for this command.
 
@@ -367,6 +328,7 @@ def apply_error(text: str, **facts: Any) -> ApplyError:
     return ApplyError(text, **facts)
 
 
+@_status(-10)
 class ResultLost(RaftError):
     """The command was applied, but its result is no longer available.
 
@@ -378,10 +340,12 @@ class ResultLost(RaftError):
         super().__init__(message, committed=committed, **facts)
 
 
+@_status(-11)
 class SnapshotFailed(RaftError):
     """A snapshot could not be taken. The node keeps running."""
 
 
+@_status(-12)
 class StateDiverged(RaftError):
     """This node stopped because a command's outcome differed from the majority's. `index` is the first such command.
 
@@ -391,6 +355,7 @@ class StateDiverged(RaftError):
     """
 
 
+@_status(-30)
 class HistoryLost(RaftError):
     """This node stopped because a majority continued without entries that this node knows to be committed.
 
@@ -399,6 +364,7 @@ class HistoryLost(RaftError):
     """
 
 
+@_status(-28)
 class MachineFailed(RaftError):
     """The store failed on this node, and the node stopped. `__cause__` is the exception that the store raised.
 
@@ -407,6 +373,7 @@ class MachineFailed(RaftError):
     """
 
 
+@_status(-29)
 class SessionExpired(RaftError):
     """The cluster has dropped the caller's session, so the outcome of the command is unknown.
 
@@ -417,42 +384,52 @@ class SessionExpired(RaftError):
         super().__init__(message, committed=committed, **facts)
 
 
+@_status(-13)
 class MembershipError(RaftError):
     """The membership change is not possible, either now or at all. The message says why."""
 
 
+@_status(-14)
 class Removed(MembershipError):
     """This node was removed from its cluster."""
 
 
+@_status(-15)
 class StorageError(RaftError):
     """The disk failed, or the data on it cannot be used. `path` is the file or directory."""
 
 
+@_status(-16)
 class DiskFull(StorageError):
     """The disk is full, or the log has reached its `disk_quota`."""
 
 
+@_status(-17)
 class CorruptData(StorageError):
     """A file is corrupt. The library never deletes or repairs it automatically."""
 
 
+@_status(-18)
 class WrongDirectory(StorageError):
     """The directory belongs to another node, cluster or application."""
 
 
+@_status(-19)
 class DirectoryInUse(StorageError):
     """The directory is in use by another node, in this process or another."""
 
 
+@_status(-20)
 class FormatTooNew(StorageError):
     """The directory or log was written by a newer version of your application or of this library."""
 
 
+@_status(-21)
 class ConnectionFailed(RaftError):
     """A node could not be reached. The message says why."""
 
 
+@_status(-22)
 class TlsError(ConnectionFailed):
     """A certificate file cannot be used, or one side rejected the other's certificate.
 
@@ -460,6 +437,7 @@ class TlsError(ConnectionFailed):
     """
 
 
+@_status(-23)
 class ClusterMismatch(ConnectionFailed):
     """The node at the other end belongs to a different cluster. The call had no effect.
 
@@ -467,14 +445,17 @@ class ClusterMismatch(ConnectionFailed):
     """
 
 
+@_status(-24)
 class Closed(RaftError):
     """The node or client is closed, or was closed during the call."""
 
 
+@_status(-25)
 class Forked(RaftError):
     """The node or client was created by the parent process, and cannot be used after a fork. Create a new one."""
 
 
+@_status(-26)
 class InternalError(RaftError):
     """A bug in the library (a Rust panic) stopped the node. Please report it."""
 
@@ -485,38 +466,6 @@ WrongArgumentError = EncodingError = InvalidArgument
 DecodingError = ApplyError
 SnapshotError = SnapshotFailed
 RestoreError = MachineFailed
-
-_CLASS_BY_CODE: dict[int, type[RaftError]] = {
-    -1: InvalidConfig,
-    -2: InvalidArgument,
-    -3: NotLeader,
-    -4: NoLeader,
-    -5: Overloaded,
-    -6: ProposalTooLarge,
-    -7: LeadershipLost,
-    -8: RaftTimeout,
-    -9: ApplyError,
-    -10: ResultLost,
-    -11: SnapshotFailed,
-    -12: StateDiverged,
-    -13: MembershipError,
-    -14: Removed,
-    -15: StorageError,
-    -16: DiskFull,
-    -17: CorruptData,
-    -18: WrongDirectory,
-    -19: DirectoryInUse,
-    -20: FormatTooNew,
-    -21: ConnectionFailed,
-    -22: TlsError,
-    -23: ClusterMismatch,
-    -24: Closed,
-    -25: Forked,
-    -26: InternalError,
-    -28: MachineFailed,
-    -29: SessionExpired,
-    -30: HistoryLost,
-}
 
 
 def error_from_json(source: str | bytes | Mapping[str, Any]) -> RaftError:

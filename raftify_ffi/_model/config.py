@@ -12,40 +12,25 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from .._errors import InvalidConfig
-from .native_config import NativeConfig, as_text, checked, invalid
+from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import RaftConfig
 from .tls import TlsConfig, checked_tls
 
 _log = logging.getLogger("raftify")
 
-#: The settings that are passed to the library unchanged, with the kind of value that each takes. A
-#: setting that is None is not passed, and the library's default applies.
-_SETTINGS: Final = {
-    "log_dir": "path",
-    "cluster_id": "text",
-    "listen_addr": "text",
-    "tick_interval": "seconds",
-    "request_timeout": "seconds",
-    "conf_change_request_timeout": "seconds",
-    "max_proposal_size": "count",
-    "max_pending_proposals": "count",
-    "max_pending_bytes": "count",
-    "max_inflight_bytes": "count",
-    "max_unapplied_entries": "count",
-    "snapshot_entries": "count",
-    "snapshot_bytes": "count",
-    "snapshot_interval": "seconds",
-    "trailing_entries": "count",
-    "log_engine": "text",
-    "disk_quota": "count",
-    "hung_write": "seconds",
-    "hung_program": "seconds",
-    "terminate_on_remove": "flag",
-    "verify_results": "flag",
-    "accept_older_copy": "flag",
-}
-
+#: The parameters of `Config` that hold other settings or members, and are passed to the engine separately.
+_NESTED_SETTINGS: Final = ("raft_config", "tls", "initial_peers")
+#: The parameters of `Config` that exist only for compatibility with raftify-py.
+_LEGACY_SETTINGS: Final = (
+    "save_compacted_logs",
+    "compacted_log_dir",
+    "compacted_log_size_threshold",
+    "lmdb_map_size",
+    "restore_wal_from",
+    "restore_wal_snapshot_from",
+    "bootstrap_from_snapshot",
+)
 #: The settings that may change while a node runs. The engine rejects changes to the others.
 _CHANGEABLE: Final = (
     "request_timeout",
@@ -318,6 +303,11 @@ class Config:
         except toml.TOMLDecodeError as error:
             raise InvalidConfig(f"{os.fspath(path)}: invalid TOML: {error}") from error
         return cls.from_dict(settings)
+
+
+#: The settings that are passed to the engine unchanged, with the kind of value that each takes. A setting that is None
+#: is not passed, so the engine's default applies.
+_SETTINGS: Final = kinds_of(Config, without=(*_NESTED_SETTINGS, *_LEGACY_SETTINGS, *_PYTHON_ONLY_SETTINGS))
 
 
 def _or_default(name: str, value: Any) -> Any:

@@ -4,9 +4,10 @@ knows the names, the valid ranges and the advice for an invalid value.
 
 from __future__ import annotations
 
+import inspect
 import math
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from .._errors import InvalidConfig
@@ -21,6 +22,17 @@ _KINDS: Final[Mapping[str, tuple[str, tuple[type, ...]]]] = {
     "text": ("text", (str,)),
     "path": ("a path", (str, os.PathLike)),
 }
+#: The kind of value that a setting takes, by the first type in its annotation.
+_KIND_BY_TYPE: Final = {"int": "count", "float": "seconds", "bool": "flag", "str": "text"}
+
+
+def kinds_of(settings: Callable[..., object], *, without: Collection[str]) -> dict[str, str]:
+    """Returns the kind of value that each parameter of a settings class takes, according to its annotation."""
+    return {
+        name: "path" if "PathLike" in parameter.annotation else _KIND_BY_TYPE[parameter.annotation.partition(" | ")[0]]
+        for name, parameter in inspect.signature(settings).parameters.items()
+        if name not in without
+    }
 
 
 def invalid(field: str, value: object, reason: str) -> InvalidConfig:

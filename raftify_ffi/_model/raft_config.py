@@ -7,7 +7,7 @@ import math
 from dataclasses import dataclass
 from typing import Any, Final
 
-from .native_config import NativeConfig, checked, invalid
+from .native_config import NativeConfig, checked, invalid, kinds_of
 
 
 class ReadOnlyOption(enum.IntEnum):
@@ -22,21 +22,17 @@ class ReadOnlyOption(enum.IntEnum):
     LeaseBased = LEASE_BASED
 
 
-#: The options that are passed to the library unchanged, with the kind of value that each takes. If
-#: one is None, the library's default applies.
-_OPTIONS: Final = {
-    "election_tick": "count",
-    "heartbeat_tick": "count",
-    "max_size_per_msg": "count",
-    "max_inflight_msgs": "count",
-    "check_quorum": "flag",
-    "pre_vote": "flag",
-    "min_election_tick": "count",
-    "max_election_tick": "count",
-    "priority": "integer",
-    "max_uncommitted_size": "count",
-    "max_committed_size_per_ready": "count",
-}
+#: The options that `RaftConfig` converts, checks or ignores, instead of passing them to the engine.
+_PYTHON_ONLY_OPTIONS: Final = (
+    "election_timeout",
+    "heartbeat_interval",
+    "read_only_option",
+    "id",
+    "applied",
+    "skip_bcast_commit",
+    "batch_append",
+    "omit_heartbeat_log",
+)
 
 
 @dataclass(frozen=True)
@@ -112,3 +108,8 @@ class RaftConfig:
 
     def validate(self) -> None:
         """Does nothing, because the options are validated on construction. Kept for compatibility with raftify-py."""
+
+
+#: The options that are passed to the engine unchanged, with the kind of value that each takes. An option that is None
+#: is not passed, so the engine's default applies. Only `priority` can be negative.
+_OPTIONS: Final = kinds_of(RaftConfig, without=_PYTHON_ONLY_OPTIONS) | {"priority": "integer"}

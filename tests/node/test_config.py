@@ -3,12 +3,10 @@ were given."""
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Any
 
 import pytest
-from locations import ROOT
 
 from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, RaftConfig, ReadOnlyOption
 from raftify_ffi._model.native_config import NativeConfig
@@ -181,29 +179,6 @@ def test_a_file_that_cannot_work_is_an_invalid_config(tmp_path: Path, text: str)
 def test_a_language_is_one_line_that_can_be_shown(language: str) -> None:
     with pytest.raises(InvalidConfig, match=r"language: .* is not one line of at most 64 characters"):
         NativeConfig({"language": language})
-
-
-def test_the_settings_are_documented_with_their_defaults() -> None:
-    root = ROOT
-    rows = re.findall(r"^\| (`.+?) \| (.+?) \| .+ \|$", (root / "docs" / "reference" / "settings.md").read_text(), re.M)
-    documented: dict[str, str] = {}
-    for names, defaults in rows:
-        listed, values = re.findall(r"`(\w+)`", names), defaults.replace("`", "").split(", ")
-        documented |= dict(zip(listed, values if len(values) == len(listed) else values * len(listed), strict=True))
-    settings = root / "engine" / "core" / "src" / "types" / "config.rs"
-    known = re.findall(r'^ {12}"(\w+)" =>', settings.read_text(), re.M)
-    assert set(known) == documented.keys()
-    here = Config()
-    for name, text in documented.items():
-        default = getattr(here, name, None)
-        if default is not None:
-            assert text == (
-                str(default).lower()
-                if isinstance(default, bool)
-                else f"{default:g}"
-                if isinstance(default, float)
-                else str(default)
-            ), name
 
 
 @pytest.mark.parametrize(

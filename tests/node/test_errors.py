@@ -13,7 +13,7 @@ import raftify_ffi
 from raftify_ffi import _errors
 from raftify_ffi._errors import InvalidConfig, RaftError, error_from_json
 
-KINDS = [getattr(_errors, name) for name in _errors.__all__]
+KINDS = [kind for kind in vars(_errors).values() if isinstance(kind, type) and issubclass(kind, _errors.RaftError)]
 
 
 @pytest.mark.parametrize("kind", KINDS)

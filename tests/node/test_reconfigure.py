@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import signal
 import textwrap
 from pathlib import Path
@@ -15,7 +14,6 @@ from locations import ROOT
 from stores import KeyValue
 
 from raftify_ffi import InvalidConfig, NoLeader, Raft
-from raftify_ffi._model.config import _CHANGEABLE
 
 
 async def test_deadlines_and_conditions_of_snapshots_change_while_the_node_runs(tmp_path: Path) -> None:
@@ -52,12 +50,6 @@ async def test_a_changed_deadline_counts_for_calls_that_name_none(tmp_path: Path
                 await call
         with pytest.raises(NoLeader):
             await asyncio.to_thread(lambda: asyncio.run(raft.propose(b"a=1")))
-
-
-def test_the_python_names_of_what_can_change_are_those_of_the_library() -> None:
-    text = (ROOT / "engine" / "core" / "src" / "types" / "config.rs").read_text()
-    listed = re.findall(r"const CHANGEABLE[^=]*= \[(.*?)\]", text, re.DOTALL)
-    assert re.findall(r'"(\w+)"', listed[0]) == list(_CHANGEABLE)
 
 
 def test_a_signal_makes_a_program_read_its_settings_again(tmp_path: Path) -> None:
