@@ -46,7 +46,7 @@ Item = tuple[int, "asyncio.Future[bytes] | Batch", "bytes | Sequence[bytes]"]
 Part = tuple["Batch | Sequence[asyncio.Future[bytes]]", "Sequence[bytes]"]
 
 
-class Way(NamedTuple):
+class ProposalRoute(NamedTuple):
     """The library functions through which an outbox submits its proposals."""
 
     propose: Any
@@ -68,13 +68,15 @@ def _withdraw_from_client(client: Pointer, tokens: array[int]) -> None:
 
 
 #: A node's plain proposals.
-FROM_NODE: Final = Way(lib.raftify_propose, lib.raftify_propose_row, _withdraw_from_node, _MAX_JOINED_BYTES)
+FROM_NODE: Final = ProposalRoute(lib.raftify_propose, lib.raftify_propose_row, _withdraw_from_node, _MAX_JOINED_BYTES)
 #: A node's at-most-once commands.
-ONCE_FROM_NODE: Final = Way(lib.raftify_propose_in_session, lib.raftify_propose_in_session_row, _withdraw_from_node)
+ONCE_FROM_NODE: Final = ProposalRoute(
+    lib.raftify_propose_in_session, lib.raftify_propose_in_session_row, _withdraw_from_node
+)
 #: A client's plain proposals.
-FROM_CLIENT: Final = Way(lib.raftify_client_propose, lib.raftify_client_propose_row, _withdraw_from_client)
+FROM_CLIENT: Final = ProposalRoute(lib.raftify_client_propose, lib.raftify_client_propose_row, _withdraw_from_client)
 #: A client's at-most-once commands.
-ONCE_FROM_CLIENT: Final = Way(
+ONCE_FROM_CLIENT: Final = ProposalRoute(
     lib.raftify_client_propose_in_session, lib.raftify_client_propose_in_session_row, _withdraw_from_client
 )
 
@@ -94,21 +96,26 @@ class Outbox:
         "_node",
         "_one_by_one",
         "_propose",
+        "_route",
         "_timer",
         "_waiters",
         "_waiting",
-        "_way",
         "runs",
     )
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, waiters: Waiters, node: Pointer, way: Way, measures: Measures | None
+        self,
+        loop: asyncio.AbstractEventLoop,
+        waiters: Waiters,
+        node: Pointer,
+        route: ProposalRoute,
+        measures: Measures | None,
     ) -> None:
         """`node` points to the node or client that receives the proposals. `measures` is None for a client."""
         self._measures = measures
         self._timer = None if measures is None else ProposeTimer(measures.propose)
-        self._way = way
-        self._propose = way.propose
+        self._route = route
+        self._propose = route.propose
         self._loop = loop
         #: The loop, if it exposes the id of its thread, as asyncio's loops do.
         self.runs: Any = loop if hasattr(loop, "_thread_id") else _Stopped
@@ -242,9 +249,9 @@ class Outbox:
         sizes = array("Q", map(len, commands))
         total = sum(sizes)
         # The buffers have to stay alive until the call has copied them.
-        if total <= self._way.joined_bytes:
+        if total <= self._route.joined_bytes:
             lens = ffi.cast("uint64_t *", ffi.from_buffer(sizes))
-            self._node.call(self._way.propose_row, tokens[0], b"".join(commands), total, lens, count, timeout_ms)
+            self._node.call(self._route.propose_row, tokens[0], b"".join(commands), total, lens, count, timeout_ms)
             return
         table = array("Q", bytes(24 * count))
         table[0::3] = array("Q", tokens)
@@ -271,7 +278,7 @@ class Outbox:
                 tokens.extend(range(waiter.first, waiter.end))
         if tokens:
             try:
-                self._way.withdraw(self._node, tokens)
+                self._route.withdraw(self._node, tokens)
             except RaftError:
                 pass  # the node or client has stopped, so nothing is retried
 
@@ -282,9 +289,15 @@ class DistantOutbox(Outbox):
     __slots__ = ("_default", "_other")
 
     def __init__(
-        self, other: OtherLoop, waiters: Waiters, node: Pointer, way: Way, measures: Measures | None, default: float
+        self,
+        other: OtherLoop,
+        waiters: Waiters,
+        node: Pointer,
+        route: ProposalRoute,
+        measures: Measures | None,
+        default: float,
     ) -> None:
-        super().__init__(other.loop, waiters, node, way, measures)
+        super().__init__(other.loop, waiters, node, route, measures)
         self._other = other
         #: The default timeout in seconds.
         self._default = default
@@ -339,7 +352,7 @@ class _NoOutbox:
 
 
 def outbox_of(
-    outboxes: Outboxes, bridge: Bridge, node: Pointer, way: Way, measures: Measures | None, default: float
+    outboxes: Outboxes, bridge: Bridge, node: Pointer, route: ProposalRoute, measures: Measures | None, default: float
 ) -> Outbox:
     """Returns the calling event loop's outbox. `default` is the default timeout in seconds."""
     loop = asyncio.get_running_loop()
@@ -351,9 +364,9 @@ def outbox_of(
                 outboxes.pop(its, None)
         other, waiters = bridge.watch(loop), bridge.waiters
         if other is None:
-            outbox = Outbox(loop, waiters, node, way, measures)
+            outbox = Outbox(loop, waiters, node, route, measures)
         else:
-            outbox = DistantOutbox(other, waiters, node, way, measures, default)
+            outbox = DistantOutbox(other, waiters, node, route, measures, default)
         outboxes[loop] = outbox
     return outbox
 

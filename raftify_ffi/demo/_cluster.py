@@ -25,7 +25,7 @@ class CannotDo(Exception):
     """The requested action is not possible right now. The message gives the reason."""
 
 
-class Told(NamedTuple):
+class Notice(NamedTuple):
     """An entry in the event list, with its time of day."""
 
     clock: str
@@ -63,7 +63,7 @@ class Cluster:
         #: The next node to add. It is created early so that the page can show its address in commands.
         self.spare = self._new(len(addrs) + 1)
         self.client = connect_blocking(*addrs.values())
-        self.news: list[Told] = []
+        self.news: list[Notice] = []
         self.reigns: deque[Reign] = deque([Reign(time.monotonic(), 0, 0, 0)], maxlen=50)
         #: The nodes whose exit is already in the event list.
         self._ended: set[int] = set()
@@ -89,7 +89,7 @@ class Cluster:
         self._links.close()
 
     def tell(self, text: str) -> None:
-        self.news.append(Told(time.strftime("%H:%M:%S"), text))
+        self.news.append(Notice(time.strftime("%H:%M:%S"), text))
 
     # ---- monitoring --------------------------------------------------------------------------------------------------------------------
 

@@ -38,7 +38,7 @@ def _address(listening: socket.socket) -> str:
     return f"{_LOOPBACK_HOST}:{listening.getsockname()[1]}"
 
 
-def _greeting(speaker: int, to: int, addr: str) -> bytes:
+def _handshake(speaker: int, to: int, addr: str) -> bytes:
     """Returns the bytes that identify a handshake: fields 2 to 4 of `Hello` in the engine's `wire.rs`.
 
     These fields are adjacent, and hold the ids of both ends and the sender's address.
@@ -177,7 +177,7 @@ class Links:
 
     def _speaker_of(self, link: _Link) -> int | None:
         others = ((speaker, addr) for speaker, addr in self.addrs.items() if speaker != link.to)
-        return next((speaker for speaker, addr in others if _greeting(speaker, link.to, addr) in link.head), None)
+        return next((speaker for speaker, addr in others if _handshake(speaker, link.to, addr) in link.head), None)
 
     async def _whole(self, link: _Link) -> None:
         """Waits while the link is cut."""

@@ -16,7 +16,7 @@ import pytest
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftTimeout, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
-from raftify_ffi.kit._common.retry import patiently
+from raftify_ffi.kit._common.retry import with_retries
 from raftify_ffi.kit._common.values import written
 from raftify_ffi.kit._queues import handles
 from raftify_ffi.testing import Cluster, RaftClusters
@@ -47,16 +47,16 @@ async def test_no_job_is_lost_or_done_by_two_at_once_while_workers_and_leaders_d
 
         async def work() -> None:
             while True:
-                job = await patiently(lambda: queue.take(lease=5.0))
+                job = await with_retries(lambda: queue.take(lease=5.0))
                 assert job.value not in doing, "two workers have the same job while the lease of both holds"
                 if job.value % 50 == 7 and job.attempt == 1:
-                    await patiently(partial(job.renew, 0.2))
+                    await with_retries(partial(job.renew, 0.2))
                     continue  # the worker dies, and with it all it knows
                 doing.add(job.value)
                 await asyncio.sleep(0)
                 doing.discard(job.value)
                 done[job.value] += 1
-                await patiently(job.done)
+                await with_retries(job.done)
 
         workers = [asyncio.create_task(work()) for _ in range(20)]
         putting = asyncio.gather(*map(put, range(JOBS)))
@@ -76,7 +76,7 @@ async def test_no_job_is_lost_or_done_by_two_at_once_while_workers_and_leaders_d
 
 
 async def _is_empty(queue: Any) -> bool:
-    return sum((await patiently(queue.counts))[:4]) == 0
+    return sum((await with_retries(queue.counts))[:4]) == 0
 
 
 async def test_a_worker_that_waits_hears_of_a_job_and_can_end_its_wait(
@@ -106,7 +106,7 @@ async def test_a_worker_that_waits_hears_of_a_job_and_can_end_its_wait(
 
 
 async def _workers(queue: Any, number: int) -> bool:
-    return (await patiently(queue.counts)).idle == number
+    return (await with_retries(queue.counts)).idle == number
 
 
 async def test_many_workers_may_wait(raft_cluster: RaftClusters) -> None:
@@ -197,8 +197,8 @@ async def test_workers_that_end_while_no_leader_is_there_keep_no_job(
             worker.cancel()
         await asyncio.wait(workers)
         await cluster.start()
-        await patiently(partial(queue.put, "b"))
-        found = [(await patiently(partial(queue.take, timeout=60.0))).value for _ in range(2)]
+        await with_retries(partial(queue.put, "b"))
+        found = [(await with_retries(partial(queue.take, timeout=60.0))).value for _ in range(2)]
         assert sorted(found) == ["a", "b"]
 
 
@@ -254,7 +254,7 @@ async def test_timers_fire_once_over_a_change_of_the_leader(raft_cluster: RaftCl
         await cluster.leader.kill()
         values = []
         for _ in range(2):
-            async with await patiently(shared.queue("jobs").take) as job:
+            async with await with_retries(shared.queue("jobs").take) as job:
                 values.append(job.value)
         assert sorted(values, key=str) == ["cleanup", {"rocket": 5}]
         assert time.monotonic() - begun >= 1.2

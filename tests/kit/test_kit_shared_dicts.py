@@ -12,7 +12,7 @@ import pytest
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import SharedState
-from raftify_ffi.kit._common.retry import patiently
+from raftify_ffi.kit._common.retry import with_retries
 from raftify_ffi.kit._dicts.handles import Change, Entry, Transaction
 from raftify_ffi.testing import RaftClusters
 
@@ -68,10 +68,10 @@ async def test_keys_expire_in_a_quiet_cluster_and_never_early(raft_cluster: Raft
         await codes.set("bob", 3)
         await cluster.leader.kill()
         values = codes.watch("ann")
-        while (value := await patiently(partial(anext, values))) is not None:
+        while (value := await with_retries(partial(anext, values))) is not None:
             assert value == 1
         assert time.monotonic() - begun >= 0.5
-        assert await patiently(codes.contents) == {"bob": 3}
+        assert await with_retries(codes.contents) == {"bob": 3}
 
 
 async def test_changes_come_once_each_and_values_when_they_change(raft_cluster: RaftClusters) -> None:
@@ -96,7 +96,7 @@ async def test_changes_come_once_each_and_values_when_they_change(raft_cluster: 
             Change("size", value, version, False)
             for value, version in zip([*range(5), [b"\xff", {"a": None}]], versions)
         ]
-        while await patiently(partial(anext, everything)) != {"size": [b"\xff", {"a": None}]}:
+        while await with_retries(partial(anext, everything)) != {"size": [b"\xff", {"a": None}]}:
             pass
         assert (await anext(theme.changes(since=versions[3]))).version == versions[4]
         present = theme.changes()
@@ -108,10 +108,10 @@ async def test_changes_come_once_each_and_values_when_they_change(raft_cluster: 
 
 async def cluster_set(theme: Any, key: str, value: Any) -> int:
     """Sets a key once, also if the leader has just died."""
-    before = await patiently(partial(theme.entry, key))
+    before = await with_retries(partial(theme.entry, key))
     with suppress(Refused):  # it was set by a call whose answer was lost
-        await patiently(partial(theme.set, key, value, if_version=before.version))
-    version: int = (await patiently(partial(theme.entry, key))).version
+        await with_retries(partial(theme.set, key, value, if_version=before.version))
+    version: int = (await with_retries(partial(theme.entry, key))).version
     return version
 
 

@@ -38,7 +38,7 @@ class Renewal:
 
     __slots__ = (
         "_expires",
-        "_has_lapsed",
+        "_has_expired",
         "_interval",
         "_send",
         "_stall",
@@ -58,7 +58,7 @@ class Renewal:
         #: When the last renewal was sent, whether or not it was confirmed.
         self.attempted = -math.inf
         self._expires = -math.inf
-        self._has_lapsed = self._was_lost = False
+        self._has_expired = self._was_lost = False
         #: The functions that are called once when the lease may be lost, each under a key of its owner.
         self.on_lost: dict[object, Callable[[], object]] = {}
         #: Called when the cluster reports that the lease is gone.
@@ -71,7 +71,7 @@ class Renewal:
     @property
     def left(self) -> float:
         """The seconds for which the lease is certain to be held. Negative if it is overdue."""
-        return -math.inf if self._has_lapsed else self._expires - clock()
+        return -math.inf if self._has_expired else self._expires - clock()
 
     @property
     def lost(self) -> bool:
@@ -81,9 +81,9 @@ class Renewal:
         return self._was_lost
 
     @property
-    def has_lapsed(self) -> bool:
+    def has_expired(self) -> bool:
         """Whether the cluster has reported that the lease is gone."""
-        return self._has_lapsed
+        return self._has_expired
 
     @property
     def was_lost(self) -> bool:
@@ -96,7 +96,7 @@ class Renewal:
 
     def is_nearly_due(self, now: float) -> bool:
         """Returns whether it is worth adding this lease to a renewal that is sent anyway."""
-        return not self._has_lapsed and now >= self.attempted + self._interval / 2
+        return not self._has_expired and now >= self.attempted + self._interval / 2
 
     def confirm(self, sent: float) -> None:
         """Records that the cluster has accepted a renewal which was sent at that time."""
@@ -108,9 +108,9 @@ class Renewal:
         """Clears `lost` after the holder itself has renewed the lease."""
         self._was_lost = False
 
-    def lapse(self) -> None:
+    def expire(self) -> None:
         """Records that the cluster no longer has the lease."""
-        self._has_lapsed = True
+        self._has_expired = True
         if self.stop():
             self._report_loss()
             if self.on_lapsed is not None:
@@ -128,7 +128,7 @@ class Renewal:
         """Renews the lease until `stop`. Call it again after adding to `on_lost`."""
         wakes_at = self.attempted + self._interval
         if self.on_lost:
-            wakes_at = min(wakes_at, -math.inf if self._has_lapsed else self._expires)
+            wakes_at = min(wakes_at, -math.inf if self._has_expired else self._expires)
         if wakes_at < self._wakes_at:
             self.stop()
             now = clock()
@@ -152,7 +152,7 @@ class Renewal:
         self.stop()
         if self.on_lost and self.lost:
             self._report_loss()
-        if self._has_lapsed:
+        if self._has_expired:
             return
         if (now := clock()) >= self.attempted + self._interval:
             self._send()

@@ -17,7 +17,7 @@ _MIN_BACKOFF_S: Final = 0.05
 MAX_BACKOFF_S: Final = 1.0
 
 
-async def patiently(call: Callable[[], Awaitable[T]]) -> T:
+async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
     """Retries a call until the cluster answers it. The call must be idempotent."""
     backoff = _MIN_BACKOFF_S
     while True:

@@ -69,12 +69,12 @@ class Runner:
         if program_ends:
             thread.leave_daemons()
 
-        async def give_back(_: RaftServiceClient) -> None:
+        async def release(_: RaftServiceClient) -> None:
             await thread.cancel_others()
             await shared._releases.finish()
 
         with suppress(RaftError):
-            self._client._run("close()", give_back)
+            self._client._run("close()", release)
 
     def close(self) -> None:
         """Calls `finish`, then closes the client."""

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar, overload
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout
 from .._common.part import Values, bounded
-from .._common.retry import patiently
+from .._common.retry import with_retries
 from .._common.values import Span, result_of, text_of, time_of, value_of, written
 from .calls import DictCalls, Write
 from .state import Dicts, Item
@@ -255,7 +255,7 @@ class Changes(AsyncIterator[Change]):
         """Reads the next changes after version `since`, and returns whether there were any."""
         place, name = self._of._place, self._of.name
         try:
-            part = await patiently(partial(place.call, Dicts.changes_since, name, since))
+            part = await with_retries(partial(place.call, Dicts.changes_since, name, since))
         except Refused as refused:
             raise BeginAgain(refused.text) if refused.code == "begin_again" else refused from None
         for one in part.changes:

@@ -83,16 +83,16 @@ class Lease:
     If the lease is lost, the block is cancelled and `LeaseLost` is raised. Several tasks can use the same object.
     """
 
-    def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None, *, is_patient: bool = False) -> None:
+    def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None, *, outlasts_outages: bool = False) -> None:
         self._keeper = keeper
         self._terms = terms
         self._timeout = seconds(timeout, None)
-        self._is_patient = is_patient
+        self._outlasts_outages = outlasts_outages
         #: The claim and cancel scope of each running block.
         self._bodies: list[tuple[Claimed, CancelScope]] = []
 
     async def _claim(self, whose: object = None) -> Claimed:
-        return await self._keeper.claim(self._terms, self._timeout, whose, is_patient=self._is_patient)
+        return await self._keeper.claim(self._terms, self._timeout, whose, outlasts_outages=self._outlasts_outages)
 
     async def _release(self, claimed: Claimed) -> None:
         await self._keeper.release(claimed)
@@ -164,7 +164,7 @@ class Election(Lease):
 
     def _candidacy(self, was_elected: bool) -> Election:
         """Returns the election for one term of `run`. A former leader waits through outages."""
-        return Election(self._keeper, replace(self._terms, limit=DEFAULT), self._timeout, is_patient=was_elected)
+        return Election(self._keeper, replace(self._terms, limit=DEFAULT), self._timeout, outlasts_outages=was_elected)
 
     async def leader(self) -> str | None:
         """Returns the current leader's value, or None if there is no leader."""
@@ -202,10 +202,10 @@ class Group:
             while True:
                 lapsed = asyncio.Event()
                 last[0].renewal.on_lapsed = lapsed.set
-                if not last[0].renewal.has_lapsed:
+                if not last[0].renewal.has_expired:
                     await lapsed.wait()
                 self._keeper.forget(last[0])
-                last[0] = await self._keeper.claim(self._terms, is_patient=True)
+                last[0] = await self._keeper.claim(self._terms, outlasts_outages=True)
         except RaftError as error:
             log_failure(error)  # the node or client is closed
 

@@ -25,7 +25,7 @@ from .._common.errors import LeaseLost, NotAcquired, unavailable
 from .._common.part import Place, bounded
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.renewal import DEADLINE_FRACTION, MAX_LATE_GRANTS, Renewal, clock
-from .._common.retry import TRANSIENT, log_failure, patiently
+from .._common.retry import TRANSIENT, log_failure, with_retries
 from .._common.wait_queue import come_near
 from .state import Leases
 
@@ -78,7 +78,7 @@ class Claimed:
 
     def error(self) -> LeaseLost:
         name, ttl, why = self.terms.name, self.terms.ttl, self.renewal.stall_hint()
-        if self.had_it is False or self.renewal.has_lapsed:
+        if self.had_it is False or self.renewal.has_expired:
             return LeaseLost(f"{name} was lost, because it was not renewed for {ttl:g} s{why}", lease=name)
         return LeaseLost(
             f"{name} may be lost: the cluster has not confirmed a renewal for {ttl:g} s, so another client may hold "
@@ -110,7 +110,7 @@ class Keeper:
     # ---- acquiring ---------------------------------------------------------------------------------------------------
 
     async def claim(
-        self, terms: Terms, timeout: float | None = None, whose: object = None, *, is_patient: bool = False
+        self, terms: Terms, timeout: float | None = None, whose: object = None, *, outlasts_outages: bool = False
     ) -> Claimed:
         """Returns the claim once it is granted.
 
@@ -127,11 +127,11 @@ class Keeper:
                     f"{terms.name} is already held by this caller, so waiting for it would deadlock; release it first"
                 )
         waits, scope, timer = timeout != 0, CancelScope(), None
-        if terms.limit is not DEFAULT and not is_patient:
-            timeout, is_patient = timeout or terms.limit, True
+        if terms.limit is not DEFAULT and not outlasts_outages:
+            timeout, outlasts_outages = timeout or terms.limit, True
         if timeout:
             timer = asyncio.get_running_loop().call_later(timeout, scope.cancel, "timeout")
-        claimed, retries = Claimed(terms, whose, self._renew_due), is_patient
+        claimed, retries = Claimed(terms, whose, self._renew_due), outlasts_outages
         is_answered, late = False, 0
         try:
             while True:
@@ -147,9 +147,9 @@ class Keeper:
                         claimed.token = token
                         self._held[terms.name, whose] = claimed
                         return claimed
-                    if claimed.renewal.has_lapsed:
+                    if claimed.renewal.has_expired:
                         break
-                    if (late := late + 1) > MAX_LATE_GRANTS and not is_patient:
+                    if (late := late + 1) > MAX_LATE_GRANTS and not outlasts_outages:
                         raise _too_slow(terms)
                     await _call(partial(self._renew, [claimed], DEFAULT), retries)
                 # The claim has expired, because this client was paused or cut off.
@@ -182,7 +182,7 @@ class Keeper:
 
     async def _wait_for_token(self, claimed: Claimed) -> int | None:
         """Returns the token once the claim has one, or None if the claim has expired."""
-        turn = asyncio.ensure_future(patiently(partial(self._turn, claimed.terms.name, claimed.owner)))
+        turn = asyncio.ensure_future(with_retries(partial(self._turn, claimed.terms.name, claimed.owner)))
         # A waiter far back in the queue does not watch its own claim, so only a renewal notices the expiry.
         claimed.renewal.on_lapsed = turn.cancel
         return turn.result() if await finishes(turn) else None
@@ -280,7 +280,7 @@ class Keeper:
         lapsed = set(await place.call(Leases.renew, [one.owner for one in claims]))
         for one in claims:
             if one.owner in lapsed:
-                one.renewal.lapse()
+                one.renewal.expire()
             else:
                 one.renewal.confirm(sent)
 
@@ -290,8 +290,8 @@ def _magnitude(ttl: float) -> int:
     return math.frexp(ttl)[1]
 
 
-def _call(call: Callable[[], Awaitable[T]], is_patient: bool) -> Awaitable[T]:
-    return patiently(call) if is_patient else call()
+def _call(call: Callable[[], Awaitable[T]], outlasts_outages: bool) -> Awaitable[T]:
+    return with_retries(call) if outlasts_outages else call()
 
 
 def _too_slow(terms: Terms) -> LeaseLost:

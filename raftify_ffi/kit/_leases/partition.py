@@ -80,7 +80,7 @@ class Partition:
         terms = replace(self._terms, name=f"{self._terms.name}/{item}")
         while True:
             try:
-                async with Lease(self._keeper, terms, None, is_patient=True) as token:
+                async with Lease(self._keeper, terms, None, outlasts_outages=True) as token:
                     await result_of(work(item, token))
             except LeaseLost as error:
                 if error.lease != terms.name:

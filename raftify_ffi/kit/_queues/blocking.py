@@ -91,7 +91,7 @@ class BlockingQueue(BlockingHandle[Queue]):
         """
         refuse_async("work()", do)
         while not has_ended(until):
-            taken = self._begin("work()", lambda queue: queue._next(lease, until), _give_back)
+            taken = self._begin("work()", lambda queue: queue._next(lease, until), _release)
             if taken is None:
                 break
             try:
@@ -121,7 +121,7 @@ class BlockingQueue(BlockingHandle[Queue]):
         self._run("delete()", lambda queue: queue.delete())
 
 
-async def _give_back(_: Queue, job: Job | None) -> None:
+async def _release(_: Queue, job: Job | None) -> None:
     if job is not None:
         await job.release()
 

@@ -18,7 +18,7 @@ from .._common.errors import LeaseLost, QueueEmpty, unavailable
 from .._common.part import bounded
 from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import MAX_LATE_GRANTS, clock
-from .._common.retry import MAX_BACKOFF_S, patiently
+from .._common.retry import MAX_BACKOFF_S, with_retries
 from .._common.values import Span, result_of, text_of, time_of, value_of, written
 from .._common.wait_queue import come_near
 from .calls import WAIT_S, QueueCalls
@@ -108,11 +108,11 @@ class Queue:
 
         is_answered, late = False, 0
         try:
-            job = await (ask() if self._limit is DEFAULT else patiently(ask))
+            job = await (ask() if self._limit is DEFAULT else with_retries(ask))
             while job is not None or waits:
                 is_answered = True
                 if job is None:
-                    called = asyncio.ensure_future(patiently(partial(self._called, worker)))
+                    called = asyncio.ensure_future(with_retries(partial(self._called, worker)))
                     if await finishes(called, WAIT_S / 2):
                         called.result()
                 elif job._renewal.is_usable(late):
@@ -122,7 +122,7 @@ class Queue:
                         f"{job} arrived after its lease of {length:g} s had expired, because calls take longer than that; "
                         "use a longer lease"
                     )
-                job = await (patiently(ask) if waits else ask())  # asking again restarts the lease of the same job
+                job = await (with_retries(ask) if waits else ask())  # asking again restarts the lease of the same job
             raise QueueEmpty(f"no job is ready in the queue {self.name}", retryable=True)
         except (asyncio.CancelledError, Exception) as error:
             timed_out = scope.ends(type(error))
@@ -161,7 +161,7 @@ class Queue:
         try:
             while True:
                 try:
-                    job = await patiently(partial(queue.take, lease=lease))
+                    job = await with_retries(partial(queue.take, lease=lease))
                 except LeaseLost as error:
                     raft_log.warning("%s", error, extra=_CLIENT_LOG_FIELDS)
                     await asyncio.sleep(MAX_BACKOFF_S)

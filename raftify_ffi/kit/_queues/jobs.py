@@ -111,7 +111,7 @@ class Job:
         sent, ttl = clock(), self._renewal.ttl
         is_held = await place.call(Queues.renew, self._queue, self.number, self.token, ttl)
         if not is_held:
-            self._renewal.lapse()
+            self._renewal.expire()
         elif ttl == self._renewal.ttl:
             self._renewal.confirm(sent)
         return is_held

@@ -23,7 +23,7 @@ _SWALLOW = (
     "except asyncio.CancelledError:\n        if not task.done() or task.cancelled():\n            raise\n    finally:"
 )
 _NEW_CLAIM = "self.forget(claimed)\n                claimed = Claimed(terms, whose, self._renew_due)"
-_SAME_CLAIM = "claimed.renewal._was_lost, claimed.renewal._has_lapsed = claimed.renewal.has_lapsed, False"
+_SAME_CLAIM = "claimed.renewal._was_lost, claimed.renewal._has_expired = claimed.renewal.has_expired, False"
 
 
 class KnownFault(NamedTuple):
