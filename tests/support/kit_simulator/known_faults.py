@@ -64,7 +64,7 @@ KNOWN_FAULTS = {
         [
             (keeper._magnitude, "math.frexp(ttl)[1]", "0"),
             (keeper.Keeper._renew_in_background, "max(", "min("),
-            (keeper.Keeper._renew_in_background, "* CALL_DEADLINE", "/ 4"),
+            (keeper.Keeper._renew_in_background, "* DEADLINE_FRACTION", "/ 4"),
         ],
     ),
     "far_waiter_misses_its_expiry": KnownFault(
