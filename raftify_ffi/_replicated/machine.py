@@ -24,10 +24,12 @@ from .._apply.replies import text_of
 from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_error
 from .._ffi.logs import raft_log
 from .._model.call_format import EncodedCall, read_call
+from .._model.digests import StateDigest
 from .._model.store import Applied, StoreMethods
 from .._util.latch import Latch
 from .class_checks import enums_of, problems_of, problems_of_upgrade
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
+from .digests import DIGEST_VERSION, ClassDigests
 from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
@@ -84,6 +86,7 @@ class Machine:
         share(self._moment, state)
         self._attributes = len(state.__dict__)
         self._watched = Watched(self, self._moment)
+        self._digests = ClassDigests()
         #: The command signatures, by the prefix of their encoded calls. Empty until there is a state.
         self._beginnings: dict[bytes, Signature] = {}
         #: The offset of the command's name in that prefix.
@@ -131,10 +134,18 @@ class Machine:
             query=partial(answer_query, self),
             query_on_thread=True,
             watched=self._watched,
+            digest=self.digest,
+            digest_version=DIGEST_VERSION,
             format=NEWEST_FORMAT,
             activates_format=False,
             reserved_prefix=INTERNAL_PREFIX,
         )
+
+    async def digest(self, cursor: bytes) -> StateDigest:
+        """Hashes a slice of the state, for comparison with the other nodes."""
+        if not self.has_begun:
+            return StateDigest([])
+        return await self._digests.digest(self.interface, self.state, cursor)
 
     # ---- commands ----------------------------------------------------------------------------------------------------------------------
 
@@ -395,6 +406,7 @@ class Machine:
         self.called.clear()
         self.part_methods.clear()
         self._watched.forget()
+        self._digests.abandon_pass()
 
     # ---- the first state ---------------------------------------------------------------------------------------------------------------
 

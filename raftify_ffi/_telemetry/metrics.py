@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import Final
 
+from .._model.digests import Verification
 from .._model.status import Role, Status
 from .histograms import Durations
 
@@ -72,6 +73,17 @@ def metrics_of(
         "committed_entries_total", "counter", "The entries that the node knows to be committed.", status.commit_index
     )
     page.add_one("applied_entries_total", "counter", "The entries that the store has.", status.applied_index)
+    verification = status.verification or Verification()
+    page.add_one(
+        "state_differences",
+        "gauge",
+        "The known differences between the members' states.",
+        len(verification.differences),
+    )
+    if verification.last is not None:
+        page.add_one(
+            "state_check_timestamp_seconds", "gauge", "When states were last compared.", verification.last.time
+        )
     page.add(
         "peer_connected", "gauge", "Whether the node is connected to that member.",
         [("", f'peer="{peer}"', its.connected) for peer, its in peers],

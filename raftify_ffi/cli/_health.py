@@ -48,7 +48,8 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
 @_options.online
 def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's
-    current log within --timeout. Addresses that belong to no member are ignored.
+    current log within --timeout. The members' states must not be known to differ. Addresses that belong to no member
+    are ignored.
 
     The exit code is 0 if that is so, 5 if it is not, and 3 if no node answers.
     """

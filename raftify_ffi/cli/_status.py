@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from rich.text import Text
 
-from . import _render
+from . import _differences, _render
 from ._cluster import node_status
 from ._exit import CliError, ExitCode, code_of, one_line
 
@@ -196,7 +196,8 @@ class View:
         missing = list(self.failures().values())
         errors = [reason for reason in self.reasons() if reason not in missing]
         refused = list(self.refused().values())[:1]
-        wrong = [reason for reason in (*errors, *refused, *missing, *self.behind.values()) if reason]
+        diverged = (*_differences.failed_repairs(self.statuses), *_differences.known(newest))
+        wrong = [reason for reason in (*errors, *diverged, *refused, *missing, *self.behind.values()) if reason]
         if newest["leader_id"] is None:
             # Candidates do not count as up, because nobody can rely on them for a majority. But
             # they run, so they are counted as answering.
@@ -214,7 +215,7 @@ class View:
         if wrong or len(up) < len(voters):
             return Verdict(False, counted, wrong)
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
-        notes = (counted, leads, self.held_up(), self.mixture())
+        notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest))
         return Verdict(True, "; ".join(filter(None, notes)), [])
 
     def judge(self) -> tuple[bool, str]:
@@ -247,6 +248,8 @@ class View:
         if newest["leader_id"] is None or self._lacks_majority():
             return _without_majority(silent) if 2 * len(silent) >= len(voters) else []
         found = []
+        if _differences.known(newest):
+            found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))
         for node in missing:
             if node in refused:
                 reason = f"node {node} is refused. If its data are lost or too old"

@@ -22,6 +22,7 @@ from ..._util.threads import in_thread
 from .commands import Commands
 from .copies import Copy, remove_copies, restore
 from .database import BlockingDatabase, Database
+from .digests import DIGEST_VERSION, SqlDigests
 from .file import DatabaseFile
 from .format import read_command
 from .queries import Queries
@@ -153,6 +154,8 @@ class SqliteStore:
             apply_all=lambda commands: now().commands.run(commands),
             reached=lambda index: now().file.reached(index),
             closed=close,
+            digest=lambda cursor: now().digests.digest(cursor),
+            digest_version=DIGEST_VERSION,
         )
 
 
@@ -170,6 +173,7 @@ class OpenDatabase:
         self.file = file
         self.commands = Commands(file)
         self.queries = Queries(file.path)
+        self.digests = SqlDigests(file.path)
         #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
         self._is_filled = asyncio.Event()
         self._is_filled.set()
@@ -187,6 +191,7 @@ class OpenDatabase:
         return (await outcomes if inspect.isawaitable(outcomes) else outcomes)(command)
 
     async def restore(self, pieces: Any) -> None:
+        await self.digests.abandon_slice()
         if not self.file.applied:
             self._is_filled.clear()
         try:
@@ -197,4 +202,5 @@ class OpenDatabase:
 
     async def close(self) -> None:
         self.queries.close()
+        await self.digests.abandon_slice()
         await in_thread(self.commands.close)

@@ -1,0 +1,181 @@
+"""The canonical form of values, in which equal states hash equally on every node.
+
+It ignores what a restore, the hash seed or a library version can change: the order of a set, `1` against `1.0`, the
+bits of a NaN, the time zone of a datetime, the class of a sequence and the order of a record's fields. The order of a
+dict counts, because snapshots preserve it and iteration exposes it.
+
+Changing this form or any weight requires a new `DIGEST_VERSION` in `digests.py`.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections import deque
+from collections.abc import Callable, Collection, Mapping
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from typing import Any, Final
+from uuid import UUID
+
+import msgspec
+
+from .._util.canonical import SETS
+from .codec.compare import field_names
+
+SEQUENCES: Final = (list, tuple, deque)
+#: A value weighs 1, which stands for about 0.2 microseconds of work. Strings weigh 1 more for each 2**8 items.
+LENGTH_WEIGHT_SHIFT: Final = 8
+_MIN_INT: Final = -(1 << 63)
+_MAX_INT: Final = (1 << 64) - 1
+_MAX_SHOWN_CHARS: Final = 200
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class Missing:
+    """The type of `MISSING`, which stands for an absent key, item or attribute."""
+
+
+MISSING: Final = Missing()
+
+
+class TooHeavy(Exception):
+    """A value weighs more than the caller allows."""
+
+
+def encoded(canonical: Any) -> bytes:
+    """Encodes a value that is in canonical form."""
+    try:
+        return _encode(canonical)
+    except UnicodeEncodeError:  # a lone surrogate
+        return _encode({"ascii": ascii(canonical)})
+
+
+def shown(canonical: Any) -> str:
+    """Formats a key that is in canonical form, so that all nodes give it the same label."""
+    if type(canonical) is dict:
+        (content,) = canonical.values()
+        return content if type(content) is str else shown(content)
+    if type(canonical) is list:
+        return f"({', '.join(map(shown, canonical[:_MAX_SHOWN_CHARS]))})"
+    return repr(canonical[:_MAX_SHOWN_CHARS] if type(canonical) in (str, bytes) else canonical)
+
+
+def _int(value: int) -> Any:
+    return value if _MIN_INT <= value <= _MAX_INT else {"int": hex(value)}
+
+
+def _float(value: float) -> Any:
+    if value.is_integer() and (value or math.copysign(1, value) > 0):
+        return _int(int(value))
+    return {"float": "nan"} if math.isnan(value) else float(value)
+
+
+def _decimal(value: Decimal) -> Any:
+    text = str(value).upper()
+    return _int(int(value)) if text.removeprefix("-").isdigit() and text != "-0" else {"decimal": text}
+
+
+def _datetime(value: datetime) -> Any:
+    if value.utcoffset() is None:
+        return {"datetime": value.isoformat()}
+    try:
+        return {"datetime": value.astimezone(timezone.utc).isoformat()}
+    except OverflowError:
+        return {"datetime": str(value - _EPOCH)}
+
+
+#: Subclasses come before their bases.
+_SCALARS: Final[dict[type, Callable[[Any], Any]]] = {
+    bool: bool,
+    int: lambda value: _int(int(value)),
+    float: _float,
+    Decimal: _decimal,
+    datetime: _datetime,
+    date: lambda value: {"date": value.isoformat()},
+    time: lambda value: {"time": value.isoformat()},
+    timedelta: lambda value: {"timedelta": str(value)},
+    UUID: lambda value: {"uuid": str(value)},
+    Missing: lambda _: {"missing": "missing"},
+}
+
+
+class Canonicalizer:
+    """Converts values to lists, scalars and one-item dicts that tag the other types, and measures their weight.
+
+    Args:
+        part_fields: The fields of each `Replicated` class in the state.
+        hidden: The fields of records that the active class version does not have, as (class, name).
+    """
+
+    def __init__(self, part_fields: Mapping[type, Collection[str]], hidden: Collection[tuple[type, str]] = ()) -> None:
+        self._part_fields = part_fields
+        self._hidden = hidden
+        self._converters: dict[type, Callable[[Any], Any]] = {}
+        #: The weight that may still be converted before `TooHeavy` is raised. Callers set it.
+        self.allowance: float = math.inf
+
+    def convert(self, values: Collection[Any]) -> list[Any]:
+        """Returns the canonical form of each value."""
+        self.allowance -= len(values)
+        if self.allowance < 0:
+            raise TooHeavy
+        converted = []
+        for value in values:
+            kind = type(value)
+            if kind is str or kind is bytes:
+                if weight := len(value) >> LENGTH_WEIGHT_SHIFT:
+                    self.allowance -= weight
+                    if self.allowance < 0:
+                        raise TooHeavy
+            elif value is not None and not (kind is int and _MIN_INT <= value <= _MAX_INT):
+                value = (self._converters.get(kind) or self._new_converter(kind))(value)
+            converted.append(value)
+        return converted
+
+    def fields_of(self, kind: type) -> list[str] | None:
+        """Returns the attributes of a record or a part in canonical order, and None for any other class."""
+        if kind in self._part_fields:
+            return sorted(self._part_fields[kind])
+        if (names := field_names(kind)) is None:
+            return None
+        stored_names = getattr(kind, "__struct_encode_fields__", names)
+        hidden = {name for cls, name in self._hidden if issubclass(kind, cls)}
+        return [name for _, name in sorted(zip(stored_names, names)) if name not in hidden]
+
+    def _new_converter(self, kind: type) -> Callable[[Any], Any]:
+        self._converters[kind] = converter = self._converter(kind)
+        return converter
+
+    def _converter(self, kind: type) -> Callable[[Any], Any]:
+        if issubclass(kind, enum.Enum):
+            return lambda member: self._as_plain(member.value)
+        if issubclass(kind, SEQUENCES):
+            return self.convert
+        if issubclass(kind, dict):
+            return lambda value: {"dict": [self.convert(value), self.convert(value.values())]}
+        if issubclass(kind, SETS):
+            return lambda value: {"set": sorted(self.convert(value), key=encoded)}
+        if (names := self.fields_of(kind)) is not None:
+            tag = tag_of(kind)
+            return lambda value: {tag: self.convert([getattr(value, name, MISSING) for name in names])}
+        if issubclass(kind, str):
+            return lambda value: self._as_plain("".join([value]))
+        if issubclass(kind, (bytes, bytearray, memoryview)):
+            return lambda value: self._as_plain(bytes(value))
+        for base, converter in _SCALARS.items():
+            if issubclass(kind, base):
+                return converter
+        return lambda _: {"unsupported": kind.__name__}  # no snapshot can hold it, which is reported separately
+
+    def _as_plain(self, value: Any) -> Any:
+        """Converts a value that stands in for one that has been weighed already."""
+        self.allowance += 1
+        return self.convert((value,))[0]
+
+
+def tag_of(kind: type) -> str:
+    """Distinguishes the records of a tagged union. Class names are private to the application, and do not count."""
+    return f"record {kind.__struct_config__.tag if issubclass(kind, msgspec.Struct) else None}"

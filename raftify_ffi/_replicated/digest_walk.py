@@ -1,0 +1,230 @@
+"""Walks the state of a `Replicated` class as a stream of entries, pausing after each slice.
+
+A Python dict cannot be entered in the middle, so every node runs the same generator, and resumes it at the same log
+indexes. Commands run during the pauses. Invariants:
+
+- Where a slice ends depends only on the entries before that point. Nodes therefore stay in step up to the first entry
+  in which they differ, and that entry is in the same slice on all of them.
+- After a pause, containers are looked up again by their path. Only the keys of a dict and the members of a set are
+  copied, when the walk reaches them. Later additions are left to the next pass, so a pass always ends.
+- A light value is one entry. A heavy one is expanded into its own entries, so that no entry takes long.
+"""
+
+from __future__ import annotations
+
+import enum
+import gc
+import math
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import partial
+from itertools import chain, islice
+from typing import Any, Final
+
+from .._apply.digest_slice import DigestSlice, Labeler, short_hash
+from .._util.canonical import SETS
+from .digest_values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
+from .replicated import Interface
+
+#: The weight of a slice (`digest_values.py`), which takes about 5 ms.
+_SLICE_WEIGHT: Final = 24_000
+#: Heavier values are expanded.
+_MAX_ENTRY_WEIGHT: Final = 4_000
+#: The fixed cost of an entry. It also limits a slice to 3,000 entries.
+_ENTRY_OVERHEAD_WEIGHT: Final = 8
+_STRING_PIECE_LENGTH: Final = 1 << 18
+_KEYS_PER_COPY: Final = 20_000
+_MEMBERS_PER_BUCKET: Final = 1_000
+
+
+class Pause(enum.Enum):
+    """Why the walk has yielded."""
+
+    #: The event loop may run, but commands may not.
+    BREATHE = enum.auto()
+    #: The slice is complete.
+    FULL = enum.auto()
+    #: The slice is complete, and the next step sorts the members of a set, which yields no entries. Nodes whose sets
+    #: differ need different numbers of such steps.
+    SORTING = enum.auto()
+    #: The members are sorted.
+    SORTED = enum.auto()
+
+
+Steps = Generator[Pause, None, None]
+#: Returns the current value at some path, or `MISSING`.
+Fetch = Callable[[], Any]
+#: Returns the child of a container, or `MISSING`. The container may have been replaced by any other value.
+Child = Callable[[Any, Any], Any]
+
+
+def _value_at(container: Any, key: Any) -> Any:
+    return container.get(key, MISSING) if isinstance(container, dict) else MISSING
+
+
+def _item_at(container: Any, index: int) -> Any:
+    return container[index] if isinstance(container, SEQUENCES) and index < len(container) else MISSING
+
+
+def _attribute_at(container: Any, name: str) -> Any:
+    return getattr(container, name, MISSING)
+
+
+def _fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:
+    return child(fetch(), key)
+
+
+def _copied(keys: Iterable[Any]) -> Generator[Pause, None, Iterator[Any]]:
+    """Copies references in chunks, and returns an iterator that frees each chunk after use."""
+    chunks: deque[tuple[Any, ...]] = deque()
+    remaining = iter(keys)
+    while chunk := tuple(islice(remaining, _KEYS_PER_COPY)):
+        chunks.append(chunk)
+        if len(chunk) == _KEYS_PER_COPY:
+            if gc.isenabled():
+                gc.collect(0)  # otherwise the garbage collector scans all the chunks in one long pause
+            yield Pause.BREATHE
+    return chain.from_iterable(chunks.popleft() for _ in range(len(chunks)))
+
+
+class StateWalk:
+    """One pass over a state. Call `begin_slice`, then advance `steps` until it pauses."""
+
+    def __init__(self, interface: Interface, state: Any) -> None:
+        part_fields: dict[type, set[str]] = {part.cls: set() for part in interface.parts.values()}
+        for name, parent in interface.places():
+            if parent:
+                part_fields[interface.parts[parent].cls].add(name.rpartition(".")[2])
+        hidden = [one for field in interface.fields.values() for one in getattr(field.own, "hidden", ())]
+        self._values = Canonicalizer(part_fields, {(one.cls, one.name) for one in hidden if one.cls})
+        #: How to fetch each field, by its label. The fields of a dict of parts are covered by that dict.
+        self._fields: dict[str, Fetch] = {}
+        fetchers: dict[str, Fetch] = {"": lambda: state}
+        for name, parent in sorted(interface.places()):
+            if parent in fetchers:
+                fetch = partial(_fetch_child, fetchers[parent], _attribute_at, name.rpartition(".")[2])
+                if name in interface.parts and interface.parts[name].key is None:
+                    fetchers[name] = fetch
+                else:
+                    self._fields[f"{interface.name}.{name}"] = fetch
+        values = (fetch() for fetch in self._fields.values())
+        self._expected_entries = 1 + sum(len(one) for one in values if isinstance(one, (dict, *SEQUENCES, *SETS)))
+        self._visited_entries = 0
+        self._field = ""
+        self.begin_slice(DigestSlice(b""))
+        self.steps = self._walk()
+
+    @property
+    def progress(self) -> float:
+        """An estimate of the fraction of the state that has been visited."""
+        return min(self._visited_entries / self._expected_entries, 1.0)
+
+    def begin_slice(self, hashed: DigestSlice) -> None:
+        """Directs the following entries to this slice."""
+        self._slice = hashed
+        self._entries = hashed.entries(self._field)
+        self._room: float = _SLICE_WEIGHT
+
+    def _walk(self) -> Steps:
+        for field, fetch in self._fields.items():
+            self._field, self._entries = field, self._slice.entries(field)
+            yield from self._expand(field, None, fetch, 0)
+
+    def _add(self, label: Labeler, key: Any, content: Any, weight: float) -> bool:
+        """Adds an entry, and returns whether the slice is full."""
+        self._entries += label, key, encoded(content)
+        self._room -= weight + _ENTRY_OVERHEAD_WEIGHT
+        return self._room <= 0
+
+    def _whole(self, value: Any) -> tuple[Any, float]:
+        """Returns the canonical form and the weight of a value that cannot be expanded, such as a key."""
+        self._values.allowance = limit = 1 << 60
+        return self._values.convert((value,))[0], limit - self._values.allowance
+
+    def _key_label(self, path: str, key: Any) -> str:
+        return f"{path}[{shown(self._whole(key)[0])}]"
+
+    def _expand(self, path: str, key: Any, fetch: Fetch, depth: int) -> Steps:
+        """Adds an entry for the type of a value, followed by the entries of its contents."""
+        value, depth = fetch(), depth + 1
+        if isinstance(value, enum.Enum):
+            value = value.value
+        header: Any
+        # Keys are copied before the first pause, while the value still has the type that is seen here.
+        if isinstance(value, dict):
+            keys = yield from _copied(value)
+            header, contents = "dict", self._children(partial(self._key_label, path), fetch, keys, _value_at, depth)
+        elif isinstance(value, SEQUENCES):
+            if isinstance(value, deque):  # indexing is not O(1)
+                fetch = partial(tuple, tuple(value))
+            indexes = range(len(value))
+            header, contents = "list", self._children(lambda at: f"{path}[{at}]", fetch, indexes, _item_at, depth)
+        elif isinstance(value, SETS):
+            members = yield from _copied(value)
+            header, contents = "set", self._members(path, members, len(value))
+        elif isinstance(value, (str, bytes, bytearray)):
+            header, contents = "string", self._pieces(path, bytes(value) if isinstance(value, bytearray) else value)
+        elif (names := self._values.fields_of(type(value))) is not None:
+            header = tag_of(type(value))
+            contents = self._children(lambda at: f"{path}.{at}", fetch, names, _attribute_at, depth)
+        else:
+            header, contents = self._whole(value)[0], None
+        del value
+        if self._add(str, path, [depth, key, contents is None, header], 0):
+            yield Pause.FULL
+        if contents is not None:
+            yield from contents
+
+    def _children(self, label: Labeler, fetch: Fetch, keys: Iterable[Any], child: Child, depth: int) -> Steps:
+        values, container = self._values, fetch()
+        # Nodes may declare the fields of a record under different attribute names, so only their order counts.
+        is_record = child is _attribute_at
+        for key in keys:
+            self._visited_entries += depth == 1
+            values.allowance = _MAX_ENTRY_WEIGHT
+            try:
+                pair = values.convert((None if is_record else key, child(container, key)))
+            except TooHeavy:
+                pair = []
+            if not pair:
+                canonical_key, weight = self._whole(key)
+                self._room -= weight + _MAX_ENTRY_WEIGHT
+                inner = partial(_fetch_child, fetch, child, key)
+                yield from self._expand(label(key), None if is_record else canonical_key, inner, depth)
+                container = fetch()
+            elif self._add(label, key, (depth, pair), _MAX_ENTRY_WEIGHT - values.allowance):
+                yield Pause.FULL
+                container = fetch()
+
+    def _pieces(self, path: str, text: str | bytes) -> Steps:
+        def label(start: int) -> str:
+            return f"{path}[{start}:{start + _STRING_PIECE_LENGTH}]" if start else path
+
+        for start in range(0, len(text) or 1, _STRING_PIECE_LENGTH):
+            piece = text[start : start + _STRING_PIECE_LENGTH]
+            if self._add(label, start, self._whole(piece)[0], len(piece) >> LENGTH_WEIGHT_SHIFT):
+                yield Pause.FULL
+
+    def _members(self, path: str, members: Iterable[Any], count: int) -> Steps:
+        """Adds the members of a set in the order of their hashes, with a bucket sort that is spread over slices."""
+
+        def label(member: Any) -> str:
+            return f"{path}, member {shown(self._whole(member)[0])}"
+
+        yield Pause.SORTING
+        bucket_count = math.ceil((count + 1) / _MEMBERS_PER_BUCKET)
+        buckets: list[dict[int, Any]] = [{} for _ in range(bucket_count)]
+        for member in members:
+            canonical, weight = self._whole(member)
+            number = int.from_bytes(short_hash(encoded(canonical))[:8], "big")
+            buckets[number * bucket_count >> 64][number] = member
+            self._room -= weight + _ENTRY_OVERHEAD_WEIGHT
+            if self._room <= 0:
+                yield Pause.SORTING
+        yield Pause.SORTED
+        while buckets:
+            bucket = buckets.pop()
+            for number in sorted(bucket, reverse=True):
+                self._visited_entries += 1
+                if self._add(label, bucket[number], number, 0):
+                    yield Pause.FULL

@@ -1,0 +1,34 @@
+"""`status` and `health` report differences between the members' states."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from support.cli_runner import status_of
+
+from raftify_ffi.cli._status import View, explained
+
+
+def view(**changes: Any) -> View:
+    return View({f"n:{node}": status_of(node, **changes) for node in (1, 2, 3)})
+
+
+def test_a_difference_is_unhealthy_and_its_key_stays_text() -> None:
+    difference = {"label": "users['\x1b[2J\n']", "index": 7, "groups": [[1, 2], [3]]}
+    diverged = view(verification={"waiting_for": [], "differences": [difference]})
+    healthy, reason = diverged.judge()
+    assert not healthy
+    assert reason.endswith(r"states differ in users['\x1b[2J\n'] at index 7: nodes 1, 2 versus node 3")
+    assert "raftify_cli repair n:1 --from NODE" in explained(diverged).plain
+
+
+def test_a_rolling_upgrade_is_healthy_although_states_are_not_compared() -> None:
+    healthy, reason = view(verification={"waiting_for": [3], "differences": []}).judge()
+    assert healthy
+    assert reason.endswith("states are not compared, because of another release or store on node 3")
+
+
+def test_a_repair_that_cannot_finish_is_unhealthy() -> None:
+    healthy, reason = view(repair={"index": 7, "error": "the disk is full"}).judge()
+    assert not healthy
+    assert reason.endswith("node 1 cannot finish the repair: the disk is full")

@@ -1,0 +1,160 @@
+"""The digests of replicated classes: equal states hash equally, and a difference is reported with its key."""
+
+from __future__ import annotations
+
+import copy
+import os
+import random
+import subprocess
+import sys
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.digest_passes import differences
+from support.machines import Replica
+
+from raftify_ffi import Replicated
+
+SEEDS = int(os.environ.get("DIGEST_SEEDS", "3"))
+LARGE = 5000
+
+
+@dataclass
+class User:
+    credit: float
+    history: list[int]
+
+
+class Cart(Replicated):
+    items: list[str]
+
+    def __init__(self) -> None:
+        self.items = []
+
+
+class Shop(Replicated):
+    users: dict[str, User]
+    tags: set[str]
+    nested: dict[str, dict[int, str]]
+    files: dict[str, bytes]
+    log: list[int]
+    carts: dict[str, Cart]
+    basket: Cart
+    total: int
+
+    def __init__(self) -> None:
+        self.users, self.tags, self.nested, self.files, self.log = {}, set(), {}, {}, []
+        self.carts, self.basket, self.total = {}, Cart(), 0
+
+
+def shop() -> Replica:
+    replica = Replica(Shop)
+    state = replica.state
+    state.users = {f"u{number}": User(1.5, [number]) for number in range(LARGE)}
+    state.tags = {f"t{number}" for number in range(LARGE)}
+    state.nested = {"small": {1: "a"}, "large": dict.fromkeys(range(LARGE), "a")}
+    state.files = {"small": b"a", "large": bytes(8 << 20)}
+    state.log = list(range(LARGE))
+    state.carts = {"ann": Cart()}
+    return replica
+
+
+def test_digests_do_not_depend_on_the_hash_seed_or_on_restarts() -> None:
+    program = Path(__file__).parents[1] / "support/programs/digest_states.py"
+    outputs = {
+        subprocess.run(
+            [sys.executable, program, str(SEEDS), restart_chance],
+            env={**os.environ, "PYTHONHASHSEED": hash_seed},
+            stdout=subprocess.PIPE,
+            check=True,
+        ).stdout
+        for hash_seed, restart_chance in (("1", "0"), ("2", "0.3"))
+    }
+    assert len(outputs) == 1
+    assert len(set(outputs.pop().split())) == SEEDS
+
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_equal"),
+    [
+        (1, 1.0, True),
+        (1 << 70, float(1 << 70), True),
+        (3, Decimal(3), True),
+        (float("nan"), -float("nan"), True),
+        (NOON, NOON.astimezone(timezone(timedelta(hours=5))), True),
+        ([1, 2], (1, 2), True),
+        ({"a", "b"}, frozenset("ba"), True),
+        ("\ud800", "\ud800", True),
+        ("\ud800", "\ud801", False),
+        (0.0, -0.0, False),
+        (1 << 70, (1 << 70) + 1, False),
+        (Decimal("1.0"), Decimal("1.00"), False),
+        (NOON, NOON.replace(tzinfo=None), False),
+        ("", b"", False),
+        ([[1], 2], [[1, 2]], False),
+        ({"a": 1, "b": 2}, {"b": 2, "a": 1}, False),
+        (None, 0, False),
+    ],
+    ids=ascii,
+)
+async def test_only_differences_that_a_restore_cannot_cause_count(one: Any, other: Any, is_equal: bool) -> None:
+    for wrap in (lambda value: value, lambda value: [value], lambda value: [User(0, value)]):
+        first, second = Replica(Shop), Replica(Shop)
+        first.state.total, second.state.total = wrap(copy.deepcopy(one)), wrap(other)
+        assert (await differences(first.machine.digest, second.machine.digest) == []) == is_equal
+
+
+@pytest.mark.parametrize(
+    ("change", "label"),
+    [
+        ("users[f'u{n}'].history.append(1)", "users['u{n}']"),
+        ("users.pop(f'u{n}')", "users['u{n}']"),
+        ("users.update(extra=User(0, []))", "users['extra']"),
+        ("tags.remove(f't{n}')", "tags, member 't{n}'"),
+        ("nested['large'].pop(n)", "nested['large'][{n}]"),
+        ("nested['small'].clear()", "nested['small']"),
+        ("files.update(large=bytes((8 << 20) - 1) + b'x')", "files['large'][8126464:8388608]"),
+        ("log.insert(n, -1)", "log[{n}]"),
+        ("log.pop()", "log[4999]"),
+        ("carts['ann'].items.append('x')", "carts['ann']"),
+        ("basket.items.append('x')", "basket.items[0]"),
+    ],
+)
+async def test_a_single_change_is_reported_once_with_its_key(change: str, label: str) -> None:
+    for seed in range(max(SEEDS // 3, 1)):
+        number = random.Random(f"{seed} {change}").randrange(LARGE)
+        replicas = [shop(), shop()]
+        eval(change, {**vars(replicas[number % 2].state), "n": number, "User": User})
+        found = await differences(*(replica.machine.digest for replica in replicas))
+        assert found == [f"Shop.{label.format(n=number)}"]
+
+
+async def test_a_pass_ends_and_finds_a_difference_while_commands_grow_and_replace_containers() -> None:
+    replicas = [shop(), shop()]
+    replicas[1].state.users["u4990"].credit = 0
+
+    def write() -> None:
+        for state in (replica.state for replica in replicas):
+            state.users = {**state.users, **{f"new{len(state.users) + more}": User(0, []) for more in range(1000)}}
+            state.users.pop(next(iter(state.users)))
+            state.log += range(4000)
+            state.tags.add(f"new{len(state.tags)}")
+            state.nested.pop("large", None)
+
+    found = await differences(*(replica.machine.digest for replica in replicas), between=write)
+    assert found == ["Shop.users['u4990']"]
+
+
+async def test_a_node_that_restores_a_snapshot_abstains_until_the_next_pass() -> None:
+    replica = shop()
+    first = await replica.machine.digest(b"")
+    replica.machine.restore(await replica.snapshot())
+    assert (await replica.machine.digest(first.next)).parts is None
+    assert (await replica.machine.digest(b"")).parts == first.parts
