@@ -908,6 +908,7 @@ struct raftify_config *raftify_config_new(void);
  *   activate_versions             false      activate the next version automatically
  *   format                        1          newest supported library format: see below
  *   activate_format               true       the node may raise the library format: see below
+ *   machine_paused                false      the state machine is paused: see below
  *   reserved_prefix               -          commands that clients may not propose: see below
  *   answers_queries               false      the state machine answers queries: see below
  *   language                      -          language of the state machine: see below
@@ -946,6 +947,9 @@ struct raftify_config *raftify_config_new(void);
  * "format": the newest library format that the state machine supports. Formats version the commands
  * of the Python package's own state machines, so other applications leave it at 1. A node stops with
  * RAFTIFY_ERR_FORMAT_TOO_NEW if its cluster uses a newer format. See RAFTIFY_EVENT_APPLY.
+ *
+ * "machine_paused": set this to "true" with raftify_node_set while a snapshot blocks the state machine, and
+ * to "false" afterwards. Meanwhile, clients send their commands and queries to another member.
  *
  * "activate_format": with "false" the node does not raise the format of an existing cluster, until
  * raftify_node_set changes this to "true".

@@ -16,6 +16,7 @@
 mod attempts;
 mod backup;
 mod cluster;
+mod detour;
 mod direct;
 mod running;
 mod search;

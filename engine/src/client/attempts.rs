@@ -186,7 +186,7 @@ async fn until_final(
     let mut gone: HashSet<String> = HashSet::new();
     loop {
         let first = first.take();
-        let addr = first.as_ref().map_or_else(|| cluster.pick(), |first| first.route.addr.clone());
+        let addr = first.as_ref().map_or_else(|| cluster.pick_for(&call.request()), |first| first.route.addr.clone());
         let result = match first {
             Some(first) => go_on(cluster, &call.request(), first, patience, progress).await,
             None => attempt(cluster, &call.request(), &addr, deadline, patience, progress).await,
@@ -213,9 +213,11 @@ async fn until_final(
         progress.attempt_failed(&error);
         let unreachable = error.code == ErrorCode::ConnectionFailed;
         let moved = match (error.code, &error.leader) {
+            (ErrorCode::Timeout, _) if cluster.is_bypassed(&addr, &call.request()) => true,
             // The shortcut pointed to a former leader. Other requests already go to a different node.
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, _) if cluster.pick() != addr => {
                 cluster.shortcut.leave(&addr);
+                lock(&cluster.detour).forget(&addr);
                 true
             }
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, Some((_, leader)))
@@ -332,6 +334,7 @@ async fn outcome(
         biased;
         result = asked => result,
         () = over => Err(unanswered(addr, begun.elapsed(), sent, request)),
+        () = cluster.bypassed(addr, request), if again => Err(unanswered(addr, begun.elapsed(), sent, request)),
     };
     match &result {
         Err(error) if error.code == ErrorCode::ConnectionFailed => {

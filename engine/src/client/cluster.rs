@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::detour::Detour;
 use super::shortcut::Shortcut;
 use super::{dialling, unreachable_node, PATIENCE};
 use crate::address;
@@ -84,6 +85,7 @@ pub(super) struct Cluster {
     /// responds. Some may be unreachable from this client.
     learnt: Mutex<Vec<String>>,
     pub(super) shortcut: Shortcut,
+    pub(super) detour: Mutex<Detour>,
     /// The channel on which connections report to the client, and the identity of the client's cluster.
     pub(super) client: ClientLink,
     tls: Option<Arc<Tls>>,
@@ -106,6 +108,7 @@ impl Cluster {
             addrs,
             learnt: Mutex::default(),
             shortcut: Shortcut::default(),
+            detour: Mutex::default(),
             client,
             tls,
             names: HostNames::default(),
@@ -144,6 +147,7 @@ impl Cluster {
     /// Switches from the unusable node at `addr` to the next in the list, unless another request already has.
     pub(super) fn leave(&self, addr: &str) {
         self.shortcut.leave(addr);
+        lock(&self.detour).forget(addr);
         let mut leader = lock(&self.leader);
         match &*leader {
             Some(at) if at == addr => *leader = None,
@@ -213,7 +217,8 @@ impl Cluster {
 
     /// Returns the route for proposals: the shortcut if there is one, otherwise the route to the current node.
     pub(super) fn route(&self) -> Option<Arc<Route>> {
-        self.shortcut.route().or_else(|| self.route_to(self.pick()))
+        let shortcut = self.shortcut.route().filter(|route| !self.is_paused(&route.addr));
+        shortcut.or_else(|| self.route_to(self.pick_unpaused()))
     }
 
     /// Returns the route to a node, if it is connected and has a call stream.

@@ -29,7 +29,7 @@ fn named(nodes: &[&Scripted], term: u64, leader: &str) {
     let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
     let leads = nodes[0].addr == leader;
     let leader = if leads { String::new() } else { leader.to_owned() };
-    nodes[0].transport.set_members(MembersWire { addrs, term, leads, leader, cluster: Vec::new() });
+    nodes[0].transport.set_members(MembersWire { addrs, term, leads, leader, ..MembersWire::default() });
 }
 
 fn asked(node: &Scripted, request: &Request) -> usize {
@@ -110,6 +110,27 @@ fn proposals_go_straight_to_the_leader_and_other_requests_stay() {
         // The node itself leads.
         named(&[&near, &old, &new], 8, &near.addr);
         until_proposals_reach(&near, &mut asker).await;
+    });
+}
+
+#[test]
+fn s30_requests_avoid_a_paused_node_and_return_to_it() {
+    in_runtime(async {
+        let (near, other) = (node(|_| applied(1)).await, node(|_| applied(2)).await);
+        let announce = |paused| {
+            let addrs = vec![near.addr.clone(), other.addr.clone()];
+            near.transport.set_members(MembersWire { addrs, term: 1, leads: true, paused, ..MembersWire::default() });
+        };
+        announce(false);
+        let mut asker = Asker::of(&[&near.addr], options());
+        until_proposals_reach(&near, &mut asker).await;
+        announce(true);
+        until_proposals_reach(&other, &mut asker).await;
+        assert_eq!(asker.ask(Request::Read, LONG).await, applied(2).unwrap());
+        assert_eq!(Some(Ok(asker.ask(Request::Status, LONG).await.unwrap())), status_of_leader(&near.addr));
+        announce(false);
+        until_proposals_reach(&near, &mut asker).await;
+        assert_eq!(asker.ask(Request::Read, LONG).await, applied(1).unwrap());
     });
 }
 

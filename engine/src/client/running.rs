@@ -179,7 +179,16 @@ impl Running {
     fn heard(&mut self, heard: Heard) {
         match heard {
             Heard::Answers(answers) => self.answered(answers),
-            Heard::Members { from, members } => self.guide.told(&self.asking.cluster, from, members),
+            Heard::Members { from, members } => {
+                let paused = members.paused;
+                self.guide.told(&self.asking.cluster, from.clone(), members);
+                self.asking.cluster.note_pause(&from, paused);
+                if paused {
+                    // Only a task can retry a request on another node.
+                    let in_flight = self.direct.all();
+                    self.begin_tasks(in_flight);
+                }
+            }
             Heard::OtherCluster(message) => {
                 let level = slog::Level::Warning;
                 self.sink.log(LogRecord { level, target: "transport", message, node_id: 0, term: 0 });

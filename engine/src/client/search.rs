@@ -40,7 +40,7 @@ fn leader_of(status: &str) -> Option<String> {
 }
 
 /// Runs the futures concurrently and returns the first `Some`.
-async fn first<F: Future<Output = Option<T>>, T>(all: impl Iterator<Item = F>) -> Option<T> {
+pub(super) async fn first<F: Future<Output = Option<T>>, T>(all: impl Iterator<Item = F>) -> Option<T> {
     let mut all: Vec<Pin<Box<F>>> = all.map(Box::pin).collect();
     poll_fn(|cx| {
         let mut found = None;
@@ -66,7 +66,7 @@ impl Cluster {
         sleep(jitter(pause)).await;
         loop {
             let moved = self.moved.notified();
-            if self.pick() != addr {
+            if self.pick_for(request) != addr {
                 self.shortcut.leave(addr);
                 return;
             }

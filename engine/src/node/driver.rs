@@ -4,6 +4,7 @@
 mod inputs;
 mod memory;
 mod outages;
+mod pause;
 mod peers;
 mod program;
 mod storage;
@@ -41,6 +42,7 @@ use crate::transport::tls::Tls;
 use crate::transport::{AnswerSlot, Incoming, Lane, MembersWire, Transport, TransportConfig};
 use crate::wire::{Hello, Welcome};
 use outages::Outages;
+use pause::Pause;
 use program::Program;
 use storage::StorageWatch;
 
@@ -103,6 +105,7 @@ struct Driver {
     status_at: Instant,
     commit_timer: CommitTimer,
     program: Program,
+    pause: Pause,
     outages: Outages,
     storage: StorageWatch,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
@@ -245,6 +248,7 @@ impl Driver {
             status_at: origin,
             commit_timer: CommitTimer::default(),
             program: Program::default(),
+            pause: Pause::default(),
             outages: Outages::default(),
             storage: StorageWatch::default(),
             retiring: None,

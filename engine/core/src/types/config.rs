@@ -140,6 +140,8 @@ pub struct Config {
     /// Whether this node may raise the library format of an existing cluster. A state machine can keep
     /// this off until it has recognised the log as its own.
     pub activate_format: bool,
+    /// Whether the state machine is paused, for example for a snapshot. Clients then use another member.
+    pub machine_paused: bool,
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
     pub reserved_prefix: Vec<u8>,
     /// Whether the application's state machine answers queries.
@@ -233,6 +235,7 @@ impl Default for Config {
             activate_versions: false,
             format: 1,
             activate_format: true,
+            machine_paused: false,
             reserved_prefix: Vec::new(),
             answers_queries: false,
             language: String::new(),
@@ -369,6 +372,7 @@ impl Config {
             "activate_versions" => self.activate_versions = boolean(name, value)?,
             "format" => self.format = format_number(name, value)?,
             "activate_format" => self.activate_format = boolean(name, value)?,
+            "machine_paused" => self.machine_paused = boolean(name, value)?,
             "reserved_prefix" => self.reserved_prefix = hex(name, value)?,
             "answers_queries" => self.answers_queries = boolean(name, value)?,
             "language" => self.language = language(name, value)?,
@@ -383,8 +387,8 @@ impl Config {
     pub fn change(&mut self, name: &str, value: &str) -> Result<()> {
         let mut changed = self.clone();
         changed.set(name, value)?;
-        // The state machine sets `activate_format` itself, so it is not offered to operators.
-        if !CHANGEABLE.contains(&name) && name != "activate_format" {
+        // The state machine sets these two itself, so they are not offered to operators.
+        if !CHANGEABLE.contains(&name) && !matches!(name, "activate_format" | "machine_paused") {
             return Err(Error::config(
                 name,
                 format!(

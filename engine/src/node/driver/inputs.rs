@@ -98,7 +98,8 @@ impl Driver {
 
     fn change_setting(&mut self, name: &str, value: &str) {
         let changed = self.options.config.change(name, value);
-        self.log(slog::Level::Info, "raft", || match &changed {
+        let level = if name == "machine_paused" { slog::Level::Debug } else { slog::Level::Info };
+        self.log(level, "raft", || match &changed {
             Ok(()) => format!("the setting {name} is {value} from now on"),
             Err(error) => format!("the setting {name} stays as it is: {}", error.message),
         });

@@ -138,6 +138,7 @@ impl Driver {
             leads,
             leader: leader.map(|member| member.addr.clone()).unwrap_or_default(),
             cluster: self.core.incarnation().map(Uid::to_bytes).unwrap_or_default(),
+            paused: self.pause.is_announced(),
         }
     }
 
@@ -149,6 +150,7 @@ impl Driver {
         if let Some(took) = self.commit_timer.look(&at, self.options.node_id, now) {
             self.shared.durations.commit.observe(took);
         }
+        self.status_due |= self.pause.update(self.options.config.machine_paused, at.commit, at.applied);
         let mut status = lock(&self.shared.status);
         let cluster = self.core.incarnation();
         // Announce the cluster's incarnation to clients before answering any request in it.

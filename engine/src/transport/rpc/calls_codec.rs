@@ -62,6 +62,9 @@ pub struct MembersWire {
     /// The cluster's 16-byte incarnation (S11, who founds). Empty before bootstrap.
     #[prost(bytes = "vec", tag = "5")]
     pub cluster: Vec<u8>,
+    /// Whether the sender's state machine is paused, so that another member would reply sooner.
+    #[prost(bool, tag = "16")]
+    pub paused: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -131,6 +134,7 @@ pub fn decode_members(message: &[u8]) -> Option<MembersWire> {
                 3 => members.leads = decode_varint(&mut field)? != 0,
                 4 => members.leader = text(field)?,
                 5 => members.cluster = field.to_vec(),
+                16 => members.paused = decode_varint(&mut field)? != 0,
                 _ => {}
             }
             Ok(())
@@ -241,9 +245,9 @@ mod tests {
         #[test]
         fn members_arrive_as_they_were_and_are_no_answers(
             addrs in prop::collection::vec(".*", 0..MOST_MEMBERS), term: u64, leads: bool, leader: String,
-            cluster: Vec<u8>,
+            cluster: Vec<u8>, paused: bool,
         ) {
-            let members = MembersWire { addrs, term, leads, leader, cluster };
+            let members = MembersWire { addrs, term, leads, leader, cluster, paused };
             let message = encode_members(members.clone());
             prop_assert_eq!(decode_members(&message), Some(members));
             prop_assert_eq!(answers(&message).unwrap(), vec![]);
