@@ -1,6 +1,6 @@
 """`make bench-stress`: figures beside their goals.
 
-make bench-stress BENCH="[--full] [half_load] [failover] [catching_up] [starting] [idle] [many] [clients]"
+make bench-stress BENCH="[--full] [half_load] [failover] [catching_up] [starting] [idle] [many] [clients] [snapshots]"
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from cluster import OUT
 
-from . import catching_up, clients, failover, half_load, idle, many, starting
+from . import catching_up, clients, failover, half_load, idle, many, snapshots, starting
 from .report import Report
 
 SCENARIOS: dict[str, Callable[[Report, bool], None]] = {
@@ -22,6 +22,7 @@ SCENARIOS: dict[str, Callable[[Report, bool], None]] = {
     "idle": idle.run,
     "many": many.run,
     "clients": clients.run,
+    "snapshots": snapshots.run,
 }
 
 

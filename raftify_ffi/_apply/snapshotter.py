@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import traceback
 
 from .._errors import RaftError
 from .._ffi.pointer import Pointer
 from .._model.store import StoreMethods
 from .._model.store_requests import RestoreRequest, SnapshotRequest
+from .._util.restore_memory import release_free_memory, reserve
 from . import snapshot_io
 from .replies import Answers, text_of
 from .scheduler import Turns
+from .snapshot_pause import PauseNotice
 
 
 class Snapshotter:
@@ -30,6 +33,7 @@ class Snapshotter:
         self._turns = turns
         self._answers = answers
         self._log = log
+        self._notice = PauseNotice(node)
         #: The tasks that write a captured state.
         self._writing: set[asyncio.Task[None]] = set()
 
@@ -42,7 +46,8 @@ class Snapshotter:
         try:
             if self._methods.reached is not None:
                 self._methods.reached(request.at)
-            chunks = snapshot_io.captured(await self._turns.call(self._methods.snapshot))
+            with self._notice.during_pause():
+                chunks = snapshot_io.captured(await self._turns.call(self._methods.snapshot))
         except BaseException as error:
             self._done(request, error)
             if isinstance(error, Exception) or _is_of_the_store(error):
@@ -82,6 +87,17 @@ class Snapshotter:
 
     async def restore(self, request: RestoreRequest) -> None:
         """Replaces the store's state. Exceptions from the store propagate."""
+        try:
+            with self._notice.during_pause(), reserve():
+                await self._restore(request)
+        except MemoryError as error:
+            traceback.clear_frames(error.__traceback__)  # they hold the partly restored state
+            raise MemoryError(
+                "the snapshot does not fit in the memory of this process; raise its memory limit and restart the node"
+            ) from error
+        release_free_memory()
+
+    async def _restore(self, request: RestoreRequest) -> None:
         methods, call = self._methods, self._turns.call
         if methods.restore_chunks is not None:
             await call(methods.restore_chunks, snapshot_io.Reader(self._node, request.request))

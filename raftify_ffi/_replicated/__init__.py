@@ -9,7 +9,8 @@
 - `class_checks.py`: checks for new clusters and versions. `read_back.py`: verification of each snapshot piece.
 - `methods.py`: the decorators. `context.py`: the context of a command, `self.raft`.
 - `machine.py`: the store. `versions.py`: which calls the active version accepts. `upgrades.py`: upgrade checks.
-- `snapshot.py`: the serialized state. `snapshot_chunks.py`: writing its rows. `snapshot_loader.py`: loading them.
+- `snapshot.py`: the serialized state. `snapshot_chunks.py`: writing its rows, from the copies that
+  `snapshot_parts.py` and `snapshot_columns.py` make. `snapshot_loader.py` and `snapshot_sharing.py`: loading them.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
 - `_node/initial_state.py`: the initial state. `_node/rollout.py`: the initial state and snapshot that a node triggers.
 - `_node/call.py`: calls from members. `_client/call.py`: calls from clients. `calls.py`: calls to parts.

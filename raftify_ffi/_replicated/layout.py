@@ -16,7 +16,8 @@ import msgspec
 
 from .._legacy.format_1_messages import message_in
 from .._util.introspect import signature
-from .codec.annotations import Kind, fixed_parts
+from .codec.annotations import Kind
+from .codec.shapes import Shape
 from .codec.validation import check_shape
 from .codec.values import Codec
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment
@@ -184,7 +185,7 @@ class Field:
     value for every part, by key.
     """
 
-    __slots__ = ("above", "attribute", "codec", "depth", "fixed_parts", "kind", "name", "own")
+    __slots__ = ("above", "attribute", "codec", "depth", "kind", "name", "own", "shape")
 
     def __init__(self, name: str, kind: Kind, above: tuple[Part, ...] = ()) -> None:
         self.name = name
@@ -201,7 +202,7 @@ class Field:
                     annotation = types.GenericAlias(dict, (part.key.annotation, annotation))
             self.kind = look_at(name, annotation)
         self.codec = Codec(self.kind)
-        self.fixed_parts = kind.container is not None and fixed_parts(kind.annotation)
+        self.shape = Shape(self.kind)
 
 
 def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:

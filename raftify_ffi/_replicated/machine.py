@@ -26,7 +26,9 @@ from .._ffi.logs import raft_log
 from .._model.call_format import EncodedCall, read_call
 from .._model.digests import StateDigest
 from .._model.store import Applied, StoreMethods
+from .._util.collector import without_collections
 from .._util.latch import Latch
+from .._util.restore_memory import check_headroom
 from .class_checks import enums_of, problems_of, problems_of_upgrade
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digests import DIGEST_VERSION, ClassDigests
@@ -477,7 +479,8 @@ class Machine:
         reading = Reading(self._declared, self._moment)
         self._rested = time.monotonic()
         async for chunk in chunks:
-            for _ in reading.take(chunk):
+            for _ in without_collections(reading.take(chunk)):
+                check_headroom()
                 await self._rest()
         if not reading.is_empty:
             self._take(reading)

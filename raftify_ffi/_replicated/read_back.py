@@ -7,7 +7,7 @@ from typing import Any, Literal
 import msgspec
 
 from .codec.compare import difference, loss
-from .codec.values import has_large_ints, types_in
+from .codec.values import Codec, has_large_ints, types_in
 from .layout import Field
 from .replicated import Interface
 
@@ -30,10 +30,12 @@ class ReadBack:
         #: A description of the first tolerated change in each field.
         self._changes = changes
 
-    def encode(self, field: Field, value: Any) -> bytes:
-        """Encodes a field or a piece of one. Raises a `TypeError` that names the field."""
-        where, codec = f"{self.interface.cls.__name__}.{field.name}", field.codec
+    def encode(self, field: Field, codec: Codec, value: Any, check: bool) -> bytes:
+        """Encodes a field or a piece of one, and verifies it if `check` is set. Raises a `TypeError` that names the field."""
+        where = f"{self.interface.cls.__name__}.{field.name}"
         try:
+            if not check:
+                return codec.encode(value)
             data, restored = codec.round_trip(value, keep_ints=True)
             if self._mode == "initial":
                 restored = codec.read(data)

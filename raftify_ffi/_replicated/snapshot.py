@@ -1,40 +1,33 @@
 """The serialized state: a sequence of rows, each a MessagePack `bin 32` value. The head comes first, then the fields
 (large ones in pieces), and finally a nil.
 
-Immutable values are copied by reference and encoded while commands continue. Values that a command could mutate inside
-the copy are encoded before commands resume. No step blocks the event loop for more than a few milliseconds. Every piece
-is verified by decoding it again.
+Commands wait while the fields are captured, and continue while they are encoded and verified (`snapshot_chunks.py`).
+No step blocks the event loop for more than a few milliseconds.
 """
 
 from __future__ import annotations
 
-import gc
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from itertools import chain, islice
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final
 
 import msgspec
 from msgspec import msgpack
 
 from .._errors import FormatTooNew, WrongDirectory
+from .._util.collector import without_collections
 from .class_checks import Enums, enums_of, renumbered
 from .context import Moment
 from .formats import NEWEST_FORMAT
-from .layout import Field
 from .read_back import ReadBack
 from .replicated import Interface, in_format, versions_of
-from .snapshot_chunks import ROW, Leaf, Pace, cut, leaves, pieces, pieces_of_parts, row, value_of, written
+from .snapshot_chunks import ROW, Job, capture, chunks_of, row
 from .snapshot_loader import Filling
 from .versions import Versions
 
 _MAGIC: Final = "raftify"
 #: The keys that the head of a state always has.
 _REQUIRED_HEAD_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
-#: The number of references copied in one step, which takes about a millisecond.
-_REFERENCES_PER_STEP: Final = 20_000
-#: The equivalent for values that are spread over many parts.
-_LEAVES_PER_STEP: Final = 4_000
 
 #: The last value of each state.
 _END_MARKER: Final = row(msgpack.encode(None))
@@ -72,15 +65,8 @@ def whole(interface: Interface, state: Any, changes: dict[str, str] | None = Non
     interface = interface.in_format(1)
     read_back = ReadBack(interface, "initial", {} if changes is None else changes)
     versions = Versions.first(in_format(versions_of(interface.cls), 1))
-    fields = (_now(read_back, field, state) for field in interface.fields.values())
-    return head(interface, 0, 0.0, versions) + b"".join(chain.from_iterable(fields)) + _END_MARKER
-
-
-def _now(read_back: ReadBack, field: Field, state: Any) -> Iterator[bytes]:
-    """Yields the pieces of a field. The state must not change meanwhile."""
-    if field.depth:
-        return pieces_of_parts(read_back, field, leaves(read_back.interface, field, state))
-    return written(read_back, field, value_of(read_back.interface, field, state))
+    jobs = (job for field in interface.fields.values() for job in capture(read_back, field, state))
+    return head(interface, 0, 0.0, versions) + b"".join(chunks_of(jobs)) + _END_MARKER
 
 
 Rest = Callable[[], Awaitable[None]]
@@ -93,82 +79,27 @@ async def captured(
     the event loop.
     """
     interface = read_back.interface
-    first = head(interface, index, now, versions)
-    fields: list[Iterable[bytes]] = []
+    jobs: deque[Job] = deque([(head(interface, index, now, versions),)])
     for field in interface.fields.values():
-        if field.depth:
-            if field.fixed_parts or field.own.fixed:
-                copied = await _copied_leaves(interface, field, state, rest)
-                fields.append(pieces_of_parts(read_back, field, copied))
-                continue
-        else:
-            value = value_of(interface, field, state)
-            if field.fixed_parts and type(value) is field.kind.container:
-                fields.append(pieces(read_back, field, type(value), await _copied(value, rest)))
-                continue
-            if field.kind.fixed:
-                fields.append(written(read_back, field, value))
-                continue
-        encoded = []
-        for piece in _now(read_back, field, state):
-            encoded.append(piece)
+        for job in without_collections(capture(read_back, field, state)):
+            jobs.append(job)
             await rest()
-        fields.append(encoded)
-    return _all(first, fields, rest)
+    jobs.append((_END_MARKER,))
+    return _encoded(jobs, rest)
 
 
-async def _copied(value: Any, rest: Rest) -> Iterator[Any]:
-    """Returns an iterator over a shallow copy of the container. Keys and values are copied separately, to avoid
-    allocating a pair for each of a million keys.
-    """
-    keys: deque[tuple[Any, ...]] = deque()
-    values: deque[tuple[Any, ...]] = deque()
-    mine = iter(value)
-    theirs = iter(value.values()) if type(value) is dict else iter(())
-    while part := tuple(islice(mine, _REFERENCES_PER_STEP)):
-        keys.append(part)
-        values.append(tuple(islice(theirs, _REFERENCES_PER_STEP)))
-        if gc.isenabled():
-            # The garbage collector scans a new tuple once, and never again if it holds only numbers and strings.
-            # Without this call, it would scan all the tuples in one long pause.
-            gc.collect(0)
-        await rest()
-    items = chain.from_iterable(_let_go(keys))
-    return zip(items, chain.from_iterable(_let_go(values))) if type(value) is dict else items
-
-
-async def _copied_leaves(interface: Interface, field: Field, state: Any, rest: Rest) -> Iterator[Leaf]:
-    """Returns an iterator over a copy of a field's values in all parts."""
-    copies: deque[tuple[Leaf, ...]] = deque()
-    step, size, most = list[Leaf](), 0, Pace(_LEAVES_PER_STEP, _LEAVES_PER_STEP)
-    container = field.own.container
-    for leaf in leaves(interface, field, state):
-        for part, items in cut(field, leaf, most) if type(leaf[1]) is container else ((leaf[1], 1),):
-            step.append((leaf[0], part))
-            size += items
-            if size >= _LEAVES_PER_STEP:
-                copies.append(tuple(step))
-                step, size = [], 0
-                if gc.isenabled():
-                    gc.collect(0)  # as in `_copied`
-                await rest()
-    copies.append(tuple(step))
-    return chain.from_iterable(_let_go(copies))
-
-
-def _let_go(parts: deque[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
-    """Yields the tuples and frees each one after use. Freeing them all at the end would block the event loop."""
-    while parts:
-        yield parts.popleft()
-
-
-async def _all(first: bytes, fields: Iterable[Iterable[bytes]], rest: Rest) -> AsyncIterator[bytes]:
-    yield first
-    for field in fields:
-        for piece in field:
-            yield piece
+async def _encoded(jobs: deque[Job], rest: Rest) -> AsyncIterator[bytes]:
+    """Runs the jobs. Each one is freed in a step of its own, even if the snapshot fails."""
+    try:
+        for chunk in without_collections(chunks_of(jobs.popleft() for _ in range(len(jobs)))):
+            if chunk:
+                yield chunk
             await rest()
-    yield _END_MARKER
+    except Exception:
+        while jobs:
+            jobs.pop()
+            await rest()
+        raise
 
 
 class Reading:
@@ -191,17 +122,20 @@ class Reading:
     def take(self, chunk: bytes) -> Iterator[None]:
         """Parses all complete rows, and yields after each one."""
         self._data += chunk
-        at = 0
-        while len(self._data) - at >= 5:
-            end = at + 5 + int.from_bytes(self._data[at + 1 : at + 5], "big")
-            if self._data[at : at + 1] != ROW or end > len(self._data):
+        while len(self._data) >= 5:
+            end = 5 + int.from_bytes(self._data[1:5], "big")
+            if not self._data.startswith(ROW) or end > len(self._data):
                 break
-            self._row(bytes(self._data[at:end]))
-            at = end
+            self._row(self._pop(end))
             yield
         if self.head is None and self._data and not self._data.startswith(ROW):
             raise self._foreign()
-        del self._data[:at]
+
+    def _pop(self, size: int) -> bytes:
+        with memoryview(self._data) as view:
+            data = bytes(view[:size])
+        del self._data[:size]
+        return data
 
     def _foreign(self) -> WrongDirectory:
         return WrongDirectory(

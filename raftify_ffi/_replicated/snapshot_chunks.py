@@ -1,175 +1,263 @@
-"""Encodes the fields of a state as rows of MessagePack `bin 32` values, splitting large fields into pieces. Every piece
-is verified by decoding it again.
+"""Captures a field of a state, and encodes it as rows of MessagePack `bin 32` values (S30, snapshot pauses).
+
+Capturing copies immutable items by reference, and mutable ones into columns. Encoding and the read-back check come
+later, while commands continue. Every step handles at most one batch, which is limited in objects and in bytes. A value
+that exceeds a batch is taken apart along its declared type.
+
+A container is split into several rows wherever the loader can join them. Any other large value becomes one long row,
+which is encoded twice, to measure it and to write it, so that it is never in memory as a whole.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
 from msgspec import msgpack
 
-from .layout import Field, Part
+from .._util.collector import untracked
+from .codec.annotations import look
+from .codec.shapes import Items, Shape
+from .layout import Field
 from .read_back import ReadBack
-from .replicated import Interface
+from .snapshot_columns import Build, Columns, TooLarge
+from .snapshot_parts import PartValues, value_of
 
 #: The first byte of every row.
 ROW: Final = b"\xc6"
-#: The target duration of the work between two yields to the event loop, in seconds.
-_YIELD_INTERVAL_S: Final = 0.004
-#: The maximum number of items in a piece, and in a piece whose items are loaded one by one.
-_MAX_CHUNK_ITEMS: Final = 1 << 16
-_MAX_CHUNK_PARTS: Final = 1 << 12
+#: The limits of a batch: its objects, and the total length of its strings and bytes.
+BATCH_OBJECTS: Final = 4096
+BATCH_BYTES: Final = 1 << 18
+#: The limit for types that are encoded or compared in Python.
+_SLOW_BATCH_OBJECTS: Final = 1024
+_FIRST_BATCH_ITEMS: Final = 256
+#: Longer rows are not buffered, and no chunk is longer.
+MAX_CHUNK_BYTES: Final = 1 << 20
+#: The number of immutable items that one step copies by reference.
+_REFERENCES_PER_STEP: Final = 1 << 13
 
-_encode: Final = msgpack.Encoder().encode
+#: The length of a MessagePack header by its first byte, if it is not 1.
+_HEADER_BYTES: Final = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5, 0xDC: 3, 0xDD: 5, 0xDE: 3, 0xDF: 5}
+_TEXT_SHAPES: Final = {str: Shape(look(str)), bytes: Shape(look(bytes))}
 
-#: The value of a field in one part, with the keys that lead to the part. An empty dict of parts is its own leaf, with
-#: fewer keys.
-Leaf = tuple[tuple[Any, ...], Any]
-
-
-class Pace:
-    """Adapts the number of items per piece, so that a piece takes no longer than `_YIELD_INTERVAL_S` to encode."""
-
-    def __init__(self, most: int, first: int = 16) -> None:
-        self.count = first
-        self._most = most
-
-    def took(self, seconds: float) -> None:
-        if seconds > _YIELD_INTERVAL_S:
-            self.count = max(1, self.count // 2)
-        elif seconds < _YIELD_INTERVAL_S / 4:
-            self.count = min(self._most, self.count * 2)
+#: A piece of a row: bytes, or a function that encodes captured values in steps. Its argument turns the read-back check
+#: on. Empty bytes mark the end of a step, here and in the chunks of a job.
+_Segment = bytes | Callable[[bool], Iterable[bytes]]
+#: The chunks of some captured rows, encoded on demand.
+Job = Iterable[bytes]
+#: The items of a container: its keys and values if it is a dict, otherwise only its values.
+_Source = Sequence[Iterable[Any]]
 
 
 def row(value: bytes) -> bytes:
     return ROW + len(value).to_bytes(4, "big") + value
 
 
-def _piece(read_back: ReadBack, field: Field, value: Any) -> bytes:
-    """Returns a field or a piece of one as a verified row."""
-    return row(b"\x92" + _encode(field.name) + read_back.encode(field, value))
+def capture(read_back: ReadBack, field: Field, state: Any) -> Iterator[Job]:
+    """Captures a field, in one step for each job. The state must not change until this iterator is exhausted."""
+    interface = read_back.interface
+    value = value_of(interface.cls.__name__, field, state.__dict__, field.above)
+    writer = _Writer(read_back, field, _Writer(read_back, field, None))
+    levels = field.depth + (field.own.container is not None)
+    return writer.rows(field.shape, value, (b"\x92" + msgpack.encode(field.name),), levels)
 
 
-def value_of(interface: Interface, field: Field, state: Any) -> Any:
-    """Returns the value of a field that is not inside a dict of parts."""
-    attributes = state.__dict__
-    for part in field.above:
-        attributes = part.of(attributes).__dict__
-    return _value(interface, field, attributes)
+def chunks_of(jobs: Iterable[Job]) -> Iterator[bytes]:
+    for job in jobs:
+        yield from job
+        yield b""
 
 
-def _value(interface: Interface, field: Field, attributes: dict[str, Any]) -> Any:
-    try:
-        return attributes[field.attribute]
-    except KeyError:
-        raise TypeError(
-            f"{interface.cls.__name__}.{field.name} is declared but has no value; run a command that sets it"
-        ) from None
+class _Writer:
+    """Captures the values of one field. `later` is the writer for immutable values, which need no attention until they
+    are encoded. It is None in that writer itself.
+    """
 
+    def __init__(self, read_back: ReadBack, field: Field, later: _Writer | None) -> None:
+        self._read_back = read_back
+        self._field = field
+        self._later = later
 
-def _parts(kind: type, items: Iterator[Any], pace: Pace) -> Iterator[Any]:
-    """Yields the items in containers of type `kind`. Yields one empty container if there are no items."""
-    yield kind(islice(items, pace.count))
-    while part := kind(islice(items, pace.count)):
-        yield part
-
-
-def pieces(read_back: ReadBack, field: Field, kind: type, items: Iterator[Any]) -> Iterator[bytes]:
-    """Yields the pieces of a field that is a container of type `kind`."""
-    pace = Pace(_MAX_CHUNK_ITEMS)
-    for part in _parts(kind, items, pace):
-        if len(part) < pace.count:
-            yield _piece(read_back, field, part)  # it is the last one
-            continue
-        begun = time.thread_time()
-        data = _piece(read_back, field, part)
-        pace.took(time.thread_time() - begun)
-        yield data
-
-
-def written(read_back: ReadBack, field: Field, value: Any) -> Iterator[bytes]:
-    """Yields the pieces of a field. Its value must not change meanwhile."""
-    kind = type(value)
-    if kind is field.kind.container:
-        yield from pieces(read_back, field, kind, iter(value.items() if kind is dict else value))
-    else:
-        yield _piece(read_back, field, value)
-
-
-# ---- parts stored in a dict ------------------------------------------------------------------------------------------
-
-
-def leaves(interface: Interface, field: Field, state: Any) -> Iterator[Leaf]:
-    """Yields the value of a field in every part that has it."""
-    return _leaves(interface, field, state.__dict__, field.above, ())
-
-
-def _leaves(
-    interface: Interface, field: Field, attributes: dict[str, Any], above: tuple[Part, ...], keys: tuple[Any, ...]
-) -> Iterator[Leaf]:
-    if not above:
-        yield keys, _value(interface, field, attributes)
-        return
-    part, below = above[0], above[1:]
-    value = part.of(attributes)
-    if part.key is None:
-        yield from _leaves(interface, field, value.__dict__, below, keys)
-    elif not value:
-        yield keys, {}
-    else:
-        for key, one in value.items():
-            attributes = part.checked(one).__dict__
-            if below:
-                yield from _leaves(interface, field, attributes, below, (*keys, key))
-            else:
-                yield (*keys, key), _value(interface, field, attributes)
-
-
-def cut(field: Field, leaf: Leaf, pace: Pace) -> Iterator[tuple[Any, int]]:
-    """Yields a leaf's value with its item count. A container is copied into new ones of at most `pace.count` items."""
-    keys, value = leaf
-    kind: Any = field.own.container
-    if kind is None or type(value) is not kind or len(keys) < field.depth:
-        yield value, 1
-        return
-    if len(value) <= pace.count:
-        yield value.copy(), 1 + len(value)
-        return
-    items = iter(value.items() if kind is dict else value)
-    while part := kind(islice(items, pace.count)):
-        yield part, 1 + len(part)
-
-
-def pieces_of_parts(read_back: ReadBack, field: Field, values: Iterable[Leaf]) -> Iterator[bytes]:
-    """Yields the pieces of a field that is inside a dict of parts."""
-    pace = Pace(_MAX_CHUNK_PARTS)
-    piece: dict[Any, Any] = {}
-    size, is_first = 0, True
-    for leaf in values:
-        for part, items in cut(field, leaf, pace):
-            _put(piece, leaf[0], part)
-            size += items
-            if size < pace.count:
-                continue
-            begun = time.thread_time()
-            data = _piece(read_back, field, piece)
-            pace.took(time.thread_time() - begun)
-            yield data
-            piece, size, is_first = {}, 0, False
-    if piece or is_first:
-        yield _piece(read_back, field, piece)
-
-
-def _put(piece: dict[Any, Any], keys: tuple[Any, ...], value: Any) -> None:
-    for key in keys[:-1]:
-        piece = piece.setdefault(key, {})
-    for key in keys[-1:]:
-        if key not in piece:
-            piece[key] = value
-        elif type(value) is list:
-            piece[key].extend(value)
+    def rows(self, shape: Shape, value: Any, prefix: tuple[_Segment, ...], levels: int) -> Iterator[Job]:
+        """Captures a value as rows that start with `prefix`. The loader joins `levels` nested levels of containers."""
+        items = _items(shape, value) if levels else None
+        if items is None or not items.joinable or not len(value):
+            segments = deque(prefix)
+            for segment in self._segments(shape, value):
+                segments.append(segment)
+                yield ()
+            yield _row(segments)
+        elif items.fixed and self._later is not None:
+            for source in _slices(value):
+                yield chunks_of(self._later._item_rows(items, source, prefix, levels))
         else:
-            piece[key].update(value)
+            yield from self._item_rows(items, _source(value), prefix, levels)
+
+    def _item_rows(self, items: Items, source: _Source, prefix: tuple[_Segment, ...], levels: int) -> Iterator[Job]:
+        is_map = items.key is not None
+        for count, segment, large in self._batches(items, source):
+            if not large:
+                yield _row(deque((*prefix, _header(is_map, count), segment))) if count else ()
+            elif items.key is None:
+                yield from self.rows(items.value, large[0], (*prefix, _header(False, 1)), 0)
+            else:
+                # From library format 2 on, the loader joins the values of a repeated key. It must recognize the key.
+                joins = self._read_back.interface.format >= 2 and not (items.key.kind.nans or items.key.kind.loose)
+                below = (*prefix, _header(True, 1), *self._segments(items.key, large[0]))
+                yield from self.rows(items.value, large[1], below, max(levels - 1, joins))
+
+    def _segments(self, shape: Shape, value: Any) -> Iterator[_Segment]:
+        """Captures a value of any size."""
+        later = self._later
+        if shape.kind.fixed and later is not None:
+            yield lambda check: _encoded(later._segments(shape, value), check)
+        elif (copy := _copy(shape, [(value,)])) is not None:
+            columns, (build,) = copy
+            yield self._segment(columns, lambda check: self._encode(shape, build()[0], check))
+        elif (items := _items(shape, value)) is not None:
+            yield _header(items.key is not None, len(value))
+            if items.fixed and later is not None:
+                for source in _slices(value):
+                    yield partial(later._encoded_items, items, source)
+            else:
+                yield from self._item_segments(items, _source(value))
+        elif (record := shape.record(value)) is not None:
+            yield _header(record.is_map, len(record.fields))
+            for name, inner, item in record.fields:
+                yield name
+                yield from self._segments(inner, item)
+        elif shape.is_text(value):
+            yield partial(self._encoded_text, value)
+        else:
+            yield self._encode(shape, value, True)
+
+    def _item_segments(self, items: Items, source: _Source) -> Iterator[_Segment]:
+        for _, segment, large in self._batches(items, source):
+            yield segment
+            for shape, value in zip(filter(None, (items.key, items.value)), large):
+                yield from self._segments(shape, value)
+
+    def _encoded_items(self, items: Items, source: _Source, check: bool) -> Iterator[bytes]:
+        return _encoded(self._item_segments(items, source), check)
+
+    def _batches(self, items: Items, source: _Source) -> Iterator[tuple[int, _Segment, list[Any]]]:
+        """Divides items into batches. Each step yields the length and segment of a batch, or the key and value of an
+        item that exceeds a batch, or nothing.
+        """
+        iterators, count = list(map(iter, source)), _FIRST_BATCH_ITEMS
+        halves: list[list[Sequence[Any]]] = []
+        while True:
+            batch = halves.pop() if halves else [untracked(islice(one, count)) for one in iterators]
+            length = len(batch[0])
+            if not length:
+                return
+            if (copy := _copy(items.batch, batch)) is not None:
+                columns, builds = copy
+                count = max(1, int(0.9 * length / columns.load))
+                yield length, self._segment(columns, partial(self._encode_batch, items.batch, builds)), []
+            elif length == 1:
+                yield 0, b"", [one[0] for one in batch]
+            else:
+                count = length // 2
+                halves += [one[count:] for one in batch], [one[:count] for one in batch]
+                yield 0, b"", []
+
+    def _segment(self, columns: Columns, encode: Callable[[bool], bytes]) -> _Segment:
+        """Postpones the encoding, unless the copy refers to objects that a command could change."""
+        return (lambda check: (encode(check),)) if columns.is_complete or self._later is None else encode(True)
+
+    def _encode_batch(self, shape: Shape, builds: list[Build], check: bool) -> bytes:
+        batch = dict(zip(builds[0](), builds[1]())) if len(builds) == 2 else list(builds[0]())
+        return _without_header(self._encode(shape, batch, check))
+
+    def _encoded_text(self, text: str | bytes, check: bool) -> Iterator[bytes]:
+        def pieces(check: bool) -> Iterator[bytes]:
+            for at in range(0, len(text), BATCH_BYTES):
+                yield _without_header(self._encode(_TEXT_SHAPES[type(text)], text[at : at + BATCH_BYTES], check))
+
+        size = len(text)
+        if isinstance(text, str) and not text.isascii():
+            size = 0
+            for piece in pieces(False):
+                size += len(piece)
+                yield b""
+        yield (b"\xdb" if isinstance(text, str) else b"\xc6") + size.to_bytes(4, "big")
+        yield from pieces(check)
+
+    def _encode(self, shape: Shape, value: Any, check: bool) -> bytes:
+        return self._read_back.encode(self._field, shape.codec, value, check)
+
+
+def _copy(shape: Shape, batch: Sequence[Sequence[Any]]) -> tuple[Columns, list[Build]] | None:
+    """Copies a batch, or returns None if it is too large."""
+    kind = shape.kind
+    is_slow = kind.hooks or kind.dates or kind.sets or kind.unassigned
+    columns = Columns(_SLOW_BATCH_OBJECTS if is_slow else BATCH_OBJECTS, BATCH_BYTES)
+    try:
+        return columns, [columns.copy(values) for values in batch]
+    except (TooLarge, RecursionError):
+        return None
+
+
+def _items(shape: Shape, value: Any) -> Items | None:
+    cls = dict if type(value) is PartValues else type(value)
+    return shape.items(cls, len(value)) if cls in (dict, list, tuple, set, frozenset) else None
+
+
+def _source(container: Any) -> _Source:
+    return (container, container.values()) if type(container) in (dict, PartValues) else (container,)
+
+
+def _slices(container: Any) -> Iterator[_Source]:
+    """Yields a shallow copy in slices, each of which is freed once it has been encoded."""
+    iterators = list(map(iter, _source(container)))
+    for _ in range(0, len(container), _REFERENCES_PER_STEP):
+        yield [untracked(islice(one, _REFERENCES_PER_STEP)) for one in iterators]
+
+
+def _header(is_map: bool, length: int) -> bytes:
+    if length < 1 << 4:
+        return bytes([(0x80 if is_map else 0x90) | length])
+    if length < 1 << 16:
+        return (b"\xde" if is_map else b"\xdc") + length.to_bytes(2, "big")
+    return (b"\xdf" if is_map else b"\xdd") + length.to_bytes(4, "big")
+
+
+def _without_header(data: bytes) -> bytes:
+    return data[_HEADER_BYTES.get(data[0], 1) :]
+
+
+def _encoded(segments: Iterable[_Segment], check: bool) -> Iterator[bytes]:
+    for segment in segments:
+        yield from (segment,) if isinstance(segment, bytes) else segment(check)
+
+
+def _row(segments: deque[_Segment]) -> Iterator[bytes]:
+    """Encodes one row, and frees its segments one at a time."""
+    pieces, size = [], 0
+    for piece in _encoded(segments, True):
+        pieces.append(piece)
+        size += len(piece)
+        if size + 5 > MAX_CHUNK_BYTES:
+            break
+        yield b""
+    else:
+        yield row(b"".join(pieces))
+        return
+    pieces.clear()
+    size = 0
+    for piece in _encoded(segments, False):
+        size += len(piece)
+        yield b""
+    if size >= 1 << 32:
+        raise ValueError("a value in the state exceeds 4 GiB; store its contents in a dict, list or set field instead")
+    yield ROW + size.to_bytes(4, "big")
+    for piece in _encoded((segments.popleft() for _ in range(len(segments))), True):
+        size -= len(piece)
+        for at in range(0, len(piece) or 1, MAX_CHUNK_BYTES):
+            yield piece[at : at + MAX_CHUNK_BYTES]
+    if size:
+        raise ValueError("an immutable value changed during the snapshot; do not modify frozen objects")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from .context import Moment
 from .layout import Field, Part
+from .snapshot_sharing import Sharing
 
 if TYPE_CHECKING:
     from .replicated import Interface
@@ -19,13 +20,14 @@ class Filling:
         self.attributes = interface.layout.defaults(interface.format)
         self._format = interface.format
         self._moment = moment
+        self._sharing = Sharing()
         #: By name: how many objects have received each field, and how many objects were created for each part.
         self._set: Counter[str] = Counter()
         self._made: Counter[str] = Counter()
 
     def put(self, field: Field, value: Any) -> None:
         """Adds a field or a piece of one. Raises `ValueError` if a field that cannot be split appears twice."""
-        self._put(self.attributes, field, field.above, value)
+        self._put(self.attributes, field, field.above, self._sharing.shared(value, field.name))
 
     def _put(self, attributes: dict[str, Any], field: Field, above: tuple[Part, ...], value: Any) -> None:
         if not above:
@@ -59,10 +61,19 @@ class Filling:
             self._set[field.name] += 1
         elif field.own.container is None:
             raise ValueError(f"the state contains the field {field.name} twice")
-        elif type(value) is list:
-            attributes[name].extend(value)
         else:
-            attributes[name].update(value)
+            self._join(attributes[name], value)
+
+    def _join(self, container: Any, more: Any) -> None:
+        """Appends the items of a row. From library format 2 on, a row with one key may continue that key's value."""
+        while self._format >= 2 and type(more) is dict and len(more) == 1 and (key := next(iter(more))) in container:
+            if type(container[key]) is not type(more[key]) or type(more[key]) not in (dict, list, set):
+                break
+            container, more = container[key], more[key]
+        if type(more) is list:
+            container.extend(more)
+        else:
+            container.update(more)
 
     def is_whole(self, interface: Interface) -> bool:
         """Returns whether each object has all its fields."""

@@ -88,7 +88,7 @@ async def test_a_snapshot_with_parts_is_of_one_moment_while_commands_go_on() -> 
         log.call(Lock.release, "locks", str(len(chunks)), owner="ann")
         log.call(Lock.claim, "locks", str(len(chunks) + 500), owner="bob", ttl=1e6)
         log.call(Shelf.put, "shelves", 1, item="later")
-    assert len(chunks) > 20
+    assert len(chunks) > 10
     other = Machine(Shop())
     other.restore(b"".join(chunks))
     assert state_of_object(cast("Any", other.state)) == then

@@ -56,7 +56,7 @@ _LOSSLESS_TYPES: Final[dict[type[seen.Type], type]] = {
 
 #: The constraints that are part of a type's text. The list is fixed, because constraints added by a later msgspec would
 #: otherwise change the text of every type.
-_CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
+CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
 
 
 class Kind(NamedTuple):
@@ -247,7 +247,7 @@ def _values(values: Iterable[Any]) -> str:
 def _limits(kind: seen.Type | Meta) -> str:
     """Returns the text for constraints such as `Annotated[int, msgspec.Meta(ge=0)]`."""
     said = [
-        f"{name}={json.dumps(limit)}" for name in _CONSTRAINT_NAMES if (limit := getattr(kind, name, None)) is not None
+        f"{name}={json.dumps(limit)}" for name in CONSTRAINT_NAMES if (limit := getattr(kind, name, None)) is not None
     ]
     return f"({', '.join(said)})" if said else ""
 
@@ -310,13 +310,3 @@ def look(annotation: Any) -> Kind:
 def _is_plain(field: seen.Field) -> bool:
     kind = bare(field.type)
     return type(kind) in _LOSSLESS_TYPES and not isinstance(kind, seen.FloatType)
-
-
-def fixed_parts(annotation: Any) -> bool:
-    """Returns whether the items in a container of this type are deeply immutable."""
-    kind = seen.type_info(annotation)
-    found = _Look()
-    for name in ("key_type", "value_type", "item_type"):
-        if (part := getattr(kind, name, None)) is not None:
-            found.text(part)
-    return found.fixed

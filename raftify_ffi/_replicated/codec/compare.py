@@ -104,7 +104,7 @@ def _identical_of(kind: type[Any], left: list[Any], right: list[Any]) -> bool:
             list(chain.from_iterable(map(dict.values, left))), list(chain.from_iterable(map(dict.values, right)))
         )
     if issubclass(kind, _SEQUENCES):
-        if kind in _SEQUENCES or not _has_extra_attributes(kind, left + right):
+        if kind in _SEQUENCES or not has_extra_attributes(kind, left + right):
             return _identical_items(left, right)
         return False
     if issubclass(kind, enum.Enum):
@@ -115,7 +115,7 @@ def _identical_of(kind: type[Any], left: list[Any], right: list[Any]) -> bool:
     if kind is datetime or kind is time:
         return all(map(_PLAIN_ZONES.__contains__, map(_zone_of, left + right))) and left == right
     names = field_names(kind)
-    if names is None or _has_extra_attributes(kind, left + right):
+    if names is None or has_extra_attributes(kind, left + right):
         return False
     return all(_identical(list(map(get, left)), list(map(get, right))) for get in map(attrgetter, names))
 
@@ -139,7 +139,7 @@ def _extra_slots(cls: type[Any]) -> tuple[str, ...]:
     )
 
 
-def _has_extra_attributes(cls: type[Any], records: list[Any]) -> bool:
+def has_extra_attributes(cls: type[Any], records: list[Any]) -> bool:
     if cls.__dictoffset__ and not set(chain.from_iterable(map(vars, records))).issubset(field_names(cls) or ()):
         return True
     return bool(_extra_slots(cls))

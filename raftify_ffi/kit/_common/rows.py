@@ -15,8 +15,8 @@ V = TypeVar("V")
 class Rows(Replicated, Generic[N, K, V]):
     """Named rows of ordered items. Each item has a key and an immutable value.
 
-    A dict of dicts would work too, but a snapshot serializes each value of a dict in one step, and a row may have a
-    million items. So the items of all rows are stored in one dict, as doubly linked lists.
+    The items of all rows are stored in one dict, as doubly linked lists. A snapshot copies such a dict by reference,
+    however many rows there are.
     """
 
     #: By row and key: the value, and the keys of the previous and next items.

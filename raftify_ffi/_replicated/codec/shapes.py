@@ -1,0 +1,157 @@
+"""The structure of a declared type, so that a large value can be encoded and verified piece by piece."""
+
+from __future__ import annotations
+
+import typing
+from functools import cached_property
+from typing import Annotated, Any, Final, Literal, NamedTuple, Union
+
+import msgspec
+from msgspec import inspect as seen
+from msgspec import msgpack
+
+from .annotations import CONSTRAINT_NAMES, SCALAR_NAMES, Kind, bare, look
+from .compare import has_extra_attributes
+from .type_text import SCALARS
+from .values import Codec
+
+_PYTHON_TYPES: Final[dict[type[seen.Type], Any]] = {
+    seen.DictType: dict,
+    seen.TypedDictType: dict,
+    seen.ListType: list,
+    seen.SetType: set,
+    seen.FrozenSetType: frozenset,
+    seen.VarTupleType: tuple,
+    seen.TupleType: tuple,
+    seen.StrType: str,
+    seen.BytesType: bytes,
+}
+
+
+class Items(NamedTuple):
+    """The contents of a dict, list, set or variable-length tuple."""
+
+    #: None unless the container is a dict.
+    key: Shape | None
+    value: Shape
+    #: The type of any number of consecutive items: a dict or a list, without constraints.
+    batch: Shape
+    #: Whether the items are deeply immutable.
+    fixed: bool
+    #: Whether a loader can join several such containers into one.
+    joinable: bool
+
+
+class Record(NamedTuple):
+    """The contents of a dataclass, Struct, TypedDict, NamedTuple or fixed-length tuple."""
+
+    is_map: bool
+    #: For each field: its encoded name (empty in an array), its type and its value.
+    fields: list[tuple[bytes, Shape, Any]]
+
+
+class Shape:
+    """A type. The methods that take a value apart return None if only the whole value can be verified."""
+
+    def __init__(self, kind: Kind) -> None:
+        self.kind = kind
+        self._inner: dict[int, Shape] = {}
+        self._items: dict[type, Items] = {}
+
+    @cached_property
+    def codec(self) -> Codec:
+        return Codec(self.kind)
+
+    @cached_property
+    def _members(self) -> dict[type, Any]:
+        """The members of the union, or the type itself, by the class of their values."""
+        info = bare(seen.type_info(self.kind.annotation))
+        members: list[Any] = [bare(one) for one in info.types] if isinstance(info, seen.UnionType) else [info]
+        classes = (_PYTHON_TYPES.get(type(one)) or getattr(one, "cls", None) for one in members)
+        return {typing.get_origin(cls) or cls: one for cls, one in zip(classes, members) if cls is not None}
+
+    def _nested(self, annotation: Any) -> Shape:
+        return Shape(look(annotation))
+
+    def _shape_of(self, info: seen.Type) -> Shape:
+        if id(info) not in self._inner:  # `_members` keeps `info` alive
+            self._inner[id(info)] = self._nested(_annotation_of(info))
+        return self._inner[id(info)]
+
+    def _member(self, cls: type, length: int) -> Any:
+        """Returns the member for a value of this class and length, or None if it may violate a constraint."""
+        info = self._members.get(cls)
+        limits = _constraints(info)
+        fits = limits.get("min_length", 0) <= length <= limits.get("max_length", length)
+        return info if fits and "pattern" not in limits else None
+
+    def is_text(self, value: Any) -> bool:
+        """Whether the value is a valid str or bytes of this type."""
+        return type(value) in (str, bytes) and self._member(type(value), len(value)) is not None
+
+    def items(self, cls: type, length: int) -> Items | None:
+        info = self._member(cls, length)
+        if cls not in self._items and isinstance(info, (seen.DictType, seen.CollectionType)):
+            if isinstance(info, seen.DictType):
+                key, value = self._shape_of(info.key_type), self._shape_of(info.value_type)
+                batch = self._nested(dict[key.kind.annotation, value.kind.annotation])  # type: ignore[name-defined]
+            else:
+                key, value = None, self._shape_of(info.item_type)
+                batch = self._nested(list[value.kind.annotation])  # type: ignore[name-defined]
+            fixed = value.kind.fixed and (key is None or key.kind.fixed)
+            self._items[cls] = Items(key, value, batch, fixed, cls in (dict, list, set) and not _constraints(info))
+        return None if info is None else self._items.get(cls)
+
+    def record(self, value: Any) -> Record | None:
+        cls = type(value)
+        info = self._members.get(cls)
+        if isinstance(info, (seen.TupleType, seen.NamedTupleType)):
+            types = info.item_types if isinstance(info, seen.TupleType) else [one.type for one in info.fields]
+            if len(types) != len(value) or has_extra_attributes(cls, [value]):
+                return None
+            return Record(False, [(b"", self._shape_of(one), item) for one, item in zip(types, value)])
+        if isinstance(info, seen.TypedDictType):
+            declared = {one.name: one.type for one in info.fields}
+            if not {one.name for one in info.fields if one.required} <= value.keys() <= declared.keys():
+                return None
+            return Record(True, [(msgpack.encode(key), self._shape_of(declared[key]), value[key]) for key in value])
+        # `__post_init__` must see the whole object.
+        if not isinstance(info, (seen.DataclassType, seen.StructType)) or hasattr(cls, "__post_init__"):
+            return None
+        fields = [(one.encode_name, self._shape_of(one.type), getattr(value, one.name, _UNSET)) for one in info.fields]
+        if has_extra_attributes(cls, [value]) or any(item is _UNSET for _, _, item in fields):
+            return None
+        if isinstance(info, seen.StructType) and info.tag_field is not None:
+            fields.insert(0, (info.tag_field, self._nested(type(info.tag)), info.tag))
+        is_map = not getattr(info, "array_like", False)
+        return Record(is_map, [(msgpack.encode(name) if is_map else b"", *rest) for name, *rest in fields])  # type: ignore[misc]
+
+
+_UNSET: Final[Any] = msgspec.UNSET
+
+
+def _constraints(info: Any) -> dict[str, Any]:
+    return {name: limit for name in CONSTRAINT_NAMES if (limit := getattr(info, name, None)) is not None}
+
+
+def _annotation_of(info: Any) -> Any:
+    """Converts the result of `type_info`, in which generics and forward references are resolved, to an annotation."""
+    info = bare(info)
+    base = _PYTHON_TYPES.get(type(info))
+    if type(info) in SCALAR_NAMES:
+        base = SCALARS[SCALAR_NAMES[type(info)]]
+    elif isinstance(info, seen.UnionType):
+        return Union[tuple(map(_annotation_of, info.types))]  # noqa: UP007  (the members are only known at run time)
+    elif isinstance(info, seen.LiteralType):
+        return Literal[info.values]
+    elif hasattr(info, "cls"):
+        return info.cls
+    elif isinstance(info, seen.DictType):
+        base = dict[_annotation_of(info.key_type), _annotation_of(info.value_type)]  # type: ignore[misc]
+    elif isinstance(info, seen.TupleType):
+        base = tuple[tuple(map(_annotation_of, info.item_types))]  # type: ignore[misc]
+    elif isinstance(info, seen.VarTupleType):
+        base = tuple[_annotation_of(info.item_type), ...]  # type: ignore[misc]
+    else:
+        base = _PYTHON_TYPES[type(info)][_annotation_of(info.item_type)]
+    return Annotated[base, msgspec.Meta(**limits)] if (limits := _constraints(info)) else base

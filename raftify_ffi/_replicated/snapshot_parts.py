@@ -1,0 +1,52 @@
+"""Reads the value of a field from a state. A field inside a dict of parts reads as a dict of its values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, islice
+from operator import itemgetter
+from typing import Any, Final
+
+from .layout import Field, Part
+
+_PARTS_PER_BATCH: Final = 1024
+
+
+def value_of(owner: str, field: Field, attributes: dict[str, Any], above: tuple[Part, ...]) -> Any:
+    """Returns the field's value below an object with these attributes. `owner` names the class in errors."""
+    for depth, part in enumerate(above, 1):
+        value = part.of(attributes)
+        if part.key is not None:
+            return PartValues(owner, field, part, value, above[depth:])
+        attributes = value.__dict__
+    try:
+        return attributes[field.attribute]
+    except KeyError:
+        raise TypeError(f"{owner}.{field.name} is declared but has no value; run a command that sets it") from None
+
+
+class PartValues:
+    """A read-only view that maps the key of each part to its value of one field."""
+
+    __slots__ = ("_below", "_field", "_owner", "_part", "_parts")
+
+    def __init__(self, owner: str, field: Field, part: Part, parts: dict[Any, Any], below: tuple[Part, ...]) -> None:
+        self._owner, self._field, self._part, self._parts, self._below = owner, field, part, parts, below
+
+    def __len__(self) -> int:
+        return len(self._parts)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._parts)
+
+    def values(self) -> Iterator[Any]:
+        parts = iter(self._parts.values())
+        return chain.from_iterable(map(self._values_of, iter(lambda: tuple(islice(parts, _PARTS_PER_BATCH)), ())))
+
+    def _values_of(self, parts: tuple[Any, ...]) -> list[Any]:
+        if not self._below and set(map(type, parts)) == {self._part.cls}:
+            try:
+                return list(map(itemgetter(self._field.attribute), map(vars, parts)))
+            except KeyError:
+                pass  # the slow path names the field
+        return [value_of(self._owner, self._field, vars(self._part.checked(one)), self._below) for one in parts]
