@@ -117,7 +117,7 @@ async def test_the_iterator_of_a_snapshot_that_fails_has_ended_when_it_is_told(
     store = kind("no bytes")
     async with Raft.build(1, "127.0.0.1:0", store, quick_config(tmp_path)) as raft:
         await raft.propose(b"a=1")
-        with pytest.raises(SnapshotFailed, match="gave str"):
+        with pytest.raises(SnapshotFailed, match="not str"):
             await raft.snapshot()
         assert store.ended == 1
 
