@@ -41,7 +41,10 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftClusters]:
     item, clusters = request.node, RaftClusters()
     test = getattr(item, "obj", None)
     if not inspect.iscoroutinefunction(test):
-        pytest.fail("raft_cluster is for `async def` tests; elsewhere use raftify_ffi.testing.Cluster", pytrace=False)
+        pytest.fail(
+            "the raft_cluster fixture requires an `async def` test; otherwise use raftify_ffi.testing.Cluster",
+            pytrace=False,
+        )
     item.obj = _then_closed(test, clusters)
     yield clusters
     item.obj = test

@@ -35,7 +35,9 @@ def _taken(directive: str, condition: str, macros: dict[str, str]) -> bool:
         return "!defined(__cplusplus)" in condition.replace(" ", "") or condition.lstrip().startswith("!")
     if condition.strip() in ("0", "1"):
         return condition.strip() == "1"
-    raise HeaderError(f"#{directive} {condition}: only tests for C++ or C23, 0 and 1 are understood")
+    raise HeaderError(
+        f"#{directive} {condition}: unsupported condition; only 0, 1 and tests for C++ or C23 are supported"
+    )
 
 
 def declarations(header: str) -> str:
@@ -71,9 +73,9 @@ def declarations(header: str) -> str:
         elif word in ("include", "pragma", "define", "undef", "error"):
             continue
         else:
-            raise HeaderError(f"#{word} {rest}: not understood")
+            raise HeaderError(f"#{word} {rest}: unsupported preprocessor directive")
     if reading:
-        raise HeaderError("an #if is not closed")
+        raise HeaderError("an #if has no matching #endif")
     body = _ATTRIBUTE.sub("", "\n".join(lines))
     for name, value in macros.items():
         # A macro in front of a declaration (must-use, export) stands for an attribute or for

@@ -214,7 +214,7 @@ class Refused(ApplyError):
         # A command may raise `Refused(error)` or `Refused(5)`.
         text = str(message)
         if code is not None and not isinstance(code, str):
-            raise TypeError(f'Refused(code={code!r}): a code is text, as in code="poor"')
+            raise TypeError(f'Refused(code={code!r}): code must be a string, as in code="insufficient_funds"')
         RaftError.__init__(self, text, committed=committed, **facts)
         self.type_name, self.text = "Refused", text
         #: A name for programs to compare. Codes that begin with `raftify.` are the library's.
@@ -225,7 +225,8 @@ class Refused(ApplyError):
             self._line = msgspec.json.encode(ordered(told)).decode()
             if len(self._line) > _MAX_DETAILS_CHARS:
                 raise ValueError(
-                    f"a refusal's code and data may have {_MAX_DETAILS_CHARS} characters as JSON, not {len(self._line)}"
+                    f"the code and data of Refused must be at most {_MAX_DETAILS_CHARS} characters as JSON, but are "
+                    f"{len(self._line)}"
                 )
             self.data = msgspec.json.decode(self._line).get("data")
 

@@ -251,7 +251,8 @@ class Bridge:
         number = self.abandon()
         if number:
             warnings.warn(
-                f"the event loop of {number} raftify node(s) or client(s) was closed under them; call close() first",
+                f"the event loop was closed while {number} raftify node(s) or client(s) still used it; call close() "
+                "first",
                 ResourceWarning,
                 stacklevel=3,
             )

@@ -30,20 +30,24 @@ _PING_TIMEOUT_S: Final = 0.25
 def stands_still(home: asyncio.AbstractEventLoop, seconds: float, committed: bool | None) -> RaftTimeout:
     """Returns the error for a call that timed out because its home loop is stalled."""
     if home.is_running():
-        why = "stands still: something on it blocks, as time.sleep() does; await it instead, or give it to asyncio.to_thread()"
+        why = (
+            "is blocked by a synchronous call such as time.sleep(); use an async equivalent, or move the call to "
+            "asyncio.to_thread()"
+        )
     else:
         why = (
-            "is not running, and everything is answered there: keep it running, or start and call on the same loop "
-            "(with pytest-asyncio: the same loop_scope for a fixture and the tests that use it)"
+            "is not running; keep that loop running, or start and call on the same loop (with pytest-asyncio, use the "
+            "same loop_scope for a fixture and the tests that use it)"
         )
-    text = f"no answer within {seconds:g} s: the event loop on which the node or client was started {why}"
+    text = f"no response within {seconds:g} s: the event loop on which the node or client was started {why}"
     return RaftTimeout(text, committed=committed, retryable=home.is_running())
 
 
 def gone(committed: bool | None) -> Closed:
     """Returns the error for a call whose home loop is closed."""
     return Closed(
-        "its event loop was closed under it; build a new node or client on a loop that goes on", committed=committed
+        "the event loop of this node or client was closed; create a new node or client on a running loop",
+        committed=committed,
     )
 
 

@@ -60,7 +60,9 @@ class Sources:
                 logs.hand_over(record[3])
         except Exception as error:
             # One failing record must not block the others.
-            self._loop.call_exception_handler({"message": "raftify: a record could not be handled", "exception": error})
+            self._loop.call_exception_handler(
+                {"message": "raftify: failed to handle a record from the native library", "exception": error}
+            )
 
     def failure(self, source: int, status: int, data: bytes) -> RaftError:
         """Returns the error for a request that has failed."""

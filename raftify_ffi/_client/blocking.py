@@ -341,8 +341,8 @@ def _refuse_inside_loop(what: str) -> None:
         return
     if not hasattr(builtins, "get_ipython"):
         raise InvalidArgument(
-            f"{what} waits, and would hold the event loop that runs on this thread; in async code use `async with "
-            "RaftServiceClient.connect(…) as client:` and await its calls"
+            f"{what} would block the event loop that is running on this thread; in async code, use "
+            "`async with RaftServiceClient.connect(…) as client:` and await its calls"
         )
 
 
@@ -352,6 +352,6 @@ def _refuse_green_threads() -> None:
     maker = str(getattr(_thread.start_new_thread, "__module__", "")).partition(".")[0]
     if maker in ("gevent", "eventlet"):
         raise InvalidArgument(
-            f"connect_blocking() needs real threads, and {maker} has replaced them; run this program with threads (gunicorn: "
-            "--worker-class gthread), or make its calls in a process without that"
+            f"connect_blocking() requires real threads, but {maker} has monkey-patched them; use threads instead "
+            f"(gunicorn: --worker-class gthread), or make the calls from a process without {maker}"
         )

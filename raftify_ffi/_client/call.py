@@ -30,7 +30,7 @@ async def call_client(
     """
     check_method(method, "Accounts.")
     if not isinstance(method, Command):
-        raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
+        raise InvalidArgument(f"{method!r}: a client can only call @command or @query methods")
     signature_of(method)  # raises for a method outside of a class
     assert method.owner is not None
     interfaces, newest = versions_of(method.owner), interface_of(method.owner)
@@ -82,7 +82,7 @@ async def call_client_at(
     """
     owner = owner_of(method)
     if not isinstance(method, Command):
-        raise InvalidArgument(f"{method!r}: a client calls methods that are marked with @command or @query")
+        raise InvalidArgument(f"{method!r}: a client can only call @command or @query methods")
     signature = signature_of(method)
     version = layout_of(owner).since.get(method.name, 1)
     data = beginning_of(owner.__raftify__.name, version, method.name) + signature.write(arguments, named) + path.data

@@ -76,10 +76,13 @@ class RaftServiceClient:
 
     def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
         if not addrs:
-            raise InvalidArgument("no address: give at least one node's host:port")
+            raise InvalidArgument("no address was given; pass the host:port of at least one node")
         for addr in addrs:
             if not isinstance(addr, str):  # such as a list of addresses, or a node id
-                text = f'addr: {addr!r} is not text; give each "host:port" by itself, as in connect(*NODES.values())'
+                text = (
+                    f'addr: {addr!r} must be a string; pass each "host:port" as a separate argument, as in '
+                    "connect(*NODES.values())"
+                )
                 raise InvalidConfig(text, field="addr", value=addr)
         self._addrs = [checked_address(addr, "addr") for addr in addrs]
         self._tls = checked_tls(tls)
@@ -404,8 +407,8 @@ class RaftServiceClient:
         except (RaftTimeout, ConnectionFailed) as error:
             if type(error) in (RaftTimeout, ConnectionFailed):  # not subclasses, such as for a bad certificate
                 error.args = (
-                    f"{error}; for a status the client asks only the members that it was given ({', '.join(self._addrs)}): give it "
-                    "more of them if any will do",
+                    f"{error}; for a status request, the client only contacts the addresses that it was created with "
+                    f"({', '.join(self._addrs)}), so add more addresses if any member will do",
                 )
             raise
 
@@ -427,7 +430,10 @@ class RaftServiceClient:
     def _slot(self) -> dict[str, Any]:
         task = asyncio.current_task()
         if task is None:
-            raise RuntimeError("prepare_… keeps its argument for the running task, and there is none")
+            raise RuntimeError(
+                "the prepare_… methods must be called inside an asyncio task, because they store their argument per "
+                "task"
+            )
         if self._prepared is None:
             self._prepared = weakref.WeakKeyDictionary()
         return self._prepared.setdefault(task, {})
@@ -438,7 +444,7 @@ class RaftServiceClient:
             return given
         if prepared is None:
             raise InvalidArgument(
-                f"{what}() has no argument: give it one, {what}(…), or call {prepare}(…) in the same task before"
+                f"{what}() needs an argument; pass one, or call {prepare}(…) earlier in the same task"
             )
         return prepared
 

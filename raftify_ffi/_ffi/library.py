@@ -54,8 +54,8 @@ def _load() -> tuple[Any, Any]:
         library = native.ffi.dlopen(str(path))
     except OSError as error:
         raise ImportError(
-            f"{path}: cannot load the library ({error}); install the package (pip install .), or in the source tree run "
-            f"cargo build -p raftify-capi and set {PATH_VARIABLE} to the library it makes"
+            f"{path}: cannot load the library ({error}); install the package (pip install .), or in the source tree "
+            f"run cargo build -p raftify-capi and set {PATH_VARIABLE} to the built library"
         ) from error
     check_library(native.ffi, library, path)
     return native.ffi, library
@@ -69,10 +69,13 @@ def check_library(ffi: Any, library: Any, path: Path) -> None:
             getattr(library, name)
     except AttributeError as error:
         raise ImportError(
-            f"{path}: {error}; the library and raftify_ffi are of different versions, reinstall"
+            f"{path}: {error}; the native library and raftify_ffi are from different versions, so reinstall the package"
         ) from error
     if version != ABI_VERSION:
-        raise ImportError(f"{path}: has ABI version {version}, this raftify_ffi needs {ABI_VERSION}; reinstall")
+        raise ImportError(
+            f"{path}: the native library has ABI version {version}, but this raftify_ffi requires {ABI_VERSION}; "
+            "reinstall the package"
+        )
     for number, name in enumerate(STRUCTS):
         kind = ffi.typeof(name)
         expected = [ffi.sizeof(kind), *(field.offset for _, field in kind.fields)]
@@ -81,7 +84,10 @@ def check_library(ffi: Any, library: Any, path: Path) -> None:
         library.raftify_struct_layout(number, numbers, count)
         actual = [numbers[i] for i in range(count)]
         if actual != expected:
-            raise ImportError(f"{path}: {name} is laid out {actual}, this raftify_ffi expects {expected}; reinstall")
+            raise ImportError(
+                f"{path}: {name} has the layout {actual}, but this raftify_ffi expects {expected}; reinstall the "
+                "package"
+            )
     if ffi.sizeof("size_t") != 8 or ffi.sizeof("void *") != 8:
         raise ImportError("raftify_ffi needs a 64-bit Python")
 

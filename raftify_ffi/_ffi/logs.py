@@ -100,7 +100,9 @@ def loggers_of(given: Any) -> Loggers:
         return _LOGGER_BY_TARGET if given.name == "raftify" else dict.fromkeys(_LOGGER_BY_TARGET, _escaping(given))
     if not callable(getattr(given, "info", None)):
         if given is not None:
-            raft_log.warning("%r has no method info(): it is no logger, and the log goes to `logging`", given)
+            raft_log.warning(
+                "%r is not a logger, because it has no info() method; using the `logging` module instead", given
+            )
         return _LOGGER_BY_TARGET
     # Keep this logger outside the `logging` hierarchy. Otherwise lines that the application writes through its own
     # logger would appear twice.

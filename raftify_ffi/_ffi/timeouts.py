@@ -41,7 +41,9 @@ def milliseconds(timeout: Timeout) -> int:
     if timeout is None:
         return _NONE_MS
     if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not timeout >= 0:
-        raise InvalidArgument(f"timeout={timeout!r}: use a number of seconds of 0 or more, or None for no deadline")
+        raise InvalidArgument(
+            f"timeout={timeout!r}: timeout must be a non-negative number of seconds, or None to wait indefinitely"
+        )
     return math.ceil(min(timeout * 1000, 2**62)) if timeout < math.inf else _NONE_MS
 
 

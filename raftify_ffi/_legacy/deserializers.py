@@ -30,7 +30,7 @@ _functions: dict[str, Deserializer] = {}
 def set_deserializer(kind: str, function: Deserializer | None) -> None:
     """Sets the function for a kind (one of `KINDS`), or removes it if `function` is None."""
     if kind not in KINDS:
-        raise ValueError(f"{kind!r}: there is no such kind; use one of {', '.join(KINDS)}")
+        raise ValueError(f"unknown deserializer kind {kind!r}; use one of {', '.join(KINDS)}")
     if function is None:
         _functions.pop(kind, None)
     else:

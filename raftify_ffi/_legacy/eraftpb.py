@@ -64,7 +64,7 @@ def _snapshot(snapshot: Snapshot) -> bytes:
 
 def checked_message(message: object) -> Message:
     if not isinstance(message, Message):
-        raise InvalidArgument(f"send_message({message!r}): that is no Message")
+        raise InvalidArgument(f"send_message({message!r}): expected a Message")
     return message
 
 

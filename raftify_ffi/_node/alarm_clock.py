@@ -47,7 +47,7 @@ async def keep_time(raft: Raft[Any], machine: Machine) -> None:
             return
         except RaftError as error:
             place = {"node_id": raft.node_id, "term": begun_in}
-            raft_log.debug("node %d: alarms wait: %s", raft.node_id, error, extra=place)
+            raft_log.debug("node %d: alarms are delayed: %s", raft.node_id, error, extra=place)
             await asyncio.sleep(_RETRY_DELAY_S)
 
 
@@ -88,7 +88,7 @@ async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], 
     except ApplyError as error:
         # A call that was overtaken by a new version or library format was not applied, and is retried.
         if error.committed:
-            text = "node %d: an alarm has failed, and does not ring again: %s"
+            text = "node %d: an alarm handler failed, and will not be retried: %s"
             raft_log.error(text, raft.node_id, error, extra={"node_id": raft.node_id, "term": term})
 
 

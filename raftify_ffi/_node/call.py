@@ -31,8 +31,14 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
     check_method(method, f"{interface.cls.__name__}.")
     if method.owner is None or not any(issubclass(kind, method.owner) for kind in kinds):
         places = [part for part in interface.parts.values() if method.owner and issubclass(part.cls, method.owner)]
-        hint = f"; {places[0].where} is {places[0].text}: raft.at({places[0].attribute!r}, …).call(…)" if places else ""
-        raise InvalidArgument(f"{method!r} is not one of {interface.cls.__name__}, which is this node's store{hint}")
+        hint = (
+            f"; {places[0].where} is {places[0].text}, so use raft.at({places[0].attribute!r}, …).call(…)"
+            if places
+            else ""
+        )
+        raise InvalidArgument(
+            f"{method!r} is not a method of {interface.cls.__name__}, which is this node's store{hint}"
+        )
     mine = getattr(interface.cls, method.__name__, None)
     if isinstance(method, Command):
         name = mine.name if isinstance(mine, Command) else method.name
@@ -43,10 +49,10 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
         beginning = None
     if signature is None:
         following = interface.version + 1
-        cure = f"; when every member has the new program: raftify_cli version set ADDR {following}"
+        cure = f"; once every member runs the new application, run: raftify_cli version set ADDR {following}"
         raise refused(
-            f"{method!r} is not there in version {interface.version} of {interface.name}, which is in force"
-            f"{cure if following in machine.interfaces else ''}",
+            f"{method!r} does not exist in version {interface.version} of {interface.name}, which is the active "
+            f"version{cure if following in machine.interfaces else ''}",
             interface.version,
         ).of_the_library()
     machine.called[method] = signature, beginning
@@ -68,7 +74,8 @@ async def call_member(
     """
     if machine is None:
         raise InvalidArgument(
-            f"call() is for stores that derive from Replicated, and this node's is a {type(raft.store).__name__}; use propose() and read()"
+            "call() requires a store that derives from Replicated, but this node's store is a "
+            f"{type(raft.store).__name__}; use propose() and read()"
         )
     while True:
         if not machine.has_begun:
@@ -124,7 +131,7 @@ async def _ask(raft: RaftCommands[Any], ask: Work, key: tuple[str, bytes], timeo
         if not answer.done():
             answer.set_exception(
                 RaftTimeout(
-                    f"{key[0]} has not ended within {limit:g} s on {node.name}; {SLOW_QUERY_ADVICE}", committed=False
+                    f"{key[0]} did not finish within {limit:g} s on {node.name}; {SLOW_QUERY_ADVICE}", committed=False
                 )
             )
 

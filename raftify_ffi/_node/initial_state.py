@@ -60,8 +60,9 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
                 versions = raft.status.versions
                 if versions is not None and versions.in_force != machine.interface.version:
                     said = (
-                        f"the cluster begins with version {versions.in_force} of {machine.interface.name}, because a member knows no later one; "
-                        f"start the new program on all of them, then: raftify_cli version set ADDR {versions.in_force + 1}"
+                        f"the cluster starts with version {versions.in_force} of {machine.interface.name}, because "
+                        "one member supports nothing newer; deploy the new application to every member, then run: "
+                        f"raftify_cli version set ADDR {versions.in_force + 1}"
                     )
                 # A foreign command from an unknown peer in this term does not prevent bootstrapping. One from an
                 # earlier term means that another application wrote this log.
@@ -72,8 +73,8 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
                     return
                 else:
                     said = (
-                        f"the command at index {machine.foreign.index} of this log is of another program, so "
-                        f"{machine.interface.cls.__name__} does not begin in it; give it a directory of its own"
+                        f"the command at index {machine.foreign.index} of this log belongs to another application, so "
+                        f"{machine.interface.cls.__name__} cannot use the log; use a separate directory"
                     )
         except (Closed, Forked, FormatTooNew, MachineFailed):
             return
@@ -84,8 +85,8 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
             machine.rejected.set(error)
         except ProposalTooLarge as error:
             said = (
-                f"the first state of {machine.interface.cls.__name__} is one entry of the log: {error}; begin with a smaller one, and let "
-                "commands add the rest"
+                f"the initial state of {machine.interface.cls.__name__} must fit in one log entry: {error}; start "
+                "with a smaller state, and add the rest with commands"
             )
         except RaftError as error:
             machine.obstacle = str(error)  # usually a missing majority, which is reported elsewhere
@@ -124,12 +125,12 @@ async def first_state(node: RunningNode, machine: Machine, timeout: Timeout, sta
             if rejected.done():
                 raise plain_copy(rejected.result())
             name = machine.interface.cls.__name__
-            reason = machine.obstacle or f"no leader has written the first state of {name} yet"
+            reason = machine.obstacle or f"no leader has written the initial state of {name} yet"
             if not machine.obstacle and (now := status()).leader_id is None:
                 reason += f": {awaited(now, {})}"
             elif not machine.obstacle and machine.problems:
                 reason += f": {machine.problems[0]}"
-            raise RaftTimeout(f"{node.name}: not within {limit:g} s: {reason}", retryable=True)
+            raise RaftTimeout(f"{node.name}: timed out after {limit:g} s: {reason}", retryable=True)
     finally:
         for waiting in (begun, ended, rejected, serves):
             waiting.cancel()

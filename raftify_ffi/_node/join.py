@@ -42,7 +42,7 @@ async def join_cluster(
     running member as an instance of `kind`.
     """
     if isinstance(seeds, str):
-        raise InvalidArgument(f"seeds={seeds!r}: give a list of addresses: seeds=[{seeds!r}]")
+        raise InvalidArgument(f"seeds={seeds!r}: seeds must be a list of addresses, as in seeds=[{seeds!r}]")
     # Validate the arguments before consuming an id.
     config = kind(1, raft_addr, store, cfg, Peers()).config
     if replace is not None:
@@ -94,7 +94,8 @@ def _warn_of_absent(members: Status, replaced: int | None) -> None:
         peer = members.peers.get(node_id)
         if peer is not None and not peer.connected and node_id != replaced:
             raft_log.warning(
-                "node %d (%s) is away, and goes on counting as a voter beside the new node; if it is lost, remove it: raftify_cli "
-                "member remove %s %d; the next time join_cluster(replace=%d) does both in one step",
+                "node %d (%s) is unavailable, but still counts as a voter; if it is permanently lost, remove it: "
+                "raftify_cli member remove %s %d. Next time, use join_cluster(replace=%d) to join and remove in one "
+                "step",
                 node_id, peer.addr, members.addr, node_id, node_id,
             )  # fmt: skip

@@ -42,7 +42,7 @@ class Leadership:
         refuse_inside_store("leadership()")
         if self._is_used:
             raise InvalidArgument(
-                "this leadership() is waited for, or held, already; ask for one of your own: raft.leadership()"
+                "this leadership() context is already in use; call raft.leadership() again for each task"
             )
         self._is_used = True
         try:
@@ -103,5 +103,6 @@ class Leadership:
         scope, self._scope, self._is_used = self._scope, None, False
         if scope is not None and scope.ends(kind):
             raise LeadershipLost(
-                f"no longer the leader of term {self._term}; what the body did last may or may not count"
+                f"this node is no longer the leader of term {self._term}; the last command of the block may or may "
+                "not have been committed"
             ) from error

@@ -36,7 +36,7 @@ class RaftNode:
             return given
         if prepared is None:
             raise InvalidArgument(
-                f"{call}() has no argument: give it one, {call}(…), or call {prepare}(…) on the same handle before"
+                f"{call}() needs an argument; pass one, or call {prepare}(…) on the same handle first"
             )
         return prepared
 
@@ -105,7 +105,7 @@ class RaftNode:
     ) -> None:
         """Adds a member to the cluster, as `raft.members.add` does."""
         if (node_id is None) != (addr is None):
-            raise InvalidArgument("add_peer takes an id and an address")
+            raise InvalidArgument("add_peer requires both an id and an address")
         given = None if node_id is None else (node_id, addr, role)
         node_id, addr, role = self._take("add_peer", "prepare_add_peer", given)
         assert node_id is not None and addr is not None

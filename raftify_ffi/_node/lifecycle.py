@@ -193,7 +193,7 @@ class RunningNode(NodeCalls):
             self.ended.set(None)
 
     def _closed_while_it_started(self) -> Closed:
-        return Closed(f"{self.name} was closed while it started")
+        return Closed(f"{self.name} was closed while it was starting")
 
     async def start(self) -> None:
         """Returns once the node has restored its snapshot and is listening. If this call is cancelled, startup
@@ -270,7 +270,7 @@ class RunningNode(NodeCalls):
         finally:
             # This comes last, because it raises if warnings are treated as errors.
             warnings.warn(
-                f"{self.name}: its event loop ended under it; it was closed; call close() first",
+                f"{self.name} was closed because its event loop ended; call close() before the loop ends",
                 ResourceWarning,
                 stacklevel=1,
             )
@@ -363,7 +363,7 @@ class RunningNode(NodeCalls):
         """Saves the final status, and returns the error that stopped the node, or None after a close."""
         if error is None and applier.fault is not None:
             error = MachineFailed(
-                f"{self.name} was stopped: its store was not served any more: {text_of(applier.fault)}"
+                f"{self.name} was stopped, because the task that runs its store failed: {text_of(applier.fault)}"
             )
         if error is not None:
             error.__cause__ = applier.fault
@@ -443,7 +443,7 @@ class RunningNode(NodeCalls):
         self._released = True
         if self.applier is not None:
             self.applier.begin_nothing_more()
-        said = f"{self.name}: closed without the event loop on which it was started, which stands still"
+        said = f"{self.name}: closed without its event loop, because that loop is blocked or not running"
         self._loggers["raft"].warning(said, extra={"node_id": self.node_id, "term": None})
         if self._pointer is not None:
             self._pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)

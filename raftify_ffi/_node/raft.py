@@ -149,7 +149,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         if self._closed:
             raise Closed(f"node {self._node_id} was closed; build a new one")
         if self._running is not None and not (self._running.given_up and self._running.ended.is_set()):
-            what = "has ended; build a new one" if self.is_finished() else "is running already"
+            what = "has stopped; build a new one" if self.is_finished() else "is already running"
             raise InvalidArgument(f"node {self._node_id} {what}")
         limit = seconds(timeout, None)
         node = RunningNode(self._node_id, self._raft_addr, self._methods, self._config, self._peers, self._logger)
@@ -188,13 +188,13 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         if self._running is None:
             if self._closed:
                 return
-            raise InvalidArgument(f"node {self._node_id} does not run; call run() first")
+            raise InvalidArgument(f"node {self._node_id} is not running; call run() first")
         self._running.bridge.refuse_in_child()
         self._running.bridge.watch(asyncio.get_running_loop())
         try:
             error = await self._running.ended.wait(seconds(timeout, None))
         except asyncio.TimeoutError:
-            raise RaftTimeout(f"node {self._node_id} still runs after {timeout} s") from None
+            raise RaftTimeout(f"node {self._node_id} is still running after {timeout} s") from None
         if error is not None:
             raise plain_copy(error)
 

@@ -41,7 +41,7 @@ class RaftBase(Generic[S]):
         self._node_id = checked_node_id(node_id)
         self._raft_addr = checked_address(raft_addr, "raft_addr")
         if config is not None and not isinstance(config, Config):
-            raise InvalidConfig(f"cfg: {config!r} is not a Config", field="cfg", value=config)
+            raise InvalidConfig(f"cfg: {config!r} must be a Config", field="cfg", value=config)
         self._config = config or Config()
         self._config.validate()
         self._store = store
@@ -51,7 +51,8 @@ class RaftBase(Generic[S]):
         self._peers = checked_peers(peers if peers is not None else self._config.initial_peers)
         if self._peers and node_id in self._peers and len(learners_of(self._peers)) == len(self._peers):
             raise InvalidConfig(
-                f"peers: {self._peers!r} has only learners, and nobody could ever lead them; one at least must be a voter",
+                f"peers: {self._peers!r} has only learners, so no leader could be elected; at least one peer must be "
+                "a voter",
                 field="peers",
                 value=peers,
             )
@@ -134,7 +135,7 @@ class RaftBase(Generic[S]):
         if self._running is None:
             if self._closed:
                 raise Closed(f"node {self._node_id} is closed")
-            raise InvalidArgument(f"node {self._node_id} does not run; call run() first, or use async with")
+            raise InvalidArgument(f"node {self._node_id} is not running; call run() first, or use `async with`")
         self._running.bridge.check()
         return self._running
 

@@ -221,7 +221,7 @@ class RaftCommands(RaftBase[S]):
         """
         node = self._node()
         if asyncio.get_running_loop() is not node.home:
-            raise RuntimeError("stale_read() on another loop than the node's: the store lives there; use read(fn)")
+            raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
         return run_reader(fn, self._state())
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:

@@ -137,7 +137,8 @@ class RaftMembership(RaftBase[S]):
         chosen = self._own_ticket(ticket if ticket is not None else prepared)
         if chosen.reserved_id != self._node_id:
             raise InvalidArgument(
-                f"the ticket is for id {chosen.reserved_id}, this is node {self._node_id}: build the node with the ticket's id"
+                f"the ticket is for id {chosen.reserved_id}, but this is node {self._node_id}; build the node with "
+                "the ticket's id"
             )
         if self._run_to_the_end:
             # The application called `run()` earlier and awaits it later, so startup may still be in progress.
@@ -161,9 +162,7 @@ class RaftMembership(RaftBase[S]):
     def _own_ticket(self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None) -> ClusterJoinTicket:
         tickets = checked_tickets(ticket)
         if not tickets:
-            raise InvalidArgument(
-                "join() has no ticket: give it one, join(ticket), or call prepare_join(ticket) before"
-            )
+            raise InvalidArgument("join() needs a ticket; pass one, or call prepare_join(ticket) first")
         return next((one for one in tickets if one.reserved_id == self._node_id), tickets[0])
 
     @classmethod

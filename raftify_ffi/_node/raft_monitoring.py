@@ -83,7 +83,9 @@ class RaftMonitoring(RaftCommands[S]):
         """
         refuse_inside_store("wait_for()")
         if applied is not None and (isinstance(applied, bool) or not isinstance(applied, int)):
-            raise InvalidArgument(f"wait_for(applied={applied!r}): that is no index, a whole number, as in raft.status")
+            raise InvalidArgument(
+                f"wait_for(applied={applied!r}): applied must be an integer log index, such as raft.status.commit_index"
+            )
         limit = seconds(timeout, self._config.request_timeout)
         deadline = None if limit is None else time.monotonic() + limit
         node, timeout = await self._opened(timeout)
@@ -105,15 +107,15 @@ class RaftMonitoring(RaftCommands[S]):
                 return status
             if over:
                 await asyncio.sleep(0)  # let other tasks run before raising
-                raise Closed(f"{node.name} has ended{': ' + status.error if status.error else ''}")
+                raise Closed(f"{node.name} has stopped{': ' + status.error if status.error else ''}")
             left = None if deadline is None else deadline - time.monotonic()
             if left is not None and left <= 0:
                 if leader and status.leader_id is None:
                     reason = awaited(status, self._peers or {})
                     raise NoLeader(f"no leader within {limit:g} s: {reason}", retryable=True)
                 raise RaftTimeout(
-                    f"index {applied} is not applied within {limit:g} s: {node.name} has applied {status.applied_index} of the "
-                    f"{status.commit_index} entries that it knows to be committed",
+                    f"index {applied} was not applied within {limit:g} s: {node.name} has applied "
+                    f"{status.applied_index} of the {status.commit_index} entries that it knows to be committed",
                     retryable=True,
                 )
             # The engine's internal entries are applied without an event, so poll the status once per tick.
@@ -124,13 +126,13 @@ def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> Ra
     """Returns the error for a node that was not ready in time, including its progress."""
     status = node.status()
     if status.applied_index < status.commit_index:
-        next_step = "it goes on; wait longer, or with timeout=None for as long as it takes"
+        next_step = "it is still catching up; use a longer timeout, or timeout=None to wait indefinitely"
     else:
-        next_step = "no leader has confirmed that these are all; " + (
-            status.error or "a majority of the voters must be running and reach each other"
+        next_step = "no leader has confirmed that the log is complete; " + (
+            status.error or "a majority of the voters must be running and able to reach each other"
         )
     return type(error)(
-        f"{node.name} is not ready within {limit:g} s: its store has {status.applied_index} of the "
+        f"{node.name} was not ready within {limit:g} s: its store has applied {status.applied_index} of the "
         f"{status.commit_index} entries that it knows to be committed; {next_step}",
         retryable=True,
         leader_id=status.leader_id,

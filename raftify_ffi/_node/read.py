@@ -25,7 +25,7 @@ def run_reader(read: Callable[[Any], T], store: object) -> T:
     value: Any = read(store)
     if isinstance(value, CoroutineType):
         value.close()
-        raise TypeError("the function given to read() is async; it must take what it needs from the store in one go")
+        raise TypeError("the function passed to read() must not be async, because the state could change at each await")
     return value  # type: ignore[no-any-return]
 
 
@@ -72,7 +72,8 @@ class Read(Call[T], Generic[S, T]):
             yield from self._quiet(node, applier, begun).__await__()
         if applier.fault is not None:
             raise MachineFailed(
-                f"{node.name}: a method of its store failed half way, and nothing is read from it any more: {text_of(applier.fault)}"
+                f"{node.name}: the store cannot be read, because one of its methods failed partway: "
+                f"{text_of(applier.fault)}"
             ) from applier.fault
         return run_reader(self._read, self._store()) if self._read is not None else None  # type: ignore[return-value]
 
@@ -81,7 +82,8 @@ class Read(Call[T], Generic[S, T]):
         limit = seconds(self._timeout, node.request_timeout)
         if not await applier.turns.quiet(None if limit is None else begun + limit - monotonic()):
             raise RaftTimeout(
-                f"{node.name}: everything acknowledged is applied here, but an apply after that has not ended within {limit:g} s",
+                f"{node.name}: all acknowledged commands are applied, but the read is waiting for a later apply that "
+                f"did not finish within {limit:g} s",
                 retryable=True,
             )
 
@@ -94,7 +96,8 @@ class Read(Call[T], Generic[S, T]):
         asyncio.get_running_loop()  # raises on a thread without a running loop
         if self._read is None:
             raise RuntimeError(
-                "raft.read() without a function, on another loop than the node's: the store lives there; use read(fn)"
+                "raft.read() without a function must be called on the node's own event loop; on other loops, use "
+                "read(fn)"
             )
         at_home = Read(lambda: node, self._opened, self._store, self._read, timeout)
         return await node.bridge.at_home(at_home._run(), seconds(timeout, node.request_timeout))

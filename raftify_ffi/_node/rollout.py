@@ -51,7 +51,12 @@ async def _tend_state(raft: Raft[Any], node: RunningNode, machine: Machine) -> N
             try:
                 await raft.snapshot()
             except RaftError as error:
-                raft_log.debug("node %d: %s", raft.node_id, error, extra={"node_id": raft.node_id, "term": None})
+                raft_log.debug(
+                    "node %d: a required snapshot failed, and will be retried: %s",
+                    raft.node_id,
+                    error,
+                    extra={"node_id": raft.node_id, "term": None},
+                )
                 machine.snapshot_is_due.set()
                 await asyncio.wait([ended], timeout=_RETRY_DELAY_S)
             due = asyncio.ensure_future(machine.snapshot_is_due.wait())

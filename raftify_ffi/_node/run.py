@@ -76,7 +76,8 @@ def _refuse_inside_loop() -> None:
     except RuntimeError:
         return
     raise RuntimeError(
-        "run() starts an event loop of its own, and this thread runs one already; use `async with Raft.build(…)` here"
+        "run() starts its own event loop, but one is already running on this thread; use `async with Raft.build(…)` "
+        "instead"
     )
 
 
@@ -89,7 +90,7 @@ def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Conf
         raise InvalidConfig(error.message.replace("peers:", "nodes:", 1), field="nodes", value=nodes) from None
     if not members:
         raise InvalidConfig(
-            'nodes: there are none; give the addresses of all by their ids, as in nodes={1: "127.0.0.1:7001"}, or '
+            'nodes: no nodes were given; pass every node\'s address by id, as in nodes={1: "127.0.0.1:7001"}, or set '
             "initial_peers in the config",
             field="nodes",
             value=nodes,
@@ -97,8 +98,8 @@ def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Conf
     checked_node_id(node_id)
     if node_id not in members:
         raise InvalidConfig(
-            f"node_id: {node_id!r} is none of the nodes, which are {', '.join(map(str, members))}; add it to them with "
-            "its address, or correct the id",
+            f"node_id: {node_id!r} is not one of the nodes ({', '.join(map(str, members))}); add it to nodes with its "
+            "address, or correct the id",
             field="node_id",
             value=node_id,
         )
@@ -178,12 +179,15 @@ async def _serve_started(
     error = ended.exception()
     if isinstance(error, RaftError) and (failure is None or isinstance(failure, RaftError)):
         # The node's own error is more informative than that of a call in `main` that failed with it.
-        return _last_words(raft.node_id, "has ended", error)
+        return _last_words(raft.node_id, "stopped", error)
     return failure
 
 
 def _tell_signal(raft: Raft[Any], number: int) -> None:
-    _tell(raft, f"node {raft.node_id} ends, by {signal.Signals(number).name}; Ctrl-C ends it at once")
+    _tell(
+        raft,
+        f"node {raft.node_id} is shutting down after {signal.Signals(number).name}; press Ctrl-C to exit immediately",
+    )
 
 
 async def _tell_unknown_name(raft: Raft[Any]) -> None:
@@ -195,7 +199,7 @@ async def _tell_unknown_name(raft: Raft[Any]) -> None:
     try:
         await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), int(port))
     except (OSError, UnicodeError):  # UnicodeError means a malformed host name
-        text = f"node {raft.node_id} waits until this machine knows an address for its own name, {host}; is it written right?"
+        text = f"node {raft.node_id} is waiting for its own host name, {host}, to resolve; check the spelling and DNS"
         _tell(raft, text, urgent=True)
 
 
@@ -204,7 +208,10 @@ async def _tell_removal(raft: Raft[Any]) -> None:
     try:
         async for event in raft.events():
             if isinstance(event, RoleChanged) and event.role is Role.REMOVED:
-                text = f"node {raft.node_id} was removed from its cluster; stop it, and let it join again under a new id, with an empty directory"
+                text = (
+                    f"node {raft.node_id} was removed from its cluster; stop it, then rejoin with a new id and an "
+                    "empty directory"
+                )
                 _tell(raft, text, urgent=True)
                 return
     except RaftError:
@@ -227,7 +234,7 @@ async def _beside(
     try:
         running = main(raft)
         if not isinstance(running, Awaitable):
-            raise InvalidArgument(f"main: {main!r} is no async function; write `async def main(raft): …`")
+            raise InvalidArgument(f"main must be an async function, not {main!r}; write `async def main(raft): …`")
         await running
     except asyncio.CancelledError:
         raise

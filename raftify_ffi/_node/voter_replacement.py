@@ -110,18 +110,18 @@ async def _replace(raft: Raft[Any], node: RunningNode, found: Replacement, limit
     try:
         if witness := await _who_is_connected(raft, status, found):
             raft_log.warning(
-                "%s is not replaced: this leader has heard nothing of it for %g s, but node %d is connected to it; look at "
-                "the network between them", voter, limit, witness, extra=extra,
+                "%s will not be replaced: this leader has not heard from it for %g s, but node %d is connected to it; "
+                "check the network between them", voter, limit, witness, extra=extra,
             )  # fmt: skip
             return False
         await raft.members.promote(found.learner).remove(found.voter)
     except Closed:
         return False
     except RaftError as error:
-        raft_log.warning("%s is lost, and is not replaced by %s yet: %s", voter, learner, error, extra=extra)
+        raft_log.warning("%s is lost, but could not be replaced by %s yet: %s", voter, learner, error, extra=extra)
         return False
     raft_log.warning(
-        "%s is a voter now in the place of %s, which was removed: nobody had heard of it for %g s (replace_lost_voters)",
+        "%s is now a voter, and replaces %s, which was removed after being unreachable for %g s (replace_lost_voters)",
         learner, voter, limit, extra=extra,
     )  # fmt: skip
     return True

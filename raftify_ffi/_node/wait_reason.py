@@ -17,28 +17,31 @@ def awaited(status: Status, nodes: Mapping[int, str]) -> str:
     if not status.voters and status.leader_id is not None:
         # A leader only contacts members, so this node is one.
         return (
-            f"{name} waits for the data of its cluster, which node {status.leader_id} leads. If that stays so, it began with "
-            f"other initial members: stop it, and let another node take its place: raftify_cli member replace --help"
+            f"{name} is waiting for the cluster's data from the leader, node {status.leader_id}. If this persists, it "
+            "was started with different initial members; stop it and replace it: raftify_cli member replace --help"
         )
     if not status.voters:
         member = next((addr for node_id, addr in nodes.items() if node_id != status.node_id), "ADDR")
         return (
-            f"{name} belongs to no cluster yet, and waits until a member adds it: "
-            f"raftify_cli member add {member} {status.node_id} {status.addr}"
+            f"{name} is not in a cluster yet, and is waiting to be added: raftify_cli member add {member} "
+            f"{status.node_id} {status.addr}"
         )
     others = {node_id: peer for node_id, peer in status.peers.items() if node_id in status.voters}
     for node_id, peer in others.items():
         if peer.refused:
-            return f"{name} waits for node {node_id} at {peer.addr}: {peer.refused}"
+            return f"{name} is waiting for node {node_id} at {peer.addr}: {peer.refused}"
     missing = [f"node {node_id} at {peer.addr}" for node_id, peer in others.items() if not peer.connected]
     majority = len(status.voters) // 2 + 1
     if status.leader_id is not None:
-        return f"{name} applies what was committed before its start"
+        return f"{name} is applying the entries that were committed before it started"
     if len(status.voters) - len(missing) < majority:
-        return f"{name} waits for a majority, {majority} of {len(status.voters)} voters; start {_either(missing)}"
+        return f"{name} is waiting for a majority, {majority} of {len(status.voters)} voters; start {_either(missing)}"
     if missing and status.role is Role.WAITING:
-        return f"{name} has a majority, and gives {_either(missing)} some seconds to come before the cluster begins"
-    return f"{name} waits for the election of a leader"
+        return (
+            f"{name} has a majority, and is waiting a few seconds for {_either(missing)} before it bootstraps the "
+            "cluster"
+        )
+    return f"{name} is waiting for a leader to be elected"
 
 
 def _either(names: list[str]) -> str:

@@ -15,10 +15,10 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 #: The help text of each histogram. The metrics are named `raftify_<key>_duration_seconds`.
 _HISTOGRAM_HELP: Final = {
-    "propose": "The time from a call of this program until its outcome is known.",
-    "commit": "The time from the append of an entry to its commit, on the leader.",
-    "sync": "The time of a write to the log with its sync.",
-    "apply": "The time in which the store applies a batch of commands.",
+    "propose": "Time from a call in this process until its outcome is known.",
+    "commit": "Time from appending an entry to committing it, on the leader.",
+    "sync": "Time to write to the log, including fsync.",
+    "apply": "Time that the store takes to apply a batch of commands.",
 }
 
 
@@ -58,21 +58,28 @@ def metrics_of(
     """Returns one node's metrics. Per-peer metrics have a `peer` label. `failures` counts failed calls by error."""
     page, peers = _Page(status.node_id), status.peers.items()
     for name, text, value in (
-        ("running", "Whether the node runs.", status.role not in (Role.STOPPED, Role.REMOVED)),
+        ("running", "Whether the node is running.", status.role not in (Role.STOPPED, Role.REMOVED)),
         ("has_leader", "Whether the node knows a leader.", status.leader_id is not None),
-        ("is_leader", "Whether the node leads.", status.role is Role.LEADER),
-        ("has_error", "Whether something keeps the node from its cluster; its status says what.", bool(status.error)),
-        ("term", "The term of the node.", status.term),
-        ("voters", "The voters of the cluster.", len(status.voters)),
-        ("learners", "The learners of the cluster.", len(status.learners)),
+        ("is_leader", "Whether the node is the leader.", status.role is Role.LEADER),
+        (
+            "has_error",
+            "Whether an error prevents the node from taking part in its cluster. Its status has the details.",
+            bool(status.error),
+        ),
+        ("term", "The node's current term.", status.term),
+        ("voters", "Number of voters in the cluster.", len(status.voters)),
+        ("learners", "Number of learners in the cluster.", len(status.learners)),
         ("last_log_index", "The index of the last entry in the log.", status.last_index),
         ("snapshot_index", "The index of the last entry in the newest snapshot.", status.snapshot_index),
     ):
         page.add_one(name, "gauge", text, value)
     page.add_one(
-        "committed_entries_total", "counter", "The entries that the node knows to be committed.", status.commit_index
+        "committed_entries_total",
+        "counter",
+        "Number of entries that the node knows to be committed.",
+        status.commit_index,
     )
-    page.add_one("applied_entries_total", "counter", "The entries that the store has.", status.applied_index)
+    page.add_one("applied_entries_total", "counter", "Number of entries applied to the store.", status.applied_index)
     verification = status.verification or Verification()
     page.add_one(
         "state_differences",
@@ -85,17 +92,17 @@ def metrics_of(
             "state_check_timestamp_seconds", "gauge", "When states were last compared.", verification.last.time
         )
     page.add(
-        "peer_connected", "gauge", "Whether the node is connected to that member.",
+        "peer_connected", "gauge", "Whether the node is connected to the peer.",
         [("", f'peer="{peer}"', its.connected) for peer, its in peers],
     )  # fmt: skip
     page.add(
-        "peer_lag_entries", "gauge", "The entries that the member is behind; only the leader knows.",
+        "peer_lag_entries", "gauge", "Number of entries by which the peer lags. Only the leader reports it.",
         [("", f'peer="{peer}"', its.lag) for peer, its in peers if its.lag is not None],
     )  # fmt: skip
     for name, its in (durations or {}).items():
         page.add_histogram(f"{name}_duration_seconds", _HISTOGRAM_HELP[name], its)
     page.add(
-        "failed_calls_total", "counter", "The calls of this program that failed, by the class of the error.",
+        "failed_calls_total", "counter", "Number of failed calls in this process, by error class.",
         [("", f'error="{error}"', count) for error, count in sorted((failures or {}).items())],
     )  # fmt: skip
     return "\n".join(page.lines) + "\n"

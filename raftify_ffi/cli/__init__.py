@@ -38,7 +38,7 @@ def run(args: Sequence[str]) -> int:
         if error.name not in ("click", "rich"):
             raise
         print(
-            f"raftify_cli: the package {error.name} is missing; raftify_ffi was installed without it; install it with: pip install {error.name}",
+            f"raftify_cli: the package {error.name} is missing; install it with: pip install {error.name}",
             file=sys.stderr,
         )
         return 1

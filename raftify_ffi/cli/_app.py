@@ -88,17 +88,17 @@ _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.te
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=_EXIT_CODES_HELP,
 )
-@click.option("--debug", is_flag=True, help="On failure, show the Python traceback too.")
-@click.option("--tls-cert", metavar="FILE", envvar="RAFTIFY_TLS_CERT", help="Certificate to show to the nodes (PEM).")
-@click.option("--tls-key", metavar="FILE", envvar="RAFTIFY_TLS_KEY", help="Private key of that certificate (PEM).")
+@click.option("--debug", is_flag=True, help="Also show the Python traceback on failure.")
 @click.option(
-    "--tls-ca", metavar="FILE", envvar="RAFTIFY_TLS_CA", help="CA that has signed the nodes' certificates (PEM)."
+    "--tls-cert", metavar="FILE", envvar="RAFTIFY_TLS_CERT", help="Client certificate to present to the nodes (PEM)."
 )
+@click.option("--tls-key", metavar="FILE", envvar="RAFTIFY_TLS_KEY", help="Private key of that certificate (PEM).")
+@click.option("--tls-ca", metavar="FILE", envvar="RAFTIFY_TLS_CA", help="CA that signed the nodes' certificates (PEM).")
 @click.option(
     "--tls-server-name",
     metavar="NAME",
     envvar="RAFTIFY_TLS_SERVER_NAME",
-    help="Name in the nodes' certificates, if it is not the host in their addresses.",
+    help="Name in the nodes' certificates, if it differs from the host in their addresses.",
 )
 @click.option(
     "--version",
@@ -117,11 +117,10 @@ def app(
     tls_ca: str | None,
     tls_server_name: str | None,
 ) -> None:
-    """Inspect and change clusters of raftify_ffi.
+    """Inspect and manage raftify_ffi clusters.
 
-    If the nodes use certificates, this program needs one too. Name its files with the --tls
-    options, which stand before the command, or by the environment variables RAFTIFY_TLS_CERT,
-    RAFTIFY_TLS_KEY, RAFTIFY_TLS_CA and RAFTIFY_TLS_SERVER_NAME.
+    If the nodes use TLS, this tool needs a certificate too. Pass its files with the --tls options before the
+    command, or set RAFTIFY_TLS_CERT, RAFTIFY_TLS_KEY, RAFTIFY_TLS_CA and RAFTIFY_TLS_SERVER_NAME.
     """
     state = context.ensure_object(dict)
     state["debug"] = debug
@@ -161,7 +160,7 @@ def execute(args: Sequence[str]) -> int:
         if not hasattr(error, "committed"):  # an error of another origin: its class says more than the text alone
             text = f"{type(error).__name__}: {text}"
         elif isinstance(error, ApplyError) and error.committed and not isinstance(error, Refused):
-            text = f"the command is committed, and apply raised on it: {text}"
+            text = f"the command was committed, but apply raised: {text}"
         return _fail(text + outcome_hint(error), code_of(error))
 
 
@@ -172,10 +171,12 @@ def _usage_hint(error: click.UsageError) -> str:
         return ""
     text = error.format_message()
     if isinstance(error, click.NoSuchOption) and error.option_name in _cluster.TLS_OPTIONS:
-        return f"; it stands before the command: {PROGRAM} {error.option_name} FILE {context.info_name} …"
+        return f"; put it before the command: {PROGRAM} {error.option_name} FILE {context.info_name} …"
     if isinstance(context.command, click.Group):
         known = context.command.commands
-        return f"; it has {', '.join(known)}" if text.startswith("No such command") and context.parent else ""
+        return (
+            f"; available commands: {', '.join(known)}" if text.startswith("No such command") and context.parent else ""
+        )
     return ""
 
 

@@ -77,7 +77,7 @@ def _checked_values(context: click.Context, words: Sequence[str], options: set[s
             raise ShowHelp(context, f"nothing was done; to pass {word} as a value, put -- before it")
     if misplaced:
         raise click.UsageError(
-            f"{misplaced[0]}: options stand before ADDR; to pass it as a value, put -- before it", context
+            f"{misplaced[0]}: options must come before ADDR; to pass it as a value, put -- before it", context
         )
     # `--` is a valid value too, so it is a separator only where the line would otherwise be rejected.
     too_many = arguments[-1].nargs == 1 and len(words) > len(arguments)
@@ -113,4 +113,4 @@ def read_bytes(path: str) -> bytes:
     try:
         return Path(path).read_bytes()
     except OSError as error:
-        raise CliError(f"{path}: {error.strerror}; give a file that can be read", ExitCode.USAGE) from error
+        raise CliError(f"{path}: {error.strerror}; pass a readable file", ExitCode.USAGE) from error

@@ -29,7 +29,7 @@ _output = click.option(
     "--output",
     type=click.Choice(["table", "json"]),
     default=None,
-    help="Format of the output. Default: text on a terminal, JSON otherwise.",
+    help="Output format. Default: text on a terminal, otherwise JSON.",
 )
 _peers = click.option(
     "--peers",
@@ -40,16 +40,16 @@ _peers = click.option(
 )
 
 
-@click.group(short_help="Take snapshots and backups, and restore those.")
+@click.group(short_help="Take snapshots, and save or restore backups.")
 def snapshot() -> None:
-    """Take snapshots of the state machine, save them as backups, and restore those."""
+    """Take snapshots of the state machine, and save or restore backups."""
 
 
 @snapshot.command("create", short_help="Take a snapshot now.")
 @_options.any_node
 @_options.online
 def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
-    """Make the node that is asked take a snapshot now, and compact its log."""
+    """Take a snapshot now on the node that answers, and compact its log."""
     info = asdict(
         _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: client.snapshot(timeout=timeout))
     )
@@ -70,15 +70,15 @@ def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
     type=click.FloatRange(min=0, min_open=True),
     default=None,
     metavar="SECONDS",
-    help="Deadline of the whole backup. Default: none, as long as something arrives.",
+    help="Timeout for the entire backup. Default: none, as long as data keeps arriving.",
 )
 @_output
 def _save(addr: str, file: str, timeout: float | None, output: str | None) -> None:
-    """Write a backup of the running cluster to FILE: the state machine's state, the sessions of the clients, the
-    versions and the members. Everything that was acknowledged before this command is in it.
+    """Write a backup of the running cluster to FILE. It contains the state, the client sessions, the versions and
+    the members, and includes every command that was acknowledged earlier.
 
-    Any member can be asked, and the first one that answers gives it. FILE is there whole and checked, or not at
-    all. It must not exist yet.
+    The backup comes from the first member that answers. FILE must not exist yet, and is only created once the backup
+    is complete and verified.
 
     If FILE is -, the backup is verified in a temporary file (in TMPDIR) and then written to stdout.
     """
@@ -96,22 +96,26 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
     if _render.wants_json(output):
         _render.print_json({"index": info.index, "term": info.term, "size": info.size, "path": info.path})
     else:
-        _render.paragraph(f"{file}: a whole backup, with everything up to index {info.index} ({size_text(info.size)})")
+        _render.paragraph(
+            f"{file}: a verified backup, with everything up to index {info.index} ({size_text(info.size)})"
+        )
 
 
-@snapshot.command("inspect", short_help="Say what a backup is, and whether it is whole.")
+@snapshot.command("inspect", short_help="Describe a backup and verify its integrity.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_output
 def _inspect(file: str, output: str | None) -> None:
-    """Read all of the backup FILE, and say what it is and whether it is whole.
+    """Describe the backup FILE, and read all of it to verify its integrity.
 
-    The exit code is 0 if it is whole, and 6 if it is damaged. A snapshot in a node's directory can be read, too.
-    If FILE is -, the backup is read from stdin.
+    The exit code is 0 if it is intact, and 6 if it is damaged. FILE can also be a snapshot in a node's directory. If
+    FILE is -, the backup is read from stdin.
     """
     with _backup_streams.as_file(file) as path:
         found = look(path)
     if found["kind"] != "backup":
-        raise CliError(f"{file}: this is a node's directory; look at it with: raftify_cli check {file}", ExitCode.USAGE)
+        raise CliError(
+            f"{file}: this is a node's directory, not a backup; check it with: raftify_cli check {file}", ExitCode.USAGE
+        )
     state = class_of(found.pop("head", None))
     if _render.wants_json(output):
         _render.print_json({**found, "class": state})
@@ -138,7 +142,7 @@ def _damaged(found: Mapping[str, Any]) -> str:
     return f"damaged: {'; '.join(found['problems'])}; use another backup"
 
 
-@snapshot.command("restore", short_help="Make the directories of a new cluster from a backup.")
+@snapshot.command("restore", short_help="Create the directories of a new cluster from a backup.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_peers
 @click.option(
@@ -147,22 +151,25 @@ def _damaged(found: Mapping[str, Any]) -> str:
     show_default=True,
     metavar="DIR",
     callback=_arguments.path,
-    help="New directory for them.",
+    help="New directory in which to create the nodes' directories.",
 )
+@click.option("--id", "node_id", type=click.IntRange(min=1, max=2**64 - 1), help="Create only this node's directory.")
 @click.option(
-    "--id", "node_id", type=click.IntRange(min=1, max=2**64 - 1), help="Make only the directory of this node."
+    "--token",
+    default="",
+    metavar="TEXT",
+    help="With --id: the token that was printed when the first node was restored.",
 )
-@click.option("--token", default="", metavar="TEXT", help="With --id: what the command for the first node has printed.")
 @_output
 def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, token: str, output: str | None) -> None:
-    """Make the directories of a new cluster from the backup FILE, one for each of the --peers.
+    """Create the directories of a new cluster from the backup FILE, one for each of the --peers.
 
-    Copy each of them to the machine of its node, into the log_dir of the program there, and start all nodes.
-    They serve as soon as a majority runs. The old cluster and the new one refuse each other.
+    Copy each directory into the log_dir on its node's machine, then start all nodes. The cluster is available once a
+    majority is running. The old and new clusters reject each other.
 
-    With --id, the directory of one node is made on its own machine. The command then prints those for the other
-    machines. They need a copy of the same FILE: directories from different files, or made without the token,
-    belong to different clusters, and none of these has a majority.
+    With --id, only that node's directory is created, so you can run the command on its machine. It then prints the
+    commands for the other machines, which need a copy of the same FILE. Directories that are created from different
+    files, or without the token, belong to different clusters, none of which has a majority.
 
     If FILE is -, the backup is read from stdin.
     """
@@ -172,15 +179,15 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
     if _render.wants_json(output):
         _render.print_json(report)
         return
-    _render.paragraph(f"made from {file}: {', '.join(report['directories'])}")
+    _render.paragraph(f"created from {file}: {', '.join(report['directories'])}")
     others = [other for other in members if node_id is not None and other != node_id]
     if not others:
         _render.paragraph(
-            "copy each to the machine of its node, into the log_dir of the program there, and start all of them: they serve "
-            "once a majority runs"
+            "copy each directory into the log_dir on its node's machine, then start all nodes; the cluster is "
+            "available once a majority is running"
         )
         return
-    _render.paragraph("on the other machines, with a copy of the same file and within a day:")
+    _render.paragraph("within a day, run these on the other machines, with a copy of the same file:")
     named = ",".join(f"{member}={addr}" for member, addr in members.items())
     for other in others:
         words = ["snapshot", "restore", file, "--id", str(other), "--peers", named, "--token", report["token"]]
@@ -190,20 +197,20 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
 # ---- a directory -----------------------------------------------------------------------------------------------------------------------------
 
 
-@click.command("check", short_help="Say whether a node's directory is whole.")
+@click.command("check", short_help="Verify the integrity of a node's directory.")
 @click.argument("directory", metavar="DIR", callback=_arguments.path)
 @_output
 def _check(directory: str, output: str | None) -> None:
-    """Read all of DIR, the directory of one node or a backup, and say whether it is whole, and where not.
+    """Read all of DIR, a node's directory or a backup, and report any damage.
 
-    Nothing is written, and the node may be running. The exit code is 0 if the directory is whole, and 6 if not.
+    Nothing is written, and the node may be running. The exit code is 0 if DIR is intact, and 6 if it is damaged.
     """
     found = look(directory)
     found.pop("head", None)
     if _render.wants_json(output):
         _render.print_json(found)
     else:
-        whole = [f"{directory} is whole: {contents(found)}"] if found["whole"] else []
+        whole = [f"{directory} is intact: {contents(found)}"] if found["whole"] else []
         for line in (*whole, *found.get("notes", ())):
             _render.paragraph(line)
     if not found["whole"] and found["kind"] == "backup":
@@ -211,14 +218,14 @@ def _check(directory: str, output: str | None) -> None:
     if not found["whole"]:
         node = found.get("node_id", "ID")
         raise CliError(
-            f"{directory} is damaged: {'; '.join(found['problems'])}. As long as a majority of the cluster runs, remove this node "
-            f"(raftify_cli member remove ADDR {node}), and let it join again from an empty directory. Without a majority, "
-            "see: raftify_cli recover --help",
+            f"{directory} is damaged: {'; '.join(found['problems'])}. If a majority of the cluster is running, remove "
+            f"this node (raftify_cli member remove ADDR {node}), and rejoin with an empty directory. Without a "
+            "majority, see: raftify_cli recover --help",
             ExitCode.CORRUPT,
         )
 
 
-@click.command("recover", short_help="Begin a new cluster from what is left of a lost majority.")
+@click.command("recover", short_help="Create a new cluster from the survivors of a lost majority.")
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True, callback=_arguments.path)
 @_peers
 @click.option(
@@ -227,29 +234,29 @@ def _check(directory: str, output: str | None) -> None:
     show_default=True,
     metavar="DIR",
     callback=_arguments.path,
-    help="New directory for the nodes.",
+    help="New directory in which to create the nodes' directories.",
 )
 @click.option(
     "--skip",
     type=click.IntRange(min=1, max=2**64 - 1),
     metavar="INDEX",
-    help="Leave out the command at this index, at which every node stops.",
+    help="Skip the command at this index, which stops every node.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @_output
 def _recover(
     directories: tuple[str, ...], peers: tuple[str, ...], into: str, skip: int | None, yes: bool, output: str | None
 ) -> None:
-    """Begin a new cluster from the directories DIR of the nodes that are left, when a majority is lost for good.
+    """Create a new cluster from the surviving nodes' directories, after a majority is permanently lost.
 
-    Stop these nodes first. Give all of their directories, copied to this machine: the one with the newest log is
-    used, with every entry in it. What only the lost nodes had is lost. DIR stays as it is.
+    Stop the surviving nodes first, copy their directories to this machine, and pass them all. The one with the
+    newest log is used, with all its entries. Data that only the lost nodes had is lost. DIR is not modified.
 
-    The new directories are for the --peers. Copy each of them to the machine of its node, into the log_dir of the
-    program there, and start all nodes. A lost node that comes back is refused, and ends.
+    A new directory is created for each of the --peers. Copy each into the log_dir on its node's machine, then start
+    all nodes. If a lost node comes back, it is rejected and stops.
 
-    With --skip, this helps a cluster whose nodes all stop at one command, again at each start. Give the
-    directories of all nodes then, so that nothing else is lost.
+    Use --skip if every node stops at the same command, even after a restart. In that case, pass the directories of
+    all nodes, so that nothing else is lost.
     """
     members = parse_peers(peers)
     found = {directory: look(directory) for directory in directories}
@@ -263,29 +270,30 @@ def _recover(
         _render.paragraph(warning(newest, found[newest], others), err=True)
         if left_out:
             _render.paragraph(
-                f"{left_out} is left out for good, and its caller is not told. This is right only if every node stops there, saying "
-                f"`apply failed at index {skip}`, and if neither the cause can be mended nor a program deployed that refuses the command.",
+                f"{left_out} will be skipped permanently, and its caller will not be notified. Do this only if every "
+                f"node stops there with `apply failed at index {skip}`, and you can neither fix the cause nor deploy "
+                "code that rejects the command.",
                 err=True,
             )
         if not sys.stdin.isatty():
-            raise CliError("nothing was done; to do it, add --yes", ExitCode.USAGE)
-        click.confirm("Begin the new cluster?", abort=True, err=True)
+            raise CliError("nothing was done; add --yes to confirm", ExitCode.USAGE)
+        click.confirm("Create the new cluster?", abort=True, err=True)
     report = rebuilt(newest, into, members, None, "", skip or 0)
     if _render.wants_json(output):
         _render.print_json({"from": newest, **report})
         return
     _render.paragraph(
-        f"made from {newest}, with everything up to index {report['last_index']}: {', '.join(report['directories'])}"
+        f"created from {newest}, with everything up to index {report['last_index']}: {', '.join(report['directories'])}"
     )
     if left_out:
-        _render.paragraph(f"{left_out} was left out")
+        _render.paragraph(f"{left_out} was skipped")
     if report["unconfirmed"]:
         _render.paragraph(
-            f"the last {report['unconfirmed']} entries may never have been acknowledged; they count from now on"
+            f"the last {report['unconfirmed']} entries may never have been acknowledged; they are now committed"
         )
     _render.paragraph(
-        "copy each to the machine of its node, into the log_dir of the program there in place of the old one, and start all "
-        "of them: they serve once a majority runs"
+        "copy each directory into the log_dir on its node's machine, replacing the old one, then start all nodes; the "
+        "cluster is available once a majority is running"
     )
 
 
@@ -295,14 +303,15 @@ def newest_of(found: Mapping[str, Mapping[str, Any]]) -> str:
     for directory, one in found.items():
         if one["kind"] != "directory":
             raise CliError(
-                f"{directory}: this is a backup; use it with: raftify_cli snapshot restore {directory}", ExitCode.USAGE
+                f"{directory}: this is a backup; restore it with: raftify_cli snapshot restore {directory}",
+                ExitCode.USAGE,
             )
     readable = {directory: one for directory, one in found.items() if "index" in one}
     if not readable:
         reasons = "; ".join(problem for one in found.values() for problem in one["problems"])
         raise CliError(f"no directory can be read: {reasons}; restore a backup", ExitCode.CORRUPT)
     if len({one["incarnation"] for one in readable.values()}) > 1:
-        raise CliError("the directories are of different clusters; give those of one cluster", ExitCode.USAGE)
+        raise CliError("the directories belong to different clusters; pass only those of one cluster", ExitCode.USAGE)
     # A directory with damage may still be of use, but only if there is no other.
     return max(readable, key=lambda name: (readable[name]["whole"], readable[name]["term"], readable[name]["index"]))
 
@@ -313,27 +322,26 @@ def command_at(index: int, newest: str, found: Mapping[str, Mapping[str, Any]]) 
     for directory, one in found.items():
         if one.get("snapshot") and one["snapshot"]["index"] >= index:
             raise CliError(
-                f"--skip: the command at index {index} has been applied, because the snapshot of {directory} has it; name the one at which "
-                "every node stops",
+                f"--skip: the command at index {index} has been applied, because the snapshot of {directory} includes "
+                "it; pass the index at which every node stops",
                 ExitCode.USAGE,
             )
     entries = _persisted.report(newest, index, 1)["entries"]
     if not entries or entries[0]["index"] != index or not _persisted.is_command(entries[0]):
         raise CliError(
-            f"--skip: there is no command at index {index}; look with: raftify_cli debug persisted {newest}",
+            f"--skip: there is no command at index {index}; list the entries with: raftify_cli debug persisted "
+            f"{newest}",
             ExitCode.USAGE,
         )
     return f"the command at index {index}, {_render.short(_persisted.entry_view(entries[0], None, False)['data'])},"
 
 
 def warning(directory: str, found: Mapping[str, Any], others: int) -> str:
-    looked = (
-        "the newest of these" if others else "the only directory that you gave; with more, the newest would be used"
-    )
+    looked = "the newest of these" if others else "the only directory given (with several, the newest is used)"
     return (
-        f"The new cluster begins with {directory}, {looked}. Commands that only lost nodes had on their disks are lost, also "
-        f"acknowledged ones, and nobody can say how many. If a majority of the {len(found['voters'])} voters can still be started, "
-        "start them instead: nothing is lost then."
+        f"The new cluster starts from {directory}, {looked}. Commands that were stored only on the lost nodes are "
+        f"lost, including acknowledged ones, and their number is unknown. If a majority of the {len(found['voters'])} "
+        "voters can still be started, start them instead, and nothing is lost."
     )
 
 
@@ -343,7 +351,7 @@ def warning(directory: str, found: Mapping[str, Any], others: int) -> str:
 def look(path: str) -> dict[str, Any]:
     """Returns what the library says of a directory or backup."""
     if not Path(path).exists():
-        raise CliError(f"{path}: there is no such file or directory; check the path", ExitCode.USAGE)
+        raise CliError(f"{path}: no such file or directory; check the path", ExitCode.USAGE)
     from .._ffi.offline import check
 
     return check(path)
@@ -353,9 +361,9 @@ def rebuilt(
     source: str, into: str, members: Mapping[int, str], node_id: int | None, token: str, skip: int = 0
 ) -> dict[str, Any]:
     if not Path(source).exists():
-        raise CliError(f"{source}: there is no such file or directory; check the path", ExitCode.USAGE)
+        raise CliError(f"{source}: no such file or directory; check the path", ExitCode.USAGE)
     if token and node_id is None:
-        raise CliError("--token belongs to one directory; name its node with --id", ExitCode.USAGE)
+        raise CliError("--token requires --id, because it applies to one node's directory", ExitCode.USAGE)
     from .._ffi.offline import rebuild
 
     try:
@@ -383,8 +391,8 @@ def contents(found: Mapping[str, Any]) -> str:
         return f"a backup with everything up to index {found['index']}, written {time_text(found['time_us'])}"
     snapshot = f", with a snapshot at index {found['snapshot']['index']}" if found["snapshot"] else ""
     return (
-        f"node {found['node_id']}, the log goes up to index {found['index']} of term {found['term']}{snapshot}; last written "
-        f"{time_text(found['time_us'])}"
+        f"node {found['node_id']}, the log ends at index {found['index']} of term {found['term']}{snapshot}; last "
+        f"written {time_text(found['time_us'])}"
     )
 
 

@@ -45,9 +45,9 @@ class Typed(NamedTuple):
     at: str | None = None
 
 
-named_option = click.option("--json", "named", metavar="JSON", help="Arguments by name, as a JSON object.")
-at_option = click.option("--at", metavar="JSON", help="Names and keys that lead to a part, as a JSON array.")
-data_option = click.option("--data", help="Text of the query, for a store of bytes.")
+named_option = click.option("--json", "named", metavar="JSON", help="Keyword arguments, as a JSON object.")
+at_option = click.option("--at", metavar="JSON", help="Path to a part, as a JSON array of names and keys.")
+data_option = click.option("--data", help="Query text, for a byte-level store.")
 arguments_argument = click.argument("arguments", metavar="[ARGUMENT]...", nargs=-1, type=click.UNPROCESSED)
 
 
@@ -73,19 +73,18 @@ query_parameters = _options.combined(
 @click.argument("method")
 @arguments_argument
 def call(addr: str, method: str, arguments: tuple[str, ...], at: str | None, named: str | None, timeout: float) -> None:
-    """Call a command or a query of the cluster's state machine, a class that derives from Replicated, and
-    show its result as JSON:
+    """Call a command or query of the cluster's Replicated class, and show its result as JSON:
 
         raftify_cli call 127.0.0.1:7001 withdraw ann 10
 
-    Options go before ADDR. An argument is text where the method takes text, otherwise JSON, or a date, a
-    Decimal or the like. If arguments may look like options, put -- before ADDR. A command is applied at most
-    once, even if it is retried.
+    Options go before ADDR. Each argument is parsed according to its parameter's type: as a string, as JSON, or as a
+    value such as a date or a Decimal. If arguments may look like options, put -- before ADDR. A command is applied
+    at most once, even if it is retried.
     """
     call_method(_cluster.split_addrs([addr]), Typed(method, arguments, named, at), timeout)
 
 
-@click.command("query", short_help="Ask the cluster's state machine, and change nothing.", **_options.OPTIONS_FIRST)
+@click.command("query", short_help="Run a read-only query on the cluster's state machine.", **_options.OPTIONS_FIRST)
 @query_parameters
 def query(
     addr: str,
@@ -96,10 +95,9 @@ def query(
     data: str | None,
     timeout: float,
 ) -> None:
-    """Call a query of the cluster's class as `call` does, and no command. The answer has everything that was
-    acknowledged before.
+    """Like `call`, but only accepts queries. The result reflects every command that was acknowledged earlier.
 
-    A store of bytes is asked with --data in place of a query's name.
+    For a byte-level store, pass --data instead of a query name.
     """
     addrs = _cluster.split_addrs([addr])
     if data is not None:
@@ -108,7 +106,7 @@ def query(
         call_method(addrs, _typed_query(query, arguments, named, at), timeout, only_query=True)
 
 
-@click.command("watch", short_help="Show the answer to a query whenever it changes.", **_options.OPTIONS_FIRST)
+@click.command("watch", short_help="Show a query's result whenever it changes.", **_options.OPTIONS_FIRST)
 @query_parameters
 def watch(
     addr: str,
@@ -119,8 +117,9 @@ def watch(
     data: str | None,
     timeout: float,
 ) -> None:
-    """Show the answer to a query, and then each other one, until Ctrl-C. Each is one line of JSON. Answers
-    that follow each other quickly may be left out, and the last one always comes."""
+    """Show a query's result, and then each new result, until Ctrl-C. Each result is one line of JSON. Intermediate
+    results may be skipped when changes are rapid, but the latest one is always shown.
+    """
     addrs = _cluster.split_addrs([addr])
     if data is not None:
         watch_bytes(addrs, _data(query, data), timeout)
@@ -130,13 +129,15 @@ def watch(
 
 def _data(query: str | None, data: str) -> bytes:
     if query is not None:
-        raise CliError(f"{query}: give either the name of a query, or --data for a store of bytes", ExitCode.USAGE)
+        raise CliError(f"{query}: pass either a query name or --data, not both", ExitCode.USAGE)
     return data.encode(errors="surrogateescape")
 
 
 def _typed_query(query: str | None, arguments: tuple[str, ...], named: str | None, at: str | None) -> Typed:
     if query is None:
-        raise CliError("which query? Name it behind the address, or give --data for a store of bytes", ExitCode.USAGE)
+        raise CliError(
+            "the query is missing; pass its name after ADDR, or use --data for a byte-level store", ExitCode.USAGE
+        )
     return Typed(query, arguments, named, at)
 
 
@@ -226,7 +227,8 @@ def _path(at: str | None) -> bytes:
         return msgpack.encode(json.decode(at, type=list[Any]))
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise CliError(
-            f'--at {at}: {error}; give the names and keys that lead to the part, for instance \'["locks", "report"]\'',
+            f'--at {at}: {error}; pass the path to the part as a JSON array of names and keys, such as \'["locks", '
+            '"report"]\'',
             ExitCode.USAGE,
         ) from None
 
@@ -242,8 +244,8 @@ async def _described(client: RaftServiceClient, path: bytes, timeout: float) -> 
         # A store of bytes does not understand the question, or answers none.
         reason = f" ({one_line(error)})" if isinstance(error, InvalidArgument) else ""
         raise CliError(
-            f"the state machine of this cluster does not say that it is a class that derives from Replicated{reason}; an SqliteStore takes: "
-            "raftify_cli sql; a store of bytes takes: raftify_cli propose, and query or watch with --data",
+            f"the state machine of this cluster is not a Replicated class{reason}; for an SqliteStore, use: "
+            "raftify_cli sql; for a byte-level store, use: raftify_cli propose, or query or watch with --data",
             ExitCode.REJECTED,
         ) from None
 
@@ -256,7 +258,7 @@ async def _written(
     description = await _described(client, path, timeout)
     method = _method_of(description, typed.name)
     if only_query and method.kind != "query":
-        raise CliError(f"{typed.name} changes the state; use: raftify_cli call", ExitCode.USAGE)
+        raise CliError(f"{typed.name} is a command, not a query; use: raftify_cli call", ExitCode.USAGE)
     arguments = values_of(method, typed.arguments, typed.named)
     return method, _entry(description.cls, description.version, method.name, arguments, path)
 
@@ -265,10 +267,8 @@ def _method_of(description: Description, name: str) -> MethodDescription:
     for method in description.methods:
         if method.name == name:
             return method
-    known = (
-        "; ".join(sorted(map(str, description.methods))) or "no methods of its own; --at leads to those of its parts"
-    )
-    raise CliError(f"{description.cls} has no {name!r}; it has: {known}", ExitCode.USAGE)
+    known = "; ".join(sorted(map(str, description.methods))) or "none; use --at to call the methods of its parts"
+    raise CliError(f"{description.cls} has no method {name!r}; available methods: {known}", ExitCode.USAGE)
 
 
 def _read(method: MethodDescription, answer: bytes) -> Any:
@@ -287,15 +287,15 @@ def values_of(method: MethodDescription, arguments: Sequence[str], named: str | 
     by_place = [one for one in method.parameters if not one.by_name]
     if len(arguments) > len(by_place):
         extra = arguments[len(by_place)]
-        hint = "; options stand before the address" if extra.startswith("-") else ""
-        raise _wrong(method, f"{extra!r} is one argument too many{hint}")
+        hint = "; options must come before ADDR" if extra.startswith("-") else ""
+        raise _wrong(method, f"unexpected extra argument {extra!r}{hint}")
     values = {one.name: _value(method, one, text) for one, text in zip(by_place, arguments)}
     for name, raw in _named(method, named).items():
         if name in values:
             raise _wrong(method, f"{name} is given twice")
         parameter = next((one for one in method.parameters if one.name == name), None)
         if parameter is None:
-            raise _wrong(method, f"there is no argument {name!r}")
+            raise _wrong(method, f"unknown argument {name!r}")
         values[name] = _from_json(method, parameter, bytes(raw).decode())
     for one in method.parameters:
         if one.name not in values:
@@ -309,7 +309,7 @@ def _named(method: MethodDescription, named: str | None) -> dict[str, msgspec.Ra
     try:
         return {} if named is None else json.decode(named, type=dict[str, msgspec.Raw])
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise _wrong(method, f"--json {named}: that is no JSON object with arguments by name: {error}") from None
+        raise _wrong(method, f"--json {named}: expected a JSON object of keyword arguments: {error}") from None
 
 
 def _wrong(method: MethodDescription, reason: str) -> CliError:
@@ -332,7 +332,7 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
             return msgspec.convert(text, kind)
         except msgspec.ValidationError:
             reason = f": {error}" if text[:1] in ("[", "{") else ""
-            raise _wrong(method, f"{parameter.name} is {parameter.type}, and not {text!r}{reason}") from None
+            raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {text!r}{reason}") from None
 
 
 def _parts(kind: Any) -> list[inspect.Type]:
@@ -346,14 +346,14 @@ def _checked(method: MethodDescription, parameter: ParameterDescription, kind: A
     try:
         return msgpack.decode(msgpack.encode(value), type=kind)
     except (ValueError, msgspec.MsgspecError) as error:
-        raise _wrong(method, f"{parameter.name} is {parameter.type}, and not {value!r}: {error}") from None
+        raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {value!r}: {error}") from None
 
 
 def _from_json(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:
     try:
         return json.decode(text, type=type_of(parameter.type))
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise _wrong(method, f"{parameter.name} is {parameter.type}, and not {text}: {error}") from None
+        raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {text}: {error}") from None
 
 
 # ---- results ---------------------------------------------------------------------------------------------------------

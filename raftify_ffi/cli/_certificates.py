@@ -41,11 +41,11 @@ def parse_hosts(given: Sequence[str]) -> dict[str, list[str]]:
     for text in given:
         name, equals, hosts = text.partition("=")
         if not equals or not hosts:
-            raise _wrong(f"{text}: write NAME=HOST, for example node-1=10.0.0.1")
+            raise _wrong(f"{text}: expected NAME=HOST, for example node-1=10.0.0.1")
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]*", name) or name in ("ca", CLIENT):
-            raise _wrong(f"{text}: {name!r} cannot be the name of its files; take one like node-1")
+            raise _wrong(f"{text}: {name!r} cannot be used as a file name here; choose a name such as node-1")
         if name in found:
-            raise _wrong(f"{text}: {name} is named twice; write its hosts together: {name}=HOST,HOST")
+            raise _wrong(f"{text}: {name} is given twice; list its hosts together: {name}=HOST,HOST")
         found[name] = [_host(text, host.strip()) for host in hosts.split(",")]
     return found
 
@@ -57,7 +57,7 @@ def _host(text: str, host: str) -> str:
     except ValueError:
         pass
     if not _HOST_NAME_PATTERN.fullmatch(host):
-        port = "; leave out the port" if re.search(r":\d+$", host) else ""
+        port = "; omit the port" if re.search(r":\d+$", host) else ""
         raise _wrong(f"{text}: {host!r} is neither a host name nor an IP address{port}")
     return host.lower()
 
@@ -67,7 +67,7 @@ def _write(path: Path, data: bytes, mode: int) -> None:
     try:
         number = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     except FileExistsError:
-        raise CliError(f"{path}: exists already, and was not overwritten; try again") from None
+        raise CliError(f"{path}: already exists, and was not overwritten; run the command again") from None
     try:
         with open(number, "wb") as file:
             file.write(data)
@@ -89,10 +89,10 @@ class Authority:
         certificate = self._certificate("ca")
         if certificate is None:
             if not made:
-                raise CliError(f"{directory}: has ca-key.pem and no ca.pem; put ca.pem back, or take another directory")
+                raise CliError(f"{directory}: has ca-key.pem but no ca.pem; restore ca.pem, or use another directory")
             certificate = self._issue("ca", [], key)
         elif made or certificate.public_key() != key.public_key():
-            raise CliError(f"{directory}: ca-key.pem is not the key of ca.pem; put the right one there")
+            raise CliError(f"{directory}: ca-key.pem does not match ca.pem; restore the matching key")
         self._signer, self._ca = key, certificate
 
     def _key(self, name: str) -> tuple[ec.EllipticCurvePrivateKey, bool]:
@@ -105,14 +105,12 @@ class Authority:
             try:
                 key = serialization.load_pem_private_key(path.read_bytes(), None)
             except (TypeError, ValueError) as error:
-                raise CliError(f"{path}: cannot be read as a key without a password: {error}") from error
+                raise CliError(f"{path}: cannot be read as an unencrypted private key: {error}") from error
             if not isinstance(key, ec.EllipticCurvePrivateKey):
-                raise CliError(f"{path}: is no EC key; make the certificates with the program that made this one")
+                raise CliError(f"{path}: not an EC key; create the certificates with the tool that created this key")
             return key, False
         if name == "ca" and (self.directory / "ca.pem").exists():
-            raise CliError(
-                f"{self.directory}: has ca.pem and no ca-key.pem; put the key back, or take another directory"
-            )
+            raise CliError(f"{self.directory}: has ca.pem but no ca-key.pem; restore the key, or use another directory")
         key = ec.generate_private_key(ec.SECP256R1())
         form, plain = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         _write(path, key.private_bytes(serialization.Encoding.PEM, form, plain), 0o600)
@@ -127,7 +125,7 @@ class Authority:
         try:
             return x509.load_pem_x509_certificate(path.read_bytes())
         except ValueError as error:
-            raise CliError(f"{path}: is no certificate: {error}") from error
+            raise CliError(f"{path}: not a valid certificate: {error}") from error
 
     def _issue(self, name: str, hosts: Sequence[str], key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
         from cryptography import x509
@@ -174,12 +172,11 @@ class Authority:
             missing = sorted(set(hosts) - set(_hosts_in(certificate)))
             if missing:
                 raise CliError(
-                    f"{self.directory / name}.pem: does not name {', '.join(missing)}; remove it, and a new one is made for the same key"
+                    f"{self.directory / name}.pem: does not cover {', '.join(missing)}; remove it and run this "
+                    "command again to issue a new certificate for the same key"
                 )
             if not (self.directory / f"{name}-key.pem").exists():
-                raise CliError(
-                    f"{self.directory / name}-key.pem: is missing; put it back, or remove {name}.pem as well"
-                )
+                raise CliError(f"{self.directory / name}-key.pem is missing; restore it, or remove {name}.pem as well")
             made = False
         else:
             certificate, made = self._issue(name, hosts, self._key(name)[0]), True
@@ -221,10 +218,10 @@ def _hosts_in(certificate: x509.Certificate) -> list[str]:
 
 @click.group()
 def tls() -> None:
-    """Make certificates for nodes and clients."""
+    """Create certificates for nodes and clients."""
 
 
-@tls.command("init", short_help="Make a CA, and certificates for the nodes and their clients.")
+@tls.command("init", short_help="Create a CA, and certificates for nodes and clients.")
 @click.argument("directory", metavar="DIR", callback=_arguments.path)
 @click.option(
     "--host",
@@ -232,49 +229,49 @@ def tls() -> None:
     multiple=True,
     required=True,
     metavar="NAME=HOST[,HOST...]",
-    help="A node: the name of its files, and the hosts by which others dial it. Repeat it for each node.",
+    help="A node's file name, and the hosts at which others reach it. Repeat for each node.",
 )
 @click.option(
     "--days",
     type=click.IntRange(min=1, max=3650),
     default=365,
     show_default=True,
-    help="Time for which the certificates are valid.",
+    help="Number of days for which the certificates are valid.",
 )
 @_options.output_option
 def tls_init(directory: str, hosts: tuple[str, ...], days: int, output: str | None) -> None:
-    """Make a CA in DIR, a certificate for each node, and one with the name `client` for everybody else.
+    """Create a CA in DIR, a certificate for each node, and a certificate named `client` for all clients.
 
-    Files that are there stay as they are. So the same command adds a node later. Where a certificate
-    was removed, it makes a new one for the same key.
+    Existing files are kept, so you can run the command again to add a node. If a certificate was removed, a new one
+    is issued for the same key.
     """
     named, folder = parse_hosts(hosts), Path(directory)
     try:
         import cryptography  # noqa: F401
     except ModuleNotFoundError as error:
         raise CliError(
-            "the package cryptography is missing; install it with: pip install 'raftify_ffi[tls]', or make the certificates with OpenSSL"
+            "the package cryptography is missing; install it with: pip install 'raftify_ffi[tls]', or create the "
+            "certificates with OpenSSL"
         ) from error
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         authority = Authority(folder, days)
         made = [authority.provide(name, its) for name, its in {**named, CLIENT: []}.items()]
     except OSError as error:
-        raise CliError(
-            f"{error.filename or folder}: {error.strerror}; choose a directory that can be written"
-        ) from error
+        raise CliError(f"{error.filename or folder}: {error.strerror}; choose a writable directory") from error
     if _render.wants_json(output):
         _render.print_json({"directory": str(folder), "certificates": made})
         return
     for one in made:
         who = f"{one['name']} ({', '.join(one['hosts'])})" if one["hosts"] else one["name"]
         if one["expired"]:
-            remedy = f"remove {folder / one['name']}.pem and run this command again, and a new one is made"
-            _render.paragraph(f"{who}: has expired on {one['until']}; {remedy}")
+            remedy = f"remove {folder / one['name']}.pem and run this command again to renew it"
+            _render.paragraph(f"{who}: expired on {one['until']}; {remedy}")
         else:
-            _render.paragraph(f"{who}: {'made' if one['made'] else 'was there'}, valid until {one['until']}")
+            _render.paragraph(f"{who}: {'created' if one['made'] else 'already exists'}, valid until {one['until']}")
     _render.paragraph(
-        f"Each node and client needs three files of {folder}: ca.pem, NAME.pem and NAME-key.pem. Keep ca-key.pem away from the nodes."
+        f"Each node and client needs three files from {folder}: ca.pem, NAME.pem and NAME-key.pem. Do not copy "
+        "ca-key.pem to the nodes."
     )
 
 

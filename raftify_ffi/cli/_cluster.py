@@ -29,7 +29,7 @@ def parse_addr(text: str) -> tuple[str, int]:
     # the resolver would only say that they are "not known".
     wrong = not host or not port.isascii() or not port.isdigit() or any(c in "/,@" or c.isspace() for c in host)
     if not colon or wrong or not 0 < int(port) < 65536:
-        raise CliError(f"{text!r}: not an address; write host:port, for instance 127.0.0.1:7001", ExitCode.USAGE)
+        raise CliError(f"{text!r}: not an address; use host:port, for example 127.0.0.1:7001", ExitCode.USAGE)
     return host.strip("[]"), int(port)
 
 
@@ -37,7 +37,7 @@ def split_addrs(values: Sequence[str]) -> list[str]:
     """Returns repeated and comma-separated addresses as a list, each once, in order."""
     addrs = list(dict.fromkeys(part.strip() for value in values for part in value.split(",") if part.strip()))
     if not addrs:
-        raise CliError("no address; give at least one node's host:port", ExitCode.USAGE)
+        raise CliError("no address was given; pass the host:port of at least one node", ExitCode.USAGE)
     for addr in addrs:
         parse_addr(addr)
     return addrs
@@ -56,7 +56,9 @@ def chosen_tls() -> TlsConfig | None:
         return None
     for option, name in TLS_OPTIONS.items():
         if name not in given and name != "server_name":
-            raise CliError(f"{option} is missing: --tls-cert, --tls-key and --tls-ca go together", ExitCode.USAGE)
+            raise CliError(
+                f"{option} is missing: --tls-cert, --tls-key and --tls-ca must be used together", ExitCode.USAGE
+            )
     from raftify_ffi import TlsConfig
 
     return TlsConfig.from_dict(given)
@@ -116,7 +118,8 @@ def on_service() -> Iterator[None]:
         if error.code != "raftify.wrong_call":
             raise
         raise CliError(
-            f"{one_line(error).partition(';')[0]}: this command is for nodes of `raftify_cli serve`; for others there are: raftify_cli call, query and sql",
+            f"{one_line(error).partition(';')[0]}: this command is for nodes of `raftify_cli serve`; for other "
+            "clusters, use raftify_cli call, query or sql",
             ExitCode.REJECTED,
         ) from error
 
@@ -150,8 +153,8 @@ async def node_status(addr: str, timeout: float) -> dict[str, Any]:
             raise
         except (ConnectionFailed, NoLeader, RaftTimeout) as error:  # one class for each moment at which time is up
             raise CliError(
-                f"{addr}: something listens there, and has given no answer of a node within {timeout:g} s; does the node hang, or is "
-                "this the port of another program?",
+                f"{addr}: the connection was accepted, but no node answered within {timeout:g} s; check whether the "
+                "node is hung, or whether another service uses this port",
                 ExitCode.NO_CONNECTION,
             ) from error
         return status

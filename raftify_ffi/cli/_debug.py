@@ -18,7 +18,7 @@ def debug() -> None:
 
 @click.group(commands=[_persisted.describe_logs, _persisted.describe_metadata])
 def describe() -> None:
-    """Show one part of what `debug` shows."""
+    """Show a node's log entries, metadata or status."""
 
 
 @debug.command("node")
@@ -40,7 +40,7 @@ def describe_node(addr: str, timeout: float, output: str | None) -> None:
 def _one(addr: str) -> str:
     if "," in addr:
         raise CliError(
-            f"{addr}: these are several; give one node's address, or ask: raftify_cli status", ExitCode.USAGE
+            f"{addr}: expected the address of one node; for several nodes, use: raftify_cli status", ExitCode.USAGE
         )
     _cluster.parse_addr(addr)
     return addr

@@ -47,7 +47,7 @@ def load(spec: str) -> Decoder:
         target = getattr(target, part)
     target = getattr(target, "decode", target)
     if not callable(target):
-        raise CliError(f"--decode {spec}: {attribute} is neither callable nor has a decode method", ExitCode.USAGE)
+        raise CliError(f"--decode {spec}: {attribute} must be callable or have a decode method", ExitCode.USAGE)
     decoder: Decoder = target
     return decoder
 

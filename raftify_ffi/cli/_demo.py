@@ -7,14 +7,16 @@ import click
 from ._exit import CliError, ExitCode
 
 
-@click.command(short_help="Show a cluster on a web page, to be tried out.")
-@click.option("--port", type=click.IntRange(min=1, max=65535), help="Port of the page. Default: 8070, or a free one.")
+@click.command(short_help="Run an interactive demo cluster with a web page.")
+@click.option(
+    "--port", type=click.IntRange(min=1, max=65535), help="Port of the web page. Default: 8070, or any free port."
+)
 @click.option("--open", "open_browser", is_flag=True, help="Open the page in the browser.")
 def demo(port: int | None, open_browser: bool) -> None:
-    """Start three nodes on this machine, and a web page that shows them at work. Its buttons kill them,
-    cut their links, add others and so on.
+    """Start three nodes on this machine, with a web page that shows them live. Use its buttons to kill nodes, cut
+    their links or add new ones.
 
-    Ctrl-C ends it all and removes the data. Only this machine reaches the page.
+    Ctrl-C stops the demo and removes its data. The page is only reachable from this machine.
     """
     from ..demo._cluster import CannotDo
     from ..demo._main import run

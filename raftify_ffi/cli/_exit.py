@@ -19,14 +19,14 @@ class ExitCode(enum.IntEnum):
         return code
 
     OK = 0, "done"
-    FAILURE = 1, "a failure that has no code of its own"
-    USAGE = 2, "the command line, or a value on it, makes no sense"
-    NO_CONNECTION = 3, "nobody answers at the address"
+    FAILURE = 1, "a failure without a more specific code"
+    USAGE = 2, "invalid command line or argument"
+    NO_CONNECTION = 3, "no node answers at the address"
     #: For instance: not the leader, overloaded, a change of members that is not allowed.
-    REJECTED = 4, "the cluster has refused the call"
+    REJECTED = 4, "the cluster rejected the call"
     UNHEALTHY = 5, "the cluster has no leader, or members are missing"
-    CORRUPT = 6, "data on disk are damaged"
-    TIMEOUT = 7, "the deadline passed or the leader was lost; it may have been done"
+    CORRUPT = 6, "data on disk is damaged"
+    TIMEOUT = 7, "timed out or lost the leader; the call may have taken effect"
     INTERRUPTED = 130, "interrupted by Ctrl-C"
 
 
@@ -76,6 +76,6 @@ def outcome_hint(error: BaseException) -> str:
         return ""
     committed: object = error.committed
     if committed is None:
-        return " (outcome unknown: it may still take effect; look before you repeat it)"
+        return " (outcome unknown: it may still take effect; check before you retry)"
     # If the command is committed, the text of the error says so.
-    return "" if committed else " (certainly not done: safe to repeat)"
+    return "" if committed else " (not applied: safe to retry)"

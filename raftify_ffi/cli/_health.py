@@ -19,13 +19,13 @@ _STATUS_CATCH_UP_S: Final = 2.0
 @click.option(
     "--watch",
     is_flag=True,
-    help="Refresh every second, with rates and changes. t hands the leadership over, q ends it.",
+    help="Refresh every second, with rates and changes. Press t to transfer leadership, or q to quit.",
 )
 @_options.online
 def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | None) -> None:
     """Show the status of every member.
 
-    The nodes at ADDR are asked, and all members that they name.
+    Contacts the nodes at ADDR, and every member that they report.
     """
     if watch:
         _watch.watch(_cluster.split_addrs(addrs), timeout, output)
@@ -51,7 +51,7 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     current log within --timeout. The members' states must not be known to differ. Addresses that belong to no member
     are ignored.
 
-    The exit code is 0 if that is so, 5 if it is not, and 3 if no node answers.
+    The exit code is 0 if the cluster is healthy, 5 if it is not, and 3 if no node answers.
     """
     view = _cluster.run(_status.assess(_cluster.split_addrs(addrs), timeout, timeout))
     if not view.statuses:

@@ -46,24 +46,25 @@ def sentences(report: Mapping[str, Any]) -> Iterator[str]:
         f"with {report['commands']} commands"
     )
     if report["newly_committed"]:
-        yield f"{report['newly_committed']} of them lay above the commit index that was stored; they are committed now"
+        yield f"{report['newly_committed']} of them were above the stored commit index; they are now committed"
     if report["shift"]:
         yield f"every index is {report['shift']} higher than before"
     if report["left_out"]:
         left_out = report["left_out"]
         yield (
-            f"{left_out['count']} entries from the old index {left_out['from']} on were left out: a later leader had "
-            "replaced them"
+            f"{left_out['count']} entries, starting at the old index {left_out['from']}, were dropped because a later "
+            "leader had replaced them"
         )
     if report["terms_raised"]:
-        yield f"{report['terms_raised']} entries of an older term stood between newer ones; they were kept"
+        yield f"{report['terms_raised']} entries had an older term than the entries around them; they were kept"
     joining = ", ".join(map(str, report["joining"]))
     if joining:
         yield (
-            f"start this node, then node {joining} with empty directories, one after the other: each becomes a voter once it has caught up"
+            f"start this node, then start node {joining} with empty directories, one at a time; each becomes a voter "
+            "once it has caught up"
         )
     else:
-        yield "start this node; others join it with tickets"
+        yield "start this node; other nodes can then join with tickets"
 
 
 @click.command("import", short_help="Convert a data directory of raftify 0.1.x.")
@@ -78,7 +79,7 @@ def sentences(report: Mapping[str, Any]) -> Iterator[str]:
     metavar="ID=HOST:PORT,...",
     help="Members of the new cluster, including this node. The others join with empty directories.",
 )
-@click.option("--addr", metavar="HOST:PORT", help="Address of this node, if --peers does not name it.")
+@click.option("--addr", metavar="HOST:PORT", help="Address of this node, if it is not in --peers.")
 @click.option(
     "--cluster-id", default="", metavar="TEXT", help="The cluster_id in the configuration of the node, if it has one."
 )
@@ -86,23 +87,22 @@ def sentences(report: Mapping[str, Any]) -> Iterator[str]:
 def import_command(
     old: str, new: str, node_id: int, peers: tuple[str, ...], addr: str | None, cluster_id: str, output: str | None
 ) -> None:
-    """Convert OLD, a data directory of the crate raftify 0.1.x, into the new directory NEW/node-ID.
+    """Convert OLD, a data directory of the raftify 0.1.x crate, into the new directory NEW/node-ID.
 
-    Stop the node of OLD first. OLD is only read. Its snapshot and all its entries are taken over
-    and count as committed, even entries above the stored commit index, because that lags behind.
+    Stop the node that uses OLD first. OLD is not modified. Its snapshot and all its entries are imported as
+    committed, including entries above the stored commit index, because that index lags.
 
-    Import one directory of a cluster only: the one whose last entry has the highest term, and among
-    equals the highest index. `raftify_cli debug persisted` shows both.
+    Import only one directory per cluster: the one whose last entry has the highest term or, in a tie, the highest
+    index. `raftify_cli debug persisted` shows both.
     """
     if not Path(old).is_dir():
-        raise CliError(
-            f"{old}: there is no such directory; give the one in which raftify kept its data.mdb", ExitCode.USAGE
-        )
+        raise CliError(f"{old}: no such directory; pass the directory that contains raftify's data.mdb", ExitCode.USAGE)
     members = parse_peers(peers)
     raft_addr = addr or members.get(node_id)
     if raft_addr is None:
         raise CliError(
-            f"where is node {node_id} reached? Name it in --peers ({node_id}=host:port), or with --addr", ExitCode.USAGE
+            f"the address of node {node_id} is missing; pass it in --peers ({node_id}=host:port), or with --addr",
+            ExitCode.USAGE,
         )
     parse_addr(raft_addr)
     from raftify_ffi._ffi.log_import import import_directory

@@ -30,7 +30,7 @@ _CONNECT_TIMEOUT_S: Final = 5.0
 _DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
 
 
-@click.command("serve", short_help="Run a node of a service for locks, elections and other shared things.")
+@click.command("serve", short_help="Run a node of a coordination service: locks, elections, queues and more.")
 @click.option(
     "--id", "node_id", type=click.IntRange(1, 2**64 - 1), default=1, show_default=True, help="Id of this node."
 )
@@ -38,7 +38,7 @@ _DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
     "--peers",
     multiple=True,
     metavar="ID=HOST:PORT,...",
-    help=f"All nodes, this one too. They are the same on each machine.  [default: {_DEFAULT_PEERS}]",
+    help=f"All nodes, including this one. Use the same list on every machine.  [default: {_DEFAULT_PEERS}]",
 )
 @click.option(
     "--log-dir",
@@ -54,14 +54,15 @@ _DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
     help="TOML file with settings, and the nodes in [initial_peers].",
 )
 def _serve(node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str | None) -> None:
-    """Run a node of a service for locks, elections, queues and other things that programs share:
+    """Run a node of a coordination service for locks, elections, queues and the rest of the kit:
 
         raftify_cli serve --id 1 --peers 1=ann:7001,2=bob:7001,3=eve:7001
 
-    The same line with --id 2 and --id 3 starts the others. Programs use it by raftify_ffi.kit. Without --peers it is
-    a single node, to try things out, and does not start on the data of a node that has another address.
+    Run the same command with --id 2 and --id 3 to start the other nodes. Applications connect with raftify_ffi.kit.
+    Without --peers, it runs a single node for experiments, and does not start on the data of a node with another
+    address.
 
-    Ctrl-C ends the node in order.
+    Ctrl-C shuts the node down gracefully.
     """
     from .. import Config, kit, run
 
@@ -117,7 +118,7 @@ def _runs_a_program(function: Callable[..., Any]) -> Callable[..., Any]:
             default="10s",
             show_default=True,
             metavar="TIME",
-            help="Time after which somebody else may have it if the cluster hears nothing from here: 90, 15m, 1h.",
+            help="Lease TTL: how long after the last renewal another client may take over. Examples: 90, 15m, 1h.",
         ),
     ):
         function = add(function)
@@ -125,24 +126,26 @@ def _runs_a_program(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @click.command(
-    "lock", short_help="Run a program while it has a lock.", context_settings={"allow_interspersed_args": False}
+    "lock",
+    short_help="Run a program while holding a distributed lock.",
+    context_settings={"allow_interspersed_args": False},
 )
 @click.option(
     "--timeout",
     type=click.FloatRange(min=0),
     metavar="SECONDS",
-    help="Give up if the lock is not free after so long; 0 does not wait. Default: wait.",
+    help="Give up if the lock is not acquired within this time; 0 does not wait. Default: wait indefinitely.",
 )
 @_runs_a_program
 def _lock(addr: str, name: str, program: tuple[str, ...], ttl: str, timeout: float | None) -> int:
-    """Wait for the lock NAME, and run a program while this one has it:
+    """Acquire the lock NAME, and run a program while holding it:
 
         raftify_cli lock 10.0.0.1:7001 report -- ./report.sh --all
 
-    The program finds its fencing token in RAFTIFY_TOKEN. If the lock is lost, the program is killed, with all that it
-    has started. The exit code is that of the program, 7 if the lock was not free, and 1 if it was lost.
+    The program gets its fencing token in RAFTIFY_TOKEN. If the lock is lost, the program and its child processes are
+    killed. The exit code is the program's, or 7 if the lock was not acquired, or 1 if it was lost.
 
-    Options stand before ADDR. ADDR is a node of `raftify_cli serve`.
+    Options go before ADDR. ADDR is a node of `raftify_cli serve`.
     """
 
     async def work(shared: Shared, run: Callable[[int], Awaitable[int]]) -> int:
@@ -154,21 +157,25 @@ def _lock(addr: str, name: str, program: tuple[str, ...], ttl: str, timeout: flo
 
 @click.command(
     "elect",
-    short_help="Run a program while it is elected.",
+    short_help="Run a program while this process is the elected leader.",
     context_settings={"allow_interspersed_args": False},
 )
-@click.option("--value", metavar="TEXT", help="What others see of it, such as an address.  [default: host:pid]")
+@click.option(
+    "--value",
+    metavar="TEXT",
+    help="Value that other clients see for the leader, such as an address.  [default: host:pid]",
+)
 @_runs_a_program
 def _elect(addr: str, name: str, program: tuple[str, ...], ttl: str, value: str | None) -> int:
-    """Run a program on one machine at a time:
+    """Run a program on one machine at a time, using leader election:
 
         raftify_cli elect 10.0.0.1:7001 mailer -- python mailer.py
 
-    The same command on other machines waits until this one ends, or is lost. The program finds its fencing token in
-    RAFTIFY_TOKEN. If the office is lost, the program is killed, and started again when it is elected again. The exit
-    code is that of the program.
+    On other machines, the same command waits until this one exits or loses leadership. The program gets its fencing
+    token in RAFTIFY_TOKEN. If leadership is lost, the program is killed, and restarted when this process is elected
+    again. The exit code is the program's.
 
-    Options stand before ADDR. ADDR is a node of `raftify_cli serve`.
+    Options go before ADDR. ADDR is a node of `raftify_cli serve`.
     """
 
     async def work(shared: Shared, run: Callable[[int], Awaitable[int]]) -> int:
@@ -196,7 +203,7 @@ def _with_program(
             try:
                 return await signals.run(program, {_TOKEN_VARIABLE: str(token)})
             except asyncio.CancelledError:
-                _render.line(f"{program[0]} was killed, because it may run elsewhere by now", err=True)
+                _render.line(f"{program[0]} was killed, because it may already be running elsewhere", err=True)
                 if {signal.SIGINT, signal.SIGTERM} & {*signals.received}:
                     task.cancel()  # `elect` must not restart a program that was shutting down
                 raise

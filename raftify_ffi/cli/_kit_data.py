@@ -25,9 +25,14 @@ F = TypeVar("F", bound=Callable[..., Any])
 _CONNECT_TIMEOUT_S: Final = 5.0
 
 _table_option = click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), help="Default: a table on a terminal."
+    "-o",
+    "--output",
+    type=click.Choice(["table", "json"]),
+    help="Output format. Default: a table on a terminal, otherwise JSON.",
 )
-_json_option = click.option("--json", "is_json", is_flag=True, help="VALUE is JSON. Otherwise it is text.")
+_json_option = click.option(
+    "--json", "is_json", is_flag=True, help="Parse VALUE as JSON instead of treating it as a string."
+)
 
 
 def _ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
@@ -49,24 +54,24 @@ def _value(text: str, is_json: bool) -> Any:
     try:
         return json.loads(text) if is_json else text
     except ValueError as error:
-        raise CliError(f"{text}: that is no JSON ({error}); leave out --json for text", ExitCode.USAGE) from None
+        raise CliError(f"{text}: invalid JSON ({error}); omit --json to pass a string", ExitCode.USAGE) from None
 
 
 # ---- dicts -----------------------------------------------------------------------------------------------------------
 
 
-@click.command("get", short_help="Show a key of a shared dict, or all of it.", **_options.OPTIONS_FIRST)
-@click.option("-r", "--raw", is_flag=True, help="Show text without quotes.")
+@click.command("get", short_help="Show one key of a shared dict, or the entire dict.", **_options.OPTIONS_FIRST)
+@click.option("-r", "--raw", is_flag=True, help="Print strings without quotes.")
 @_options.json_option
 @_options.any_node
 @click.argument("name", metavar="DICT", required=False)
 @click.argument("key", required=False, type=click.UNPROCESSED)
 def _get(addr: str, name: str | None, key: str | None, raw: bool) -> None:
-    """Show the value of KEY in the dict DICT as JSON, or the whole dict:
+    """Show the value of KEY in the dict DICT as JSON, or the entire dict:
 
         raftify_cli get 10.0.0.1:7001 config colour
 
-    Without DICT it shows the names of all dicts. The exit code is 1 if the key is not there. ADDR is a node of
+    Without DICT, lists the names of all dicts. The exit code is 1 if the key does not exist. ADDR is a node of
     `raftify_cli serve`.
     """
     if name is None:
@@ -90,7 +95,11 @@ def _get(addr: str, name: str | None, key: str | None, raw: bool) -> None:
 @click.command("set", short_help="Set a key of a shared dict.", **_options.OPTIONS_FIRST)
 @_json_option
 @click.option("--ttl", metavar="TIME", help="Delete the key after this time: 90, 15m, 1h.")
-@click.option("--if-version", type=click.IntRange(min=0), help="Set it only if it has this version; 0 is for no key.")
+@click.option(
+    "--if-version",
+    type=click.IntRange(min=0),
+    help="Set the key only if it has this version; 0 means that it must not exist.",
+)
 @_options.json_option
 @_options.any_node
 @click.argument("name", metavar="DICT")
@@ -101,7 +110,7 @@ def _set(addr: str, name: str, key: str, value: str, is_json: bool, ttl: str | N
 
         raftify_cli set 10.0.0.1:7001 config colour blue
 
-    Options stand before ADDR, which is a node of `raftify_cli serve`.
+    Options go before ADDR, which is a node of `raftify_cli serve`.
     """
     given = _value(value, is_json)
     click.echo(_ask(addr, lambda shared: shared.dict(name).set(key, given, ttl=ttl, if_version=if_version)))
@@ -113,9 +122,9 @@ def _set(addr: str, name: str, key: str, value: str, is_json: bool, ttl: str | N
 @click.argument("name", metavar="DICT")
 @click.argument("key", type=click.UNPROCESSED)
 def _delete(addr: str, name: str, key: str, output: str) -> None:
-    """Delete KEY in the dict DICT, if it is there."""
+    """Delete KEY from the dict DICT, if it exists."""
     _ask(addr, lambda shared: shared.dict(name).delete(key))
-    _render.say(output, f"the dict {name} has no key {key} any more", {"dict": name, "key": key})
+    _render.say(output, f"the dict {name} no longer has the key {key}", {"dict": name, "key": key})
 
 
 # ---- queues ----------------------------------------------------------------------------------------------------------
@@ -123,14 +132,20 @@ def _delete(addr: str, name: str, key: str, output: str) -> None:
 
 @click.group("queue")
 def _queue() -> None:
-    """Put jobs into shared queues, work on them, and look after them."""
+    """Enqueue, process and inspect jobs in shared queues."""
 
 
 @_queue.command("put", short_help="Put a job into a queue.", **_options.OPTIONS_FIRST)
 @_json_option
-@click.option("--priority", type=int, default=0, show_default=True, help="Jobs of a higher one come first.")
-@click.option("--delay", metavar="TIME", default="0", help="Time before which no worker gets the job: 90, 15m, 1h.")
-@click.option("--attempts", type=click.IntRange(min=1), default=5, show_default=True, help="Tries before it is dead.")
+@click.option("--priority", type=int, default=0, show_default=True, help="Jobs with a higher priority run first.")
+@click.option("--delay", metavar="TIME", default="0", help="Delay before a worker can take the job: 90, 15m, 1h.")
+@click.option(
+    "--attempts",
+    type=click.IntRange(min=1),
+    default=5,
+    show_default=True,
+    help="Attempts before the job becomes a dead letter.",
+)
 @_options.json_option
 @_options.any_node
 @click.argument("name", metavar="QUEUE")
@@ -149,17 +164,23 @@ def _put(addr: str, name: str, value: str, is_json: bool, priority: int, delay: 
 
 
 @_queue.command("work", short_help="Run a program for each job of a queue.", **_options.OPTIONS_FIRST)
-@click.option("--lease", metavar="TIME", default="30s", show_default=True, help="Time after which others get the job.")
+@click.option(
+    "--lease",
+    metavar="TIME",
+    default="30s",
+    show_default=True,
+    help="Visibility timeout: how long after the last renewal another worker may take the job.",
+)
 @_options.any_node
 @click.argument("name", metavar="QUEUE")
 @click.argument("program", metavar="PROGRAM [ARGUMENT]...", nargs=-1, required=True, type=click.UNPROCESSED)
 def _work(addr: str, name: str, program: tuple[str, ...], lease: str) -> None:
-    """Run a program for each job of QUEUE, one after the other, until Ctrl-C:
+    """Run a program for each job in QUEUE, one at a time, until Ctrl-C:
 
         raftify_cli queue work 10.0.0.1:7001 mail -- ./send.sh
 
-    The program reads the job from its standard input: text as it is, everything else as JSON. A job is done when the
-    program ends with 0. Otherwise it is tried again later. If the lease is lost, the program is killed.
+    The program reads the job from stdin: a string as is, other values as JSON. The job is done if the program exits
+    with 0, and is otherwise retried later. If the lease is lost, the program is killed.
 
     Signals are forwarded to the program. After SIGTERM or Ctrl-C the worker takes no more jobs, and exits when the
     program does. If the program then fails, the job is returned without counting an attempt. A second Ctrl-C kills
@@ -182,7 +203,7 @@ def _work(addr: str, name: str, program: tuple[str, ...], lease: str) -> None:
                 if code == 0:
                     return
                 if not stopping.is_set():
-                    raise CliError(f"{program[0]} has ended with {code}")
+                    raise CliError(f"{program[0]} exited with code {code}")
             # The shutdown interrupted this job. Cancelling the worker returns it without counting an attempt.
             task.cancel()
             await asyncio.Future()
@@ -207,8 +228,9 @@ def _input_of(value: Any) -> bytes:
 @click.argument("name", metavar="[QUEUE]", required=False)
 @_table_option
 def _show(addr: str, name: str | None, output: str | None) -> None:
-    """Show how many jobs wait, are delayed, are taken and are dead in QUEUE or in each queue, and how many workers
-    it has, busy or idle."""
+    """Show the numbers of waiting, delayed, taken and dead jobs in QUEUE or in every queue, and the number of
+    workers, busy or idle.
+    """
 
     async def look(shared: Shared) -> dict[str, dict[str, int]]:
         from ..kit import Queues
@@ -224,26 +246,26 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
     _render.console().print(_render.table(None, columns, [[name, *counts.values()] for name, counts in found.items()]))
 
 
-@_queue.command("dead", short_help="Show the jobs that no worker takes any more.")
+@_queue.command("dead", short_help="Show dead letters: jobs that have used all their attempts.")
 @_options.json_option
 @_options.any_node
 @click.argument("name", metavar="QUEUE")
 def _dead(addr: str, name: str) -> None:
-    """Show the dead letters of QUEUE as JSON: jobs whose last attempt has failed, and why."""
+    """Show the dead letters of QUEUE as JSON: the jobs whose last attempt failed, with the reason."""
     found = _ask(addr, lambda shared: shared.queue(name).dead_letters())
     _render.print_json([_calls.plain(letter._asdict()) for letter in found])
 
 
-@_queue.command("revive", short_help="Let workers take a dead letter again.")
+@_queue.command("revive", short_help="Requeue a dead letter.")
 @_options.sentence_option
 @_options.any_node
 @click.argument("name", metavar="QUEUE")
 @click.argument("number", type=click.IntRange(min=1))
 def _revive(addr: str, name: str, number: int, output: str) -> None:
-    """Let workers take the dead letter NUMBER of QUEUE again, as if it were new."""
+    """Requeue the dead letter NUMBER of QUEUE, as if it were a new job."""
     if not _ask(addr, lambda shared: shared.queue(name).revive(number)):
         raise CliError(f"the queue {name} has no dead letter {number}; see: raftify_cli queue dead {addr} {name}")
-    _render.say(output, f"job {number} of the queue {name} waits for a worker again", {"queue": name, "number": number})
+    _render.say(output, f"job {number} of the queue {name} was requeued", {"queue": name, "number": number})
 
 
 @_queue.command("timers", short_help="Show when each timer fires next.")
@@ -257,17 +279,17 @@ def _timers(addr: str) -> None:
 # ---- locks -----------------------------------------------------------------------------------------------------------
 
 
-@click.command("locks", short_help="Show who has locks and the like, and who waits.")
+@click.command("locks", short_help="Show the holders and waiters of locks and other leases.")
 @_options.any_node
 @click.argument("name", metavar="[NAME]", required=False, default="")
 @_table_option
 def _locks(addr: str, name: str, output: str | None) -> None:
-    """Show who has the locks, elections, groups and the like, and who waits for them, first come first served:
+    """Show the holders of locks, elections, groups and other leases, and their waiters in FIFO order:
 
         raftify_cli locks 10.0.0.1:7001 report
 
-    Without NAME it shows the first 10,000 of all. Each has its fencing token, or "waits", and about the time after which
-    its lock passes on if the program is gone.
+    Without NAME, shows the first 10,000 across all names. Each row has the fencing token, or "waits" for a waiter,
+    and the approximate time until the lease expires if it is not renewed.
     """
     found = sorted(_ask(addr, lambda shared: shared.locks(name)), key=lambda one: one.name)
     if _render.wants_json(output):

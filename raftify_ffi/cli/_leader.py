@@ -10,7 +10,7 @@ from ._exit import CliError, ExitCode
 
 @click.group()
 def leader() -> None:
-    """Show the leader, or hand the leadership to another voter."""
+    """Show the leader, or transfer leadership to another voter."""
 
 
 @leader.command("show")
@@ -26,7 +26,8 @@ def leader_show(addr: str, timeout: float, output: str | None) -> None:
     leader = newest["leader_id"]
     if leader is None:
         raise CliError(
-            f"no leader is known in term {newest['term']}; look with: raftify_cli status {addrs[0]}", ExitCode.UNHEALTHY
+            f"no leader is known in term {newest['term']}; for details, run: raftify_cli status {addrs[0]}",
+            ExitCode.UNHEALTHY,
         )
     addr = (
         newest["addr"] if leader == newest["node_id"] else (newest.get("peers") or {}).get(str(leader), {}).get("addr")
@@ -37,18 +38,20 @@ def leader_show(addr: str, timeout: float, output: str | None) -> None:
         _render.console().print(f"node {leader} at {addr} leads in term {newest['term']}")
 
 
-@leader.command("transfer", short_help="Hand the leadership to another voter.")
+@leader.command("transfer", short_help="Transfer leadership to another voter.")
 @_options.any_node
 @click.argument("node_id", type=_options.node_id_type, required=False)
 @_options.changes
 def leader_transfer(addr: str, node_id: int | None, timeout: float, output: str) -> None:
-    """Hand the leadership to the voter NODE_ID.
+    """Transfer leadership to the voter NODE_ID.
 
-    Without an id it goes to the voter whose log is most up to date.
+    Without NODE_ID, the voter with the most up-to-date log is chosen.
     """
     addrs = _cluster.split_addrs([addr])
     now = _cluster.change(addrs, timeout, lambda client: _cluster.transfer_leader(client, node_id, timeout))
-    _render.say(output, f"leadership went to node {now}" if now else "leadership was handed over", {"leader_id": now})
+    _render.say(
+        output, f"leadership was transferred to node {now}" if now else "leadership was transferred", {"leader_id": now}
+    )
 
 
 COMMANDS = (leader,)

@@ -55,8 +55,8 @@ def member_list(addr: str, timeout: float, output: str | None) -> None:
 def member_add(addr: str, node_id: int, node_addr: str, learner: bool, timeout: float, output: str) -> None:
     """Add the node NODE_ID at NODE_ADDR to the cluster. It becomes a voter once it has caught up.
 
-    NODE_ID has to be an id that no member ever had. Start the node itself with an empty directory
-    and without initial members, before this command or after it.
+    NODE_ID must never have been used by a member. Start the node with an empty directory and no initial members,
+    before or after this command.
     """
     addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(node_addr)
@@ -78,7 +78,7 @@ def member_update_address(addr: str, node_id: int, node_addr: str, timeout: floa
     addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(node_addr)
     _cluster.change(addrs, timeout, lambda client: client.members.update_address(node_id, node_addr, timeout=timeout))
-    _render.say(output, f"node {node_id} is reached at {node_addr}", {"id": node_id, "addr": node_addr})
+    _render.say(output, f"the address of node {node_id} is now {node_addr}", {"id": node_id, "addr": node_addr})
 
 
 @member.command("promote")
@@ -86,7 +86,7 @@ def member_update_address(addr: str, node_id: int, node_addr: str, timeout: floa
 @click.argument("node_id", type=_options.node_id_type)
 @_options.changes
 def member_promote(addr: str, node_id: int, timeout: float, output: str) -> None:
-    """Make the learner NODE_ID a voter."""
+    """Promote the learner NODE_ID to a voter."""
     addrs = _cluster.split_addrs([addr])
     _cluster.change(addrs, timeout, lambda client: client.members.promote(node_id, timeout=timeout))
     _render.say(output, f"node {node_id} is a voter", {"id": node_id, "kind": "voter"})
@@ -97,37 +97,38 @@ def member_promote(addr: str, node_id: int, timeout: float, output: str) -> None
 @click.argument("node_id", type=_options.node_id_type)
 @_options.changes
 def member_remove(addr: str, node_id: int, timeout: float, output: str) -> None:
-    """Remove the member NODE_ID for good.
+    """Permanently remove the member NODE_ID.
 
-    Its id cannot be used again. To come back, the node has to join with a new one.
+    Its id cannot be reused. To rejoin, the node needs a new id.
     """
     addrs = _cluster.split_addrs([addr])
     was_member = _cluster.change(addrs, timeout, lambda client: remove_member(client, node_id, timeout))
     # This is no failure, because the node is not a member, as was asked for. But a user who
     # mistyped an id must not read that the node was removed.
-    said = f"node {node_id} is removed" if was_member else f"node {node_id} is no member: there is nothing to remove"
+    said = (
+        f"node {node_id} was removed" if was_member else f"node {node_id} is not a member: there is nothing to remove"
+    )
     _render.say(output, said, {"id": node_id, "removed": was_member})
 
 
-@member.command("replace", short_help="Put a new member in the place of a lost one.")
+@member.command("replace", short_help="Replace a lost member with a new one.")
 @_options.any_node
 @click.argument("old_id", type=_options.node_id_type)
 @click.argument("new_id", type=_options.node_id_type)
 @click.argument("new_addr")
 @_options.changes
 def member_replace(addr: str, old_id: int, new_id: int, new_addr: str, timeout: float, output: str) -> None:
-    """Remove the member OLD_ID for good, and add the node NEW_ID at NEW_ADDR, in one step.
+    """Permanently remove the member OLD_ID and add the node NEW_ID at NEW_ADDR, in one step.
 
-    NEW_ID has to be an id that no member ever had. Start the new node with an empty directory, before
-    this command or after it. It becomes a voter once it has caught up. If the old node comes back, the
-    others refuse it.
+    NEW_ID must never have been used by a member. Start the new node with an empty directory, before or after this
+    command. It becomes a voter once it has caught up. If the old node comes back, the others reject it.
     """
     addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(new_addr)
     _cluster.change(addrs, timeout, lambda client: replace_member(client, old_id, new_id, new_addr, timeout))
     _render.say(
         output,
-        f"node {new_id} at {new_addr} is a member in the place of node {old_id}",
+        f"node {new_id} at {new_addr} has replaced node {old_id}",
         {"id": new_id, "addr": new_addr, "kind": "voter", "replaces": old_id},
     )
 
@@ -150,8 +151,8 @@ async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner
         if learner or not error.committed:
             raise
         raise CliError(
-            f"node {node_id} at {addr} is a learner so far: it has not caught up within {timeout:g} s; it becomes a voter by "
-            "itself as soon as it runs there and has",
+            f"node {node_id} at {addr} is still a learner, because it did not catch up within {timeout:g} s; it "
+            "becomes a voter automatically once it is running and has caught up",
             ExitCode.TIMEOUT,
         ) from error
 
@@ -166,15 +167,15 @@ async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, a
         if members.get(node_id) == addr:
             return
         known = ", ".join(f"{one} at {its}" for one, its in members.items())
-        raise CliError(f"node {old_id} is no member; the members are {known}", ExitCode.REJECTED)
+        raise CliError(f"node {old_id} is not a member; the members are {known}", ExitCode.REJECTED)
     try:
         await client.members.replace(old_id, node_id, addr, timeout=timeout)
     except RaftTimeout as error:
         if not error.committed:
             raise
         raise CliError(
-            f"node {old_id} is removed, and node {node_id} at {addr} is a learner so far: it has not caught up within {timeout:g} s; it "
-            "becomes a voter by itself as soon as it runs there and has",
+            f"node {old_id} was removed, but node {node_id} at {addr} is still a learner, because it did not catch up "
+            f"within {timeout:g} s; it becomes a voter automatically once it is running and has caught up",
             ExitCode.TIMEOUT,
         ) from error
 

@@ -25,7 +25,7 @@ output_option = click.option(
     "--output",
     type=click.Choice(["table", "json"]),
     default=None,
-    help="Format of the output. Default: a table on a terminal, JSON otherwise.",
+    help="Output format. Default: a table on a terminal, otherwise JSON.",
 )
 
 
@@ -37,7 +37,7 @@ json_option = click.option(
 
 #: For commands that say one sentence, also in a pipe.
 sentence_option = click.option(
-    "-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output. Default: text."
+    "-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Output format. Default: text."
 )
 
 
@@ -59,7 +59,7 @@ class NodeId(click.IntRange):
         try:
             return super().convert(value, param, ctx)
         except click.BadParameter as error:
-            self.fail(error.message.replace(self.name, "id of a node"), param, ctx)
+            self.fail(error.message.replace(self.name, "node id"), param, ctx)
 
 
 timeout_option = click.option(
@@ -68,7 +68,7 @@ timeout_option = click.option(
     default=5.0,
     show_default=True,
     metavar="SECONDS",
-    help="Deadline of the call.",
+    help="Timeout for the call.",
 )
 changes = combined(timeout_option, sentence_option)
 node_id_type = NodeId(min=1, max=2**64 - 1)

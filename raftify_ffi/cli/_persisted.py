@@ -29,12 +29,10 @@ def report(directory: str, start: int, limit: int) -> dict[str, Any]:
     path = Path(directory)
     if not path.exists():
         raise CliError(
-            f"{directory}: there is no such directory; give a node's own, for instance ./logs/node-1", ExitCode.USAGE
+            f"{directory}: no such directory; pass a node's directory, such as ./logs/node-1", ExitCode.USAGE
         )
     if not path.is_dir():
-        raise CliError(
-            f"{directory}: this is a file; give a node's directory, for instance ./logs/node-1", ExitCode.USAGE
-        )
+        raise CliError(f"{directory}: this is a file; pass a node's directory, such as ./logs/node-1", ExitCode.USAGE)
     try:
         empty = not os.listdir(path)
     except OSError as error:
@@ -87,7 +85,7 @@ def show_all(parent: str, *, start: int, limit: int, decode: str | None, raw: bo
     nodes = {int(path.name[5:]): path for path in Path(parent).glob("node-*") if path.name[5:].isdecimal()}
     if not nodes:
         raise CliError(
-            f"{parent}: there is no node's directory in it; give the log_dir of the nodes, for instance ./logs",
+            f"{parent}: contains no node directories; pass the nodes' log_dir, such as ./logs",
             ExitCode.USAGE,
         )
     found = {path.name: _read(str(path), start, limit, decode, raw) for _, path in sorted(nodes.items())}
@@ -134,7 +132,7 @@ def _print(found: Mapping[str, Any], what: str) -> None:
         rows = [[_render.short(v) if c == "data" else v for c in columns for v in [entry.get(c)]] for entry in entries]
         console.print(_render.table("entries", columns, rows))
         if found.get("next_index") is not None:
-            console.print(f"There are more: --from {found['next_index']}")
+            console.print(f"For more entries, use --from {found['next_index']}")
 
 
 _offline = _options.combined(
@@ -145,7 +143,7 @@ _offline = _options.combined(
         type=click.IntRange(min=0, max=2**64 - 1),
         default=0,
         metavar="INDEX",
-        help="Show the entries from this index on.",
+        help="Show entries starting at this index.",
     ),
     click.option(
         "--limit",
@@ -155,7 +153,9 @@ _offline = _options.combined(
         help="Show at most this many entries.",
     ),
     click.option(
-        "--decode", metavar="MODULE:CLASS", help="Decode the commands with this class (its method decode) or function."
+        "--decode",
+        metavar="MODULE:CLASS",
+        help="Decode commands with this function, or with this class's decode method.",
     ),
     click.option("--raw", is_flag=True, help="Show payloads in hex."),
     _options.output_option,
@@ -173,26 +173,26 @@ def debug_persisted(directory: str, start: int, limit: int, decode: str | None, 
     show(directory, start=start, limit=limit, what="all", decode=decode, raw=raw, output=output)
 
 
-@click.command("persisted-all", short_help="Show the same for every node of a log_dir.")
+@click.command("persisted-all", short_help="Show the log and metadata of every node in a log_dir.")
 @_offline
 def debug_persisted_all(
     directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None
 ) -> None:
-    """Show what `debug persisted` shows, for every node whose directory is in DIR."""
+    """Run `debug persisted` on every node directory in DIR."""
     show_all(directory, start=start, limit=limit, decode=decode, raw=raw, output=output)
 
 
 @click.command("entries", short_help="Show the log entries in a node's directory.")
 @_offline
 def debug_entries(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> None:
-    """Show the log entries in DIR, the directory of one node. `describe logs` does the same.
+    """Show the log entries in DIR, the directory of one node. Equivalent to `describe logs`.
 
-    A node does not show its log over the network, so run this on the machine that has the
-    directory.
+    A node's log cannot be read over the network, so run this on the machine that has the directory.
     """
     if ":" in directory and not Path(directory).exists():
         raise CliError(
-            f"{directory}: a node does not show its log over the network; give its directory, for instance ./logs/node-1, on its machine",
+            f"{directory}: a node's log cannot be read over the network; run this on the node's machine and pass its "
+            "directory, such as ./logs/node-1",
             ExitCode.USAGE,
         )
     show(directory, start=start, limit=limit, what="logs", decode=decode, raw=raw, output=output)
@@ -205,9 +205,9 @@ def describe_logs(directory: str, start: int, limit: int, decode: str | None, ra
     show(directory, start=start, limit=limit, what="logs", decode=decode, raw=raw, output=output)
 
 
-@click.command("metadata", short_help="Show all but the log entries in a node's directory.")
+@click.command("metadata", short_help="Show the metadata in a node's directory.")
 @click.argument("directory", metavar="DIR", callback=_arguments.path)
-@click.option("--raw", is_flag=True, help="Write JSON, also on a terminal.")
+@click.option("--raw", is_flag=True, help="Print JSON, even on a terminal.")
 @_options.output_option
 def describe_metadata(directory: str, raw: bool, output: str | None) -> None:
     """Show the identity, the hard state, the snapshot and the members in DIR, the directory of one

@@ -26,10 +26,10 @@ def typed_program(program: Sequence[str]) -> tuple[str, ...]:
     `CliError` if there is no such program."""
     found = tuple(program[1:] if program[0] == "--" else program)
     if not found:
-        raise CliError("which program? Name it behind --", ExitCode.USAGE)
+        raise CliError("the program is missing; pass it after --", ExitCode.USAGE)
     if shutil.which(found[0]) is None:
-        cure = "options stand before ADDR" if found[0].startswith("-") else "check its name"
-        raise CliError(f"{found[0]}: there is no such program; {cure}", ExitCode.USAGE)
+        cure = "options must come before ADDR" if found[0].startswith("-") else "check its name"
+        raise CliError(f"{found[0]}: program not found; {cure}", ExitCode.USAGE)
     return found
 
 

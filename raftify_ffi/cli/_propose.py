@@ -16,14 +16,14 @@ from ._exit import CliError, ExitCode
     "path",
     type=click.Path(allow_dash=True),
     callback=_arguments.path_or_stream,
-    help="File with the bytes of the command (- is stdin).",
+    help="File that contains the command (- for stdin).",
 )
 @_options.online
 def propose(addr: str, data: str | None, path: str | None, timeout: float, output: str | None) -> None:
-    """Propose a command to the cluster, and show what the `apply` of the state machine returned."""
+    """Propose a command to the cluster, and show what the state machine's `apply` returned."""
     addrs = _cluster.split_addrs([addr])
     if (data is None) == (path is None):
-        raise CliError("propose: give the command with either --data or --file", ExitCode.USAGE)
+        raise CliError("propose: pass the command with either --data or --file", ExitCode.USAGE)
     # The command is what was typed, byte for byte, even if that is not UTF-8.
     command = data.encode(errors="surrogateescape") if data is not None else _arguments.read_bytes(path or "-")
     result = _cluster.change(addrs, timeout, lambda client: client.propose(command, timeout=timeout))

@@ -13,21 +13,23 @@ from ._exit import CliError, ExitCode
 from ._persisted import report
 
 
-@click.command(short_help="Apply a real log with a program before it is deployed.")
+@click.command(short_help="Replay a real log against new code before you deploy it.")
 @click.argument("directory", metavar="DIR", callback=_arguments.path)
 @click.option("--store", required=True, metavar="MODULE:CLASS", help="State machine that is about to be deployed.")
-@click.option("--against", metavar="MODULE:CLASS", help="State machine that runs now. Its results are compared.")
+@click.option(
+    "--against", metavar="MODULE:CLASS", help="State machine that is currently deployed, to compare results with."
+)
 @_options.output_option
 def rehearse(directory: str, store: str, against: str | None, output: str | None) -> None:
-    """Apply the snapshot and the log in DIR, the directory of one node, with a program that is about
-    to be deployed, and name the first command that comes out differently.
+    """Replay the snapshot and log in DIR, the directory of one node, against code that you are about to deploy, and
+    report the first command whose outcome differs.
 
-    With --against it is compared with the program that runs now. In any case it is compared with
-    itself in another process, with another clock and another order of sets. If the class has a new
-    version, that is tried on the state at the end.
+    With --against, the new code is compared with the deployed code. It is always compared with itself in a second
+    process, with a different clock and set order. If the class has a new version, the upgrade is tested on the final
+    state.
 
-    A program in another directory is named by its file: `--against ../before/bank.py:Accounts`.
-    Nothing is written in DIR, and the node may be running.
+    To use code from another directory, give its file: `--against ../before/bank.py:Accounts`. Nothing is written to
+    DIR, and the node may be running.
     """
     from ..testing._process import ProcessFailed
     from ..testing._rehearsal import rehearse
@@ -46,19 +48,25 @@ def rehearse(directory: str, store: str, against: str | None, output: str | None
         begin = f"the snapshot at index {found.snapshot_index} and " if found.snapshot_index else ""
         lines = [f"{begin}{found.commands} commands, {found.refused} of them refused"]
         if first is not None:
-            lines.append(f"{found.raised} raised something else, first the one at index {first[0]}: {first[1]}")
+            lines.append(f"{found.raised} raised another exception, the first at index {first[0]}: {first[1]}")
         if not found.compared_states:
-            lines.append("The programs write their snapshots differently, so only results were compared.")
+            lines.append("The two state machines encode their snapshots differently, so only results were compared.")
         if found.newest > found.version and not found.not_upgraded:
-            lines.append(f"Version {found.newest} can come into force on this state; now it is {found.version}.")
+            lines.append(
+                f"Version {found.newest} can be activated on this state; the active version is {found.version}."
+            )
         if difference is None:
-            lines.append(f"All of them come to the same{' in both programs' if against else ' in each process'}.")
+            lines.append(f"All outcomes are identical{' in both state machines' if against else ' in each process'}.")
         _render.console().print("\n".join(map(_render.printable, lines)), markup=False)
     if difference is not None:
-        where = f"the command at index {difference.index}, {difference.command}," if difference.index else "the start"
-        raise CliError(f"{where} comes out differently: {difference.text}")
+        where = (
+            f"the command at index {difference.index}, {difference.command},"
+            if difference.index
+            else "the initial state"
+        )
+        raise CliError(f"{where} has a different outcome: {difference.text}")
     if found.not_upgraded:
-        raise CliError(f"version {found.newest} cannot come into force on this state: {found.not_upgraded}")
+        raise CliError(f"version {found.newest} cannot be activated on this state: {found.not_upgraded}")
 
 
 COMMANDS = (rehearse,)

@@ -96,17 +96,21 @@ class View:
         late = [str(node) for node in members if following not in known.get(str(node), ())]
         if not late or len(late) == len(members):
             return ""
-        return f"version {following} waits for the new program on node{'s' * (len(late) > 1)} {', '.join(late)}"
+        return (
+            f"version {following} is waiting for the new application on node{'s' * (len(late) > 1)} {', '.join(late)}"
+        )
 
     def mixture(self) -> str:
         """Returns which members run which language, and what to do. Returns an empty text if it is the
         same everywhere."""
         languages = (self.newest() or {}).get("languages")
-        return f"{languages}, which may come to other results: start all with the same version" if languages else ""
+        return (
+            f"{languages}, which may compute different results; run the same version on every node" if languages else ""
+        )
 
     def first_failure(self) -> CliError:
         failures = (answer for answer in self.answers.values() if isinstance(answer, CliError))
-        return next(failures, CliError("nobody answers", ExitCode.NO_CONNECTION))
+        return next(failures, CliError("no node answers", ExitCode.NO_CONNECTION))
 
     def newest(self) -> dict[str, Any] | None:
         """Returns the answer with the highest term, and among these the leader's if there is one.
@@ -189,7 +193,7 @@ class View:
     def _verdict(self) -> Verdict:
         newest = self.newest()
         if newest is None:
-            return Verdict(False, "nobody answers", list(self.failures().values()))
+            return Verdict(False, "no node answers", list(self.failures().values()))
         voters, up = set(newest["voters"]), self.up()
         majority = len(voters) // 2 + 1
         counted = f"{len(up)}/{len(voters)} voters up"
@@ -252,11 +256,16 @@ class View:
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))
         for node in missing:
             if node in refused:
-                reason = f"node {node} is refused. If its data are lost or too old"
+                reason = f"node {node} is refused. If its data is lost or too old"
             elif node in self._waiting():
-                reason = f"node {node} runs, and has nothing of its cluster. If that stays so, it began with other initial members"
+                reason = (
+                    f"node {node} is running, but has no data from its cluster. If this persists, it was started with "
+                    "different initial members"
+                )
             elif node in silent:
-                reason = f"node {node} was not heard of for {silent[node] / 60:.0f} minutes. Start it, or if it is lost"
+                reason = (
+                    f"node {node} has been unreachable for {silent[node] / 60:.0f} minutes. Start it, or if it is lost"
+                )
             else:
                 continue
             addr = newest["addr"]
@@ -282,8 +291,8 @@ def _without_majority(silent: Mapping[int, float]) -> list[Advice]:
     """Returns what to do while the voters that are left are no majority."""
     nodes = f"node{'s' * (len(silent) > 1)} {', '.join(map(str, silent))}"
     reason = (
-        f"{nodes} {'were' if len(silent) > 1 else 'was'} not heard of for {min(silent.values()) / 60:.0f} minutes. Start enough of them "
-        "for a majority, and nothing is lost. If their disks are lost for good"
+        f"{nodes} {'have' if len(silent) > 1 else 'has'} been unreachable for {min(silent.values()) / 60:.0f} "
+        "minutes. Start enough of them for a majority, and nothing is lost. If their disks are permanently lost"
     )
     return [Advice(reason, ("raftify_cli recover --help",))]
 

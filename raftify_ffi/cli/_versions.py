@@ -17,7 +17,7 @@ from ._exit import CliError
 @_options.output_option
 @click.pass_context
 def version(context: click.Context, output: str | None) -> None:
-    """Show the version of the package, or with `show` and `set` that of the cluster's state machine."""
+    """Show the package version. Use `show` and `set` for the version of the cluster's state machine."""
     if context.invoked_subcommand is not None:
         return
     from importlib import metadata
@@ -25,18 +25,21 @@ def version(context: click.Context, output: str | None) -> None:
     try:
         number = metadata.version("raftify_ffi")
     except metadata.PackageNotFoundError as error:
-        raise CliError("raftify_ffi is not installed, only found as a folder; install it with: make setup") from error
+        raise CliError(
+            "raftify_ffi was imported from a source folder, but is not installed; install it with: make setup"
+        ) from error
     # Unlike other commands this one writes plain text into a pipe too, because it has only one word
     # to say.
     click.echo(json.dumps({"version": number}) if output == "json" else number)
 
 
-@version.command("show", short_help="Show the version in force, and the versions that each member knows.")
+@version.command("show", short_help="Show the active version, and the versions that each member supports.")
 @_options.any_node
 @_options.online
 def version_show(addr: str, timeout: float, output: str | None) -> None:
-    """Show the version in force of the cluster's state machine, the versions that the program of each
-    member knows, and which members still need the class of the version before."""
+    """Show the active version of the cluster's state machine, the versions that each member supports, and which
+    members still need the previous version's class.
+    """
     view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
     newest = view.newest()
     if newest is None:
@@ -58,39 +61,40 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
         _render.print_json({**told, "older_needed_by": waiting, "format": format})
         return
     console = _render.console()
-    console.print(Text(f"version {in_force} is in force" + (f" since index {since}" if since else "")))
+    console.print(Text(f"version {in_force} is active" + (f" since index {since}" if since else "")))
     rows = [[one["id"], ", ".join(map(str, one["knows"] or ["?"])), one["snapshot_index"]] for one in members]
     console.print(_render.table(None, ("id", "knows", "snapshot_index"), rows))
     if refused:
         nodes = ", ".join(map(str, refused))
         console.print(
             Text(
-                f"the store could not go over to it on: {nodes}. Start a mended program on all members, and then: raftify_cli version set ADDR {in_force}"
+                f"the store failed to upgrade on: {nodes}. Deploy a fixed application to every member, then run: "
+                f"raftify_cli version set ADDR {in_force}"
             )
         )
     elif since:
         nodes = ", ".join(map(str, waiting))
         console.print(
             Text(
-                f"the version before it is needed until there are new snapshots on: {nodes}"
+                f"the previous version is still needed, until these nodes take a new snapshot: {nodes}"
                 if waiting
-                else "programs need no older version any more"
+                else "older versions are no longer needed, and can be removed"
             )
         )
     console.print(Text(_describe_format(format)))
 
 
-@version.command("set", short_help="Bring the next version into force.")
+@version.command("set", short_help="Activate the next version.")
 @_options.any_node
 @click.argument("number", type=click.IntRange(min=1), metavar="VERSION")
 @_options.changes
 def version_set(addr: str, number: int, timeout: float, output: str) -> None:
-    """Bring VERSION of the cluster's state machine into force, on all members at one entry of the log.
+    """Activate VERSION of the cluster's state machine, on all members at the same log entry.
 
-    Every member has to run a program that knows it. There is no way back.
+    Every member must run an application that supports it. Activation cannot be undone.
     """
     _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: client.set_version(number, timeout=timeout))
-    _render.say(output, f"version {number} is in force", {"version": number})
+    _render.say(output, f"version {number} is active", {"version": number})
 
 
 def _describe_format(format: Mapping[str, Any]) -> str:

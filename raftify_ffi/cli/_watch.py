@@ -81,7 +81,7 @@ def frame(view: View, history: History, clock: str) -> Group:
         return [status["term"], status["applied_index"], shown, lag, status["snapshot_index"]]
 
     columns = ("id", "addr", "role", "term", "applied", "/s", "lag", "snapshot")
-    committed = "" if history.committed is None else f", {history.committed:,.0f} entries committed a second"
+    committed = "" if history.committed is None else f", {history.committed:,.0f} entries committed per second"
     return Group(
         Text(f"{clock}{committed}", style="dim"),
         _render.Fitted(columns, rows_of(view, facts), spare=("snapshot", "term")),
@@ -144,9 +144,13 @@ async def _watch(addrs: Sequence[str], timeout: float) -> None:
 def watch(addrs: Sequence[str], timeout: float, output: str | None) -> None:
     """Shows the status until q or Ctrl-C is pressed."""
     if output == "json" or not sys.stdout.isatty():
-        raise CliError("--watch is for a terminal; a program calls the command again, with -o json", ExitCode.USAGE)
+        raise CliError(
+            "--watch requires a terminal; in a script, run the command repeatedly with -o json", ExitCode.USAGE
+        )
     if _render.console().is_dumb_terminal:
-        raise CliError("--watch moves the cursor, which this terminal cannot do (TERM); leave it out", ExitCode.USAGE)
+        raise CliError(
+            "--watch requires a terminal that can move the cursor (check TERM); omit --watch", ExitCode.USAGE
+        )
     try:
         asyncio.run(_watch(addrs, timeout))
     except KeyboardInterrupt:

@@ -19,7 +19,7 @@ from ._status import View
 #: new leader, if it is known.
 HandOver = Callable[[int | None], Awaitable[int | None]]
 
-_KEYS_HELP: Final = "t hands the leadership over, q ends this"
+_KEYS_HELP: Final = "t: transfer leadership, q: quit"
 
 
 class Keys:
@@ -43,7 +43,7 @@ class Keys:
         """Returns the lines at the bottom of the screen."""
         if self._typed is not None:
             others = ", ".join(map(str, self._others()))
-            asked = f"Who is to lead? {others}, or t for any of them; Esc changes nothing. {self._typed}"
+            asked = f"Transfer leadership to which node? {others}, or t for any; Esc cancels. {self._typed}"
             return Text(asked.rstrip(), style="bold")
         text = Text(f"{printable(self._said)}\n" if self._said else "", style="bold")
         return text.append(_KEYS_HELP, style="dim not bold")
@@ -67,7 +67,7 @@ class Keys:
         elif key in "\r\n" and typed:
             self._choose(typed, whole=True)
         else:
-            self._said = "the leader stays"
+            self._said = "transfer cancelled"
 
     def _others(self) -> list[int]:
         """Returns the voters that could lead in place of the leader."""
@@ -77,7 +77,7 @@ class Keys:
     def _begin_choice(self) -> None:
         leader = (self.view.newest() or {}).get("leader_id")
         if leader is None:
-            self._said = "there is no leader that could hand over"
+            self._said = "cannot transfer leadership: there is no leader"
         elif not self._others():
             self._said = f"node {leader} stays the leader: no other voter is up"
         else:
@@ -91,20 +91,20 @@ class Keys:
         elif found and not whole:
             self._typed = typed
         else:
-            self._said = f"the leader stays: {typed} is no other voter that is up"
+            self._said = f"transfer cancelled: {typed} is not another running voter"
 
     def _begin(self, node: int | None) -> None:
-        self._said = "the leadership is being handed over"
+        self._said = "transferring leadership"
         self._working = asyncio.ensure_future(self._work(node))
 
     async def _work(self, node: int | None) -> None:
         try:
             now = await self._hand_over(node)
-            self._said = f"node {now} leads now" if now else "the leadership was handed over"
+            self._said = f"node {now} is now the leader" if now else "leadership was transferred"
             self.outdated = True
         except Exception as error:
             text = error.message if isinstance(error, CliError) else one_line(error) + outcome_hint(error)
-            self._said = f"not handed over: {text}"
+            self._said = f"transfer failed: {text}"
         self._working = None
         self._changed.set()
 

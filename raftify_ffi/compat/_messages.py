@@ -22,7 +22,9 @@ def as_bytes(value: Any) -> Any:
     try:
         return bytes(value)
     except (TypeError, ValueError) as error:
-        raise InvalidArgument(f"a list that stands for bytes has numbers from 0 to 255 in it: {error}") from None
+        raise InvalidArgument(
+            f"a list that represents bytes must contain only integers from 0 to 255: {error}"
+        ) from None
 
 
 class ConfChangeSingle(_types.ConfChangeSingle):

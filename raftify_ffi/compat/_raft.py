@@ -84,7 +84,8 @@ class Raft(_node.Raft[S]):
         directory = os.path.join(self.config.log_dir, f"node-{self.node_id}")
         if self.node_id != 1 and not (os.path.exists(directory) or os.path.exists(os.path.expanduser(directory))):
             loggers_of(self._logger)["raft"].warning(
-                "node %d begins a cluster of its own: it has neither initial_peers nor a ticket (Raft.request_id) of another one",
+                "node %d is bootstrapping a new cluster, because it has neither initial_peers nor a join ticket "
+                "(Raft.request_id)",
                 self.node_id,
             )
         return Peers({self.node_id: self._raft_addr})

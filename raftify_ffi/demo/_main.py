@@ -39,7 +39,7 @@ def run(port: int | None, open_browser: bool) -> None:
                 writer.start()
                 threading.Thread(target=page.serve_forever, daemon=True).start()
                 url = f"http://127.0.0.1:{page.server_port}/"
-                print(f"open {url} in a browser; Ctrl-C ends the demo", flush=True)
+                print(f"open {url} in a browser; press Ctrl-C to stop the demo", flush=True)
                 if open_browser:
                     webbrowser.open(url)
                 printed = 0
@@ -62,5 +62,5 @@ def _page(port: int | None, cluster: Cluster, chaos: Chaos, view: View) -> WebSe
         if port is None:  # another demo may be using the default port
             return WebServer(0, cluster, chaos, view)
         raise CannotDo(
-            f"the page cannot have port {port}: {error.strerror}; give another --port, or leave it out to get a free one"
+            f"cannot listen on port {port}: {error.strerror}; choose another --port, or omit it to use a free one"
         ) from error

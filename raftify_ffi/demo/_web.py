@@ -76,13 +76,13 @@ class Requests(BaseHTTPRequestHandler):
             name, kind = FILES[self.path]
             self._answer(HTTPStatus.OK, (HERE / name).read_bytes(), kind)
         else:
-            self._answer(HTTPStatus.NOT_FOUND, b"there is no such page\n")
+            self._answer(HTTPStatus.NOT_FOUND, b"page not found\n")
 
     def do_POST(self) -> None:
         length = self.headers.get("Content-Length", "0")
         if not length.isdecimal() or int(length) > MAX_BODY_BYTES:
             self.close_connection = True
-            self._answer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"this is too long\n")
+            self._answer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"the request body is too large\n")
             return
         body = self.rfile.read(int(length))
         if not self._is_for_us():
@@ -93,7 +93,7 @@ class Requests(BaseHTTPRequestHandler):
             self.server.cluster.tell(str(error))
             self._answer(HTTPStatus.CONFLICT, f"{error}\n".encode())
         else:
-            self._answer(*((HTTPStatus.OK, b"done\n") if known else (HTTPStatus.NOT_FOUND, b"no button does this\n")))
+            self._answer(*((HTTPStatus.OK, b"done\n") if known else (HTTPStatus.NOT_FOUND, b"unknown action\n")))
 
     def _do(self, path: list[str], text: str) -> bool:
         """Runs the action for `path`. Returns False if the path is unknown."""

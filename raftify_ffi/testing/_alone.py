@@ -79,8 +79,8 @@ class Alone:
         index = self.methods.applied_index()
         if await index if inspect.isawaitable(index) else index:
             raise InvalidArgument(
-                f"{type(self._store).__name__} keeps its state on disk by itself, and there is one already; give a function that makes it with "
-                "a new file each time"
+                f"{type(self._store).__name__} persists its own state, and already has data; pass a factory that "
+                "creates it with a new file each time"
             )
 
     # ---- versions (S22) ----------------------------------------------------------------------------------------------
@@ -91,7 +91,8 @@ class Alone:
         if version in known:
             return ""
         return (
-            f"version {version} of the state machine is in force, and this program knows {', '.join(map(str, known))}"
+            f"version {version} of the state machine is active, but this application only supports "
+            f"{', '.join(map(str, known))}"
         )
 
     async def enter(self, index: int, version: int) -> str:

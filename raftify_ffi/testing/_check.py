@@ -96,12 +96,13 @@ def _where(store: object) -> Setup:
     module = getattr(store, "__module__", None)
     if not callable(store) or name is None or module is None:
         raise InvalidArgument(
-            f"check({store!r}): give it the class of the state machine, or a function that makes one, and not an object"
+            f"check({store!r}): pass the state machine's class or a factory function, not an instance"
         )
     file = getattr(sys.modules.get(module), "__file__", None)
     if "<" in name or file is None:
         raise InvalidArgument(
-            f"check({name}): other processes have to import it; define it at the top of a module, not inside of a function or as a lambda"
+            f"check({name}): subprocesses must be able to import it; define it at module level, not inside a function "
+            "or as a lambda"
         )
     return Setup([os.path.abspath(part) for part in sys.path], module, file, name)
 
@@ -173,24 +174,27 @@ def _shortest(
 _RUN_NAMES: Final = {
     "processes": ("in one process", "in another"),
     "again": ("in the first", "in the second"),
-    "restored": ("without them", "with them"),
+    "restored": ("without the restore", "with it"),
 }
 
 _FAULT_MESSAGES: Final = {
-    "query": "{step} is a query and changes the state: {text}\nMake it a command, or let it work on a copy.",
-    "stops": "{step} raises what tells of a fault of the node, so that every node stops at it, and again at each start: {text}\n"
+    "query": "{step} is a query, but it changes the state: {text}\nMake it a command, or have it work on a copy.",
+    "stops": "{step} raises an exception that counts as a node fault, so every node would stop at this command, even after "
+    "a restart: {text}\n"
     "Raise Refused, or another exception without an errno.",
-    "half": "{step} had changed something before it raised {text}\nLook first and change last: what was changed stays changed.",
-    "snapshot": "after {step} there is no snapshot: {text}",
+    "half": "{step} changed the state before it raised {text}\n"
+    "Validate first, then change the state: changes are not rolled back.",
+    "snapshot": "taking a snapshot after {step} failed: {text}",
     "restore": "after {step} the snapshot cannot be restored: {text}",
-    "forgets": "after {step} the snapshot does not bring back the same state: {text}",
-    "stays": "restore keeps a part of the state that was there before: {text}\nIt has to replace the whole state.",
-    "processes": "{step} does not come to the same in every process: {text}\n"
-    "What it comes to may follow from the state and its arguments alone: no clock or time zone, no random numbers, no id() or hash(), no order of a set. ",
-    "again": "{step} comes to something else in a second state machine of the same process: {text}\n"
-    "Something outlives the first one: a global variable, a default or an attribute of the class that is changed.",
-    "restored": "{step} comes to something else after a snapshot and a restore: {text}\n"
-    "The snapshot forgets something, or one object stands in the state in two places.",
+    "forgets": "after {step} the snapshot does not restore the same state: {text}",
+    "stays": "restore keeps part of the previous state: {text}\nIt must replace the entire state.",
+    "processes": "{step} is not deterministic across processes: {text}\n"
+    "Its outcome must depend only on the state and its arguments, not on the clock, the time zone, random "
+    "numbers, id(), hash() or the order of a set. ",
+    "again": "{step} has a different outcome in a second state machine in the same process: {text}\n"
+    "The two share mutable data, such as a global variable, a default argument or a class attribute.",
+    "restored": "{step} has a different outcome after a snapshot and a restore: {text}\n"
+    "Either the snapshot omits something, or the state references one object from two places.",
 }
 
 
@@ -215,16 +219,16 @@ def _told(found: _Found, steps: list[Step], store: object) -> str:
         one, other = _RUN_NAMES[found.kind]
         text = difference(here.places, there.places, one, other)
         if here.outcome != there.outcome:
-            text = f"it {here.outcome} {one}, and {there.outcome} {other}"
+            text = f"it {here.outcome} {one}, but {there.outcome} {other}"
     name = type(store).__name__
     step = steps[found.at - 1].text if found.at else f"{name}()"
     told = _FAULT_MESSAGES[found.kind].format(step=step, text=text).rstrip()
     if found.kind == "processes" and isinstance(store, Replicated):
-        told += " For time and random numbers there are self.raft.now and self.raft.random."
+        told += " For time and random numbers, use self.raft.now and self.raft.random."
     if line := _line_of(found):
         told += f"\n\nThe line:\n    {line}"
     variable = name.lower() if isinstance(store, Replicated) else "store"
     script = [f"{variable} = {name}()", *(step.text for step in steps)]
     if found.kind == "again":
-        script += ["and all of it once more"]
+        script += ["(then repeat all of these steps)"]
     return told + "\n\nThe shortest script:\n    " + "\n    ".join(script)

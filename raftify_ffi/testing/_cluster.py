@@ -92,7 +92,7 @@ class Node(Generic[S]):
     async def start(self) -> None:
         """Starts the node from its existing directory, with a new state machine."""
         if self.is_running:
-            raise InvalidArgument(f"node {self.id} is running already; stop it first, or use restart()")
+            raise InvalidArgument(f"node {self.id} is already running; stop it first, or use restart()")
         raft = self._cluster._build(self.id)
         await raft.run(timeout=WAIT_TIMEOUT_S)
         self._raft = raft
@@ -125,7 +125,7 @@ class Node(Generic[S]):
             error = self._raft.status.error if self._raft is not None else None
             reason = f" ({error})" if error else ""
             raise InvalidArgument(
-                f"{what}: node {self.id} does not run{reason}; start it with: await cluster[{self.id}].start()"
+                f"{what}: node {self.id} is not running{reason}; start it with: await cluster[{self.id}].start()"
             )
 
     def __repr__(self) -> str:
@@ -166,14 +166,14 @@ class Cluster(Generic[S]):
         if not callable(store):
             kind = type(store).__name__
             raise InvalidArgument(
-                f"a cluster makes a state machine for each node, and got one that is made already: give it the class, {kind}, or a function that "
-                "returns a new one"
+                f"each node needs its own state machine, but an instance was passed; pass the class, {kind}, or a "
+                "function that returns a new instance"
             )
         if isinstance(nodes, bool) or not isinstance(nodes, int) or not 1 <= nodes <= 9:
-            raise InvalidArgument(f"nodes={nodes!r}: a test cluster has 1 to 9 nodes")
+            raise InvalidArgument(f"nodes={nodes!r}: a test cluster must have 1 to 9 nodes")
         for name in ("log_dir", "listen_addr", "initial_peers"):
             if name in settings:
-                raise InvalidArgument(f"{name} is chosen by the test cluster; leave it out")
+                raise InvalidArgument(f"{name} is set by the test cluster; remove this argument")
         self._store = store
         self._wants_id = _needs_an_argument(store)
         self._directory = directory
@@ -196,7 +196,7 @@ class Cluster(Generic[S]):
     @property
     def _links(self) -> Links:
         if self._relays is None:
-            raise InvalidArgument("the cluster was not started; write: async with Cluster(…) as cluster:")
+            raise InvalidArgument("the cluster was not started; use: async with Cluster(…) as cluster:")
         return self._relays
 
     # ---- startup and shutdown ----------------------------------------------------------------------------------------
@@ -269,7 +269,7 @@ class Cluster(Generic[S]):
 
     def __getitem__(self, node_id: int) -> Node[S]:
         if node_id not in self._nodes:
-            raise InvalidArgument(f"there is no node {node_id!r}; ids are {', '.join(map(str, self._nodes))}")
+            raise InvalidArgument(f"there is no node {node_id!r}; the node ids are {', '.join(map(str, self._nodes))}")
         return self._nodes[node_id]
 
     def _majority(self) -> list[Node[S]]:
@@ -295,7 +295,7 @@ class Cluster(Generic[S]):
         leader = self._leader()
         if leader is None:
             raise NoLeader(
-                f"nobody leads at this moment: {self.nodes}; wait for the next one: await cluster.wait_for_leader()"
+                f"the cluster currently has no leader: {self.nodes}; wait for one with: await cluster.wait_for_leader()"
             )
         return leader
 
@@ -312,7 +312,8 @@ class Cluster(Generic[S]):
             able = self._majority()
             if not able:
                 raise NoLeader(
-                    f"nobody can lead: a majority of {len(self._nodes)} nodes has to run and to reach each other, and there is {self.nodes}"
+                    f"no leader can be elected: a majority of the {len(self._nodes)} nodes must be running and "
+                    f"connected to each other, but the nodes are {self.nodes}"
                 )
             if time.monotonic() > deadline:
                 raise NoLeader(f"no leader within {timeout:g} s: {[node.status for node in able]}")
@@ -380,12 +381,15 @@ class Cluster(Generic[S]):
         """
         if self._settings.get("tls") is not None:
             raise InvalidArgument(
-                "partition(): with certificates nobody can tell whose connections to cut; test partitions without tls"
+                "partition() does not support TLS, because encrypted connections cannot be attributed to nodes; test "
+                "partitions without tls"
             )
         named: list[list[int]] = []
         for group in groups:
             if isinstance(group, (int, Node)):
-                raise InvalidArgument(f"partition({group!r}): give it groups, such as partition([1], [2, 3])")
+                raise InvalidArgument(
+                    f"partition({group!r}): each argument must be a group of nodes, as in partition([1], [2, 3])"
+                )
             named.append([self[one.id if isinstance(one, Node) else one].id for one in group])
         seen = [node_id for group in named for node_id in group]
         if twice := sorted({node_id for node_id in seen if seen.count(node_id) > 1}):
@@ -393,7 +397,9 @@ class Cluster(Generic[S]):
         rest = [node_id for node_id in self._nodes if node_id not in seen]
         parts = [group for group in [*named, rest] if group]
         if len(parts) < 2:
-            raise InvalidArgument("partition(): all nodes are in one group, so that nothing is cut; name two groups")
+            raise InvalidArgument(
+                "partition(): all nodes are in one group, so no link would be cut; pass at least two groups"
+            )
         with self._links.cut(parts):
             yield
 
@@ -424,7 +430,8 @@ class Cluster(Generic[S]):
                     raise
             if time.monotonic() > deadline:
                 raise RaftTimeout(
-                    "the test goes on with commands, so that its nodes never have the same; end them first"
+                    "the nodes never reached the same index, because the test keeps sending commands; stop sending "
+                    "them first"
                 )
 
     def states_equal(self) -> Comparison:
@@ -438,9 +445,11 @@ class Cluster(Generic[S]):
     def _comparable(self) -> list[Node[S]]:
         running = [node for node in self.nodes if node.is_running]
         if not running:
-            raise InvalidArgument("states_equal(): no node runs")
+            raise InvalidArgument("states_equal(): no node is running")
         if not all(self._links.are_linked(running[0].id, node.id) for node in running):
-            raise InvalidArgument("states_equal(): nodes are cut off from each other; compare them after the partition")
+            raise InvalidArgument(
+                "states_equal(): the nodes are partitioned; compare them after the partition has ended"
+            )
         return running
 
     async def _compared(self) -> str:

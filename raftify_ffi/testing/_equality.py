@@ -53,7 +53,7 @@ class Comparison:
             state = state_at_once(node.store)
             if state is None:
                 raise InvalidArgument(
-                    f"{type(node.store).__name__}.snapshot has to be awaited; write: assert await cluster.states_equal()"
+                    f"{type(node.store).__name__}.snapshot must be awaited; use: assert await cluster.states_equal()"
                 )
             states[node.id] = state
         self._seen = Equality(first_difference(states))
@@ -61,9 +61,10 @@ class Comparison:
         if not self._seen and len(set(applied.values())) > 1:
             last = min(applied, key=lambda node_id: applied[node_id])
             raise InvalidArgument(
-                f"node {last} has not applied yet what others have; to wait for it, write: assert await cluster.states_equal()"
+                f"node {last} has not caught up with the other nodes; to wait for it, use: assert await "
+                "cluster.states_equal()"
             )
         return bool(self._seen)
 
     def __repr__(self) -> str:
-        return repr(self._seen) if self._seen is not None else "<states_equal(), not looked at yet>"
+        return repr(self._seen) if self._seen is not None else "<states_equal(), not evaluated yet>"

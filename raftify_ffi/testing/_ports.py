@@ -56,5 +56,5 @@ def _take_block() -> None:
             _left.extend(range(first + 1, first + _PORTS_PER_BLOCK))
             return
     raise OSError(
-        f"other programs have all ports from {_PORT_RANGE.start} to {_PORT_RANGE.stop}; end those that are left over"
+        f"all ports from {_PORT_RANGE.start} to {_PORT_RANGE.stop} are in use; stop any leftover test processes"
     )

@@ -49,8 +49,8 @@ class ProcessFailed(RuntimeError):
     """A state machine could not be run in a separate process. `reason` is a one-line summary."""
 
     def __init__(self, program: str, traceback: str) -> None:
-        super().__init__(f"{program} does not run in a process of its own:\n{traceback}")
-        self.reason = f"{program} does not run: {traceback.strip().splitlines()[-1]}"
+        super().__init__(f"{program} failed to run in a subprocess:\n{traceback}")
+        self.reason = f"{program} failed to run: {traceback.strip().splitlines()[-1]}"
 
 
 class Process:
@@ -93,7 +93,7 @@ class Process:
         """Waits for the answer to the last request."""
         data = receive(self._out)  # type: ignore[arg-type]
         if not data:
-            raise ProcessFailed(self._program, f"the process ended by itself, with {self._process.wait()}")
+            raise ProcessFailed(self._program, f"the subprocess exited unexpectedly with code {self._process.wait()}")
         reply = msgpack.decode(data, type=Reply)
         if reply.error:
             raise ProcessFailed(self._program, reply.error)

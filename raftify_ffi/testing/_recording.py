@@ -91,7 +91,8 @@ def _sessions_size(data: mmap.mmap) -> int:
     """Returns how many bytes at the end of the content are the table of client sessions."""
     if (written := int.from_bytes(data[8:12], "little")) > _NEWEST_SNAPSHOT_FORMAT:
         raise FormatTooNew(
-            f"the snapshot has format {written}, and this release knows {_NEWEST_SNAPSHOT_FORMAT}; install a later one"
+            f"the snapshot has format {written}, but this release only supports up to {_NEWEST_SNAPSHOT_FORMAT}; "
+            "upgrade raftify_ffi"
         )
     return int.from_bytes(data[-16:-8], "little") if data[-32:-24] == b"RFYSEND2" else 0
 
@@ -105,7 +106,10 @@ def recorded(directory: Path) -> Iterator[Recording]:
             if recording is not None:
                 yield recording
                 return
-    raise InvalidArgument(f"{directory}: its node removes entries faster than they are read; stop it, or take a copy")
+    raise InvalidArgument(
+        f"{directory}: the running node compacts its log faster than it can be read; stop the node, or use a copy of "
+        "the directory"
+    )
 
 
 def _read(stack: ExitStack, directory: Path) -> Recording | None:

@@ -68,7 +68,7 @@ def program(spec: str) -> Setup:
         return Setup([os.getcwd(), *found], where, "", name)
     file = Path(where).absolute()
     if not file.is_file():
-        raise InvalidArgument(f"{spec}: there is no file {where}")
+        raise InvalidArgument(f"{spec}: the file {where} does not exist")
     # Import the module by its full name, so that it can import the rest of its package.
     root, module = file.parent, file.stem
     while (root / "__init__.py").exists():
@@ -179,13 +179,13 @@ def _told(recording: Recording, one: Process, other: Process, number: int, here:
         return Difference(index, command, "; ".join(told))
     if mine.outcome != theirs.outcome:
         outcome, its = contrasted(mine.outcome, theirs.outcome)
-        return Difference(index, command, f"it {outcome} {here}, and {its} {there}")
+        return Difference(index, command, f"it {outcome} {here}, but {its} {there}")
     for place in sorted({*mine.changed, *theirs.changed}):
-        state, its = (run.changed.get(place, "left as it was") for run in (mine, theirs))
+        state, its = (run.changed.get(place, "unchanged") for run in (mine, theirs))
         if state != its:
             state, its = contrasted(state, its)
-            return Difference(index, command, f"{place} is {state} {here}, and {its} {there}")
-    return Difference(index, command, f"it differs {here} and {there}, and not each time")
+            return Difference(index, command, f"{place} is {state} {here}, but {its} {there}")
+    return Difference(index, command, f"the outcomes {here} and {there} differ, but not on every run")
 
 
 def _command(data: bytes) -> str:

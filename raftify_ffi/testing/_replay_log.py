@@ -121,5 +121,5 @@ async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
             after = await alone.state()
             done.command, done.index, done.outcome = command, applied.index, told
             done.changed = {place: text for place, text in after.items() if before.get(place) != text}
-            done.changed.update({place: "not there" for place in before if place not in after})
+            done.changed.update({place: "missing" for place in before if place not in after})
     done.outcomes = bytes(outcomes)

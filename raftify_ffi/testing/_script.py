@@ -117,18 +117,18 @@ class Answer(msgspec.Struct):
 #: The name and the path of a query.
 _Asked = tuple[str, bytes]
 
-_CALL_HINT: Final = "a call is call(Accounts.deposit, 'ann', 5), or the tuple (Accounts.deposit, 'ann', 5)"
+_CALL_HINT: Final = "write a call as call(Accounts.deposit, 'ann', 5), or as the tuple (Accounts.deposit, 'ann', 5)"
 
 
 def steps_of(store: object, commands: Iterable[Any]) -> list[Step]:
     """Validates and encodes the commands, before any process is started."""
     if isinstance(commands, (str, bytes, dict)) or not isinstance(commands, Iterable):
-        raise InvalidArgument(f"check(commands={commands!r}): give it a list of commands; {_CALL_HINT}")
+        raise InvalidArgument(f"check(commands={commands!r}): commands must be a list; {_CALL_HINT}")
     make: Callable[[Any], Step] = _of_object(store) if isinstance(store, Replicated) else _of_bytes
     commands = list(commands)
     steps = [make(command) for command in commands]
     if all(step.query for step in steps):
-        raise InvalidArgument("check(): there is no command among its commands, so that nothing would be checked")
+        raise InvalidArgument("check(): commands must contain at least one command; queries alone check nothing")
     if isinstance(store, Replicated):
         named = {(step.query, step.path) for step in steps}
         steps += _queries_alone(type(store), None, named, make)
@@ -155,7 +155,7 @@ def _queries_alone(
 def _of_bytes(command: Any) -> Step:
     data = contiguous_bytes(command)
     if data is None:
-        raise InvalidArgument(f"check(): {command!r} is no command: this store takes bytes")
+        raise InvalidArgument(f"check(): {command!r} is not a valid command; this store takes bytes")
     return Step(data, f"store.apply({data!r})")
 
 
@@ -168,14 +168,14 @@ def _of_object(store: Replicated) -> Callable[[Any], Step]:
         elif isinstance(command, tuple) and command and isinstance(command[0], Method):
             command = Call(command[0], command[1:], {})
         if not isinstance(command, Call):
-            raise InvalidArgument(f"check(): {command!r} is no call; {_CALL_HINT}")
+            raise InvalidArgument(f"check(): {command!r} is not a valid call; {_CALL_HINT}")
         written = [*map(repr, command.arguments), *(f"{name}={value!r}" for name, value in command.named.items())]
         called = f"({', '.join(written)})"
         if command.path is not None:
             return _of_part(interface_of(kind), command, command.path, called)
         method = getattr(kind, command.method.__name__, None)
         if not isinstance(method, Method) or command.method.owner not in kind.__mro__:
-            raise InvalidArgument(f"check(): {command.method!r} is not one of {kind.__name__}")
+            raise InvalidArgument(f"check(): {command.method!r} is not a method of {kind.__name__}")
         data = signature_of(method).write(command.arguments, command.named)
         text = f"{kind.__name__.lower()}.{method.__name__}{called}"
         if isinstance(method, Query):

@@ -82,10 +82,10 @@ def state_of_object(state: Replicated, name: str = "") -> State:
 def difference(mine: State, theirs: State, here: str, there: str) -> str:
     """Describes the first difference between two states, or returns an empty string."""
     for place in [*mine, *(place for place in theirs if place not in mine)]:
-        one, other = mine.get(place, "not there"), theirs.get(place, "not there")
+        one, other = mine.get(place, "missing"), theirs.get(place, "missing")
         if one != other:
             one, other = contrasted(one, other)
-            return f"{place} is {one} {here}, and {other} {there}"
+            return f"{place} is {one} {here}, but {other} {there}"
     return ""
 
 

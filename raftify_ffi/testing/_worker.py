@@ -108,7 +108,7 @@ def _in_a_fork(factory: Callable[[], Any], data: bytes) -> bytes:
     with open(reading, "rb") as stream:
         answer = receive(stream)
     _, status = os.waitpid(child, 0)
-    return answer or msgpack.encode(Reply(f"the process ended with {os.waitstatus_to_exitcode(status)}"))
+    return answer or msgpack.encode(Reply(f"the subprocess exited with code {os.waitstatus_to_exitcode(status)}"))
 
 
 def main() -> None:

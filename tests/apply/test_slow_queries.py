@@ -109,7 +109,9 @@ async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_w
             lambda: asyncio.to_thread(lambda: asyncio.run(elsewhere())),
         ]
         for call in calls:
-            with pytest.raises(RaftTimeout, match=f"^Purse.slow.* has not .*; {SLOW_QUERY_ADVICE}$") as caught:
+            with pytest.raises(
+                RaftTimeout, match=f"^Purse.slow.* (has not answered|did not finish).*; {SLOW_QUERY_ADVICE}$"
+            ) as caught:
                 await call()
             assert caught.value.committed is False
             # Each of them still runs, and the node serves the others.

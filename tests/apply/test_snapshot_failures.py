@@ -72,7 +72,7 @@ def test_a_snapshot_that_cannot_be_written_does_not_end_the_process_when_garbage
 def test_a_loop_that_ends_under_its_node_is_not_closed_over_one_of_its_tasks(tmp_path: Path, warnings_are: str) -> None:
     output = output_of(FORGETS, tmp_path, "-W", f"{warnings_are}::ResourceWarning")
     assert "was destroyed" not in output
-    assert ("its event loop ended under it" in output) == (warnings_are == "error"), output
+    assert ("its event loop ended" in output) == (warnings_are == "error"), output
 
 
 class Streamed(KeyValue):
@@ -158,6 +158,6 @@ async def test_a_node_that_ends_while_its_store_restores_does_not_blame_the_stor
     starting = asyncio.create_task(again.run())
     await store.begun.wait()
     await again.close()
-    with pytest.raises(Closed, match="closed while it started"):
+    with pytest.raises(Closed, match="closed while it was starting"):
         await starting
     assert "store" not in caplog.text

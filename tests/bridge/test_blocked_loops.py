@@ -111,7 +111,7 @@ async def test_a_deadline_holds_where_something_blocks_the_loop_that_answers(tmp
                 # library reports the timeout.
                 with blocked(home):
                     for call, _ in CALLS.values():
-                        with pytest.raises(RaftTimeout, match="stands still: something on it blocks"):
+                        with pytest.raises(RaftTimeout, match="is blocked by a synchronous call"):
                             await call(raft, 0.2)
                     with pytest.raises(RaftTimeout):
                         await client.propose(b"e=5", timeout=0.2)

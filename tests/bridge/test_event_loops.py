@@ -135,7 +135,7 @@ def test_a_loop_that_was_closed_under_its_node_is_found(tmp_path: Path) -> None:
         async with one_node(tmp_path / "other", KeyValue()):
             pass
 
-    with pytest.warns(ResourceWarning, match="was closed under them"):
+    with pytest.warns(ResourceWarning, match="the event loop was closed while"):
         asyncio.run(later())
     assert raft.is_finished()
 

@@ -57,7 +57,7 @@ def test_what_is_there_stays_and_what_is_missing_is_made(tmp_path: Path) -> None
     assert {name: second[name] for name in first} == first
     # Another host needs another certificate, and that is for the operator to say.
     moved = tls_init(tmp_path, "node-1=10.0.0.9")
-    assert moved.returncode == 1 and "does not name 10.0.0.9; remove it" in moved.stderr
+    assert moved.returncode == 1 and "does not cover 10.0.0.9; remove it" in moved.stderr
     assert content() == second
     (made / "node-1.pem").unlink()
     assert tls_init(tmp_path, "node-1=10.0.0.9").returncode == 0
@@ -77,7 +77,7 @@ def test_sentences_keep_their_words_whole_in_a_terminal(tmp_path: Path) -> None:
     assert code == 0
     lines = told.splitlines()
     assert max(map(len, lines)) <= 80 and " ".join(told.split()).endswith(
-        "NAME-key.pem. Keep ca-key.pem away from the nodes."
+        "NAME-key.pem. Do not copy ca-key.pem to the nodes."
     )
 
 
@@ -85,20 +85,20 @@ def test_a_certificate_that_has_expired_comes_with_the_way_to_a_new_one(tmp_path
     (tmp_path / "ca").mkdir()
     Authority(tmp_path / "ca", -1 / 48).provide("node-1", ["10.0.0.1"])
     told = tls_init(tmp_path, "node-1=10.0.0.1", output="table").stdout
-    assert "node-1 (10.0.0.1): has expired" in told and "remove ca/node-1.pem and run this command again" in told
+    assert "node-1 (10.0.0.1): expired on" in told and "remove ca/node-1.pem and run this command again" in told
     (tmp_path / "ca" / "node-1.pem").unlink()
-    assert "node-1 (10.0.0.1): made, valid until" in tls_init(tmp_path, "node-1=10.0.0.1", output="table").stdout
+    assert "node-1 (10.0.0.1): created, valid until" in tls_init(tmp_path, "node-1=10.0.0.1", output="table").stdout
 
 
 @pytest.mark.parametrize(
     ("hosts", "said"),
     [
-        (["node-1"], "write NAME=HOST"),
-        (["node-1=10.0.0.1:7001"], "leave out the port"),
+        (["node-1"], "expected NAME=HOST"),
+        (["node-1=10.0.0.1:7001"], "omit the port"),
         (["node-1=a b"], "neither a host name nor an IP address"),
-        (["../x=a"], "cannot be the name of its files"),
-        (["ca=a"], "cannot be the name of its files"),
-        (["n=a", "n=b"], "named twice"),
+        (["../x=a"], "cannot be used as a file name"),
+        (["ca=a"], "cannot be used as a file name"),
+        (["n=a", "n=b"], "given twice"),
     ],
 )
 def test_a_host_that_cannot_be_is_refused_with_what_to_write(hosts: list[str], said: str) -> None:

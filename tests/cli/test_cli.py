@@ -144,8 +144,8 @@ def test_a_dead_address_is_said_at_once(tmp_path: Path, command: tuple[str, ...]
         (("status", ","), "no address"),
         (("member", "add", "a:1", "0", "b:2"), "NODE_ID"),
         (("member", "add", "a:1", "4", "b"), "not an address"),
-        (("member", "add", "a:1", "b:2", "4"), "'b:2' is not a valid id of a node (see"),
-        (("member", "rm", "a:1", "4"), "No such command 'rm'; it has list, add"),
+        (("member", "add", "a:1", "b:2", "4"), "'b:2' is not a valid node id (see"),
+        (("member", "rm", "a:1", "4"), "No such command 'rm'; available commands: list, add"),
         (("propose", "a:1"), "--data or --file"),
         (("propose", "a:1", "--data", "x", "--file", "y"), "--data or --file"),
         (("propose", "a:1", "--file", "nowhere"), "nowhere"),
@@ -315,7 +315,7 @@ SILENT = {
         # Node 3 is paused (SIGSTOP), so its connections stay.
         ([status_of(1, peers=SILENT), status_of(2), unreachable("n:3")], False, "2/3 voters up"),
         ([status_of(1, voters=[1], peers={})], True, "1/1 voters up, tolerates 0"),
-        ([unreachable("n:1")], False, "nobody answers"),
+        ([unreachable("n:1")], False, "no node answers"),
     ],
 )
 def test_the_health_of_a_cluster_is_judged(answers: list[Any], healthy: bool, part: str) -> None:
@@ -347,7 +347,7 @@ def test_what_listens_and_says_nothing_is_told_from_a_dead_address(tmp_path: Pat
     with socket.create_server(("127.0.0.1", 0)) as silent:
         addr = f"127.0.0.1:{silent.getsockname()[1]}"
         reason = failure(raftify_cli(tmp_path, "status", addr, "--timeout", "0.5"), ExitCode.NO_CONNECTION)
-    assert reason.startswith(f"raftify_cli: {addr}: something listens there, and has given no answer of a node")
+    assert reason.startswith(f"raftify_cli: {addr}: the connection was accepted, but no node answered")
 
 
 @pytest.mark.parametrize("watched", [False, True])
@@ -465,9 +465,9 @@ def test_a_member_is_added_before_it_runs_moved_and_removed(node: Node) -> None:
 
     for _ in range(20):
         said = failure(node.cli("member", "add", node.addr, "9", here, "--timeout", "1"), ExitCode.TIMEOUT)
-        if "learner so far" in said:  # otherwise the disk took longer than that second
+        if "is still a learner" in said:  # otherwise the disk took longer than that second
             break
-    assert "learner so far" in said and "by itself" in said and said.count("committed") <= 1
+    assert "is still a learner" in said and "automatically" in said and said.count("committed") <= 1
     assert members() == {1: node.addr, 9: here}
     # An id that is in use is a mistake when it is typed by hand. It must not turn the other nodes
     # away from the node that has it.
@@ -475,9 +475,9 @@ def test_a_member_is_added_before_it_runs_moved_and_removed(node: Node) -> None:
         said = failure(node.cli("member", "add", node.addr, taken, there), ExitCode.REJECTED)
         assert f"node {taken} is a member at" in said and "update its address" in said
     for command, told, left in [
-        (("update-address", node.addr, "9", there), f"node 9 is reached at {there}", {1: node.addr, 9: there}),
-        (("remove", node.addr, "9"), "node 9 is removed", {1: node.addr}),
-        (("remove", node.addr, "9"), "node 9 is no member: there is nothing to remove", {1: node.addr}),
+        (("update-address", node.addr, "9", there), f"the address of node 9 is now {there}", {1: node.addr, 9: there}),
+        (("remove", node.addr, "9"), "node 9 was removed", {1: node.addr}),
+        (("remove", node.addr, "9"), "node 9 is not a member: there is nothing to remove", {1: node.addr}),
     ]:
         done = node.cli("member", *command)
         assert (done.returncode, done.stdout.strip(), members()) == (0, told, left)
@@ -600,8 +600,10 @@ def test_the_words_of_raftify_pys_command_line_show_the_same(stopped: Path) -> N
 
 def test_entries_are_asked_of_a_directory(tmp_path: Path) -> None:
     said = failure(raftify_cli(tmp_path, "debug", "entries", "127.0.0.1:60061"), ExitCode.USAGE)
-    assert "give its directory" in said
-    assert "no node's directory" in failure(raftify_cli(tmp_path, "debug", "persisted-all", "."), ExitCode.USAGE)
+    assert "pass its directory" in said
+    assert "contains no node directories" in failure(
+        raftify_cli(tmp_path, "debug", "persisted-all", "."), ExitCode.USAGE
+    )
 
 
 def test_a_range_of_entries_can_be_chosen(stopped: Path) -> None:

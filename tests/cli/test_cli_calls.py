@@ -173,15 +173,15 @@ def test_text_stays_text_and_numbers_become_numbers(
     ("name", "arguments", "named", "said"),
     [
         ("deposit", [], None, "who is missing"),
-        ("deposit", ["ann", "ten"], None, "amount is int, and not 'ten'"),
-        ("deposit", ["ann", "1.5"], None, "amount is int, and not '1.5'"),
-        ("deposit", ["ann", "007"], None, "amount is int, and not '007'"),
-        ("deposit", ["ann", "1", "-o"], None, "'-o' is one argument too many; options stand before the address"),
+        ("deposit", ["ann", "ten"], None, "amount must be int, not 'ten'"),
+        ("deposit", ["ann", "1.5"], None, "amount must be int, not '1.5'"),
+        ("deposit", ["ann", "007"], None, "amount must be int, not '007'"),
+        ("deposit", ["ann", "1", "-o"], None, "unexpected extra argument '-o'; options must come before ADDR"),
         ("deposit", ["ann"], '{"who": "bob"}', "who is given twice"),
-        ("deposit", ["ann"], '{"what": 1}', "there is no argument 'what'"),
-        ("deposit", ["ann"], '{"amount": "1"}', 'amount is int, and not "1"'),
-        ("deposit", ["ann"], "[1]", "no JSON object"),
-        ("deposit", ["\udcff"], None, "who is str, and not '\\udcff'"),
+        ("deposit", ["ann"], '{"what": 1}', "unknown argument 'what'"),
+        ("deposit", ["ann"], '{"amount": "1"}', 'amount must be int, not "1"'),
+        ("deposit", ["ann"], "[1]", "expected a JSON object"),
+        ("deposit", ["\udcff"], None, "who must be str, not '\\udcff'"),
     ],
 )
 def test_a_wrong_argument_is_named_with_the_signature(
@@ -226,10 +226,10 @@ async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: Raf
     assert answer(await cli(addrs, "echo", *given)) == echoed
     assert failure(await cli(addrs, "withdraw", "ann", "10"), ExitCode.REJECTED) == "raftify_cli: not enough money\n"
     assert "KeyError: 'missing'" in failure(await cli(addrs, "breaks"), ExitCode.REJECTED)
-    assert "it has: breaks() -> None; deposit(" in failure(await cli(addrs, "deposits"), ExitCode.USAGE)
+    assert "available methods: breaks() -> None; deposit(" in failure(await cli(addrs, "deposits"), ExitCode.USAGE)
     assert answer(await cli(addrs, "total")) == answer(await cli(addrs, "total", what="query")) == 11
     assert failure(await cli(addrs, "of", "bob"), ExitCode.REJECTED) == "raftify_cli: KeyError: 'bob'\n"
-    assert "deposit changes the state" in failure(await cli(addrs, "deposit", "ann", what="query"), ExitCode.USAGE)
+    assert "deposit is a command" in failure(await cli(addrs, "deposit", "ann", what="query"), ExitCode.USAGE)
 
 
 async def test_what_changes_is_shown_line_by_line(tmp_path: Path, raft_cluster: RaftClusters) -> None:
@@ -258,7 +258,9 @@ async def test_the_methods_of_a_part_are_called_with_its_path(tmp_path: Path, ra
     assert answer(await cli("query", at, "owner")) == "ann"
     assert '\'["locks", "report"]\'' in failure(await cli("call", "locks", "owner"), ExitCode.USAGE)
     assert "Shop has no part 'lock'" in failure(await cli("call", '["lock"]', "owner"), ExitCode.REJECTED)
-    assert "Lock has no 'take'; it has: claim(" in failure(await cli("call", '["till"]', "take"), ExitCode.USAGE)
+    assert "Lock has no method 'take'; available methods: claim(" in failure(
+        await cli("call", '["till"]', "take"), ExitCode.USAGE
+    )
 
 
 class Asked(KeyValue):
@@ -276,13 +278,11 @@ async def test_a_store_of_bytes_is_asked_with_its_own_words(tmp_path: Path, raft
         cluster = await raft_cluster(store, nodes=1)
         (addr,) = cluster.addrs.values()
         said = failure(await cli("call", addr, "deposit", "ann"), ExitCode.REJECTED)
-        assert "does not say that it is a class" in said and "a store of bytes takes: raftify_cli propose" in said
+        assert "is not a Replicated class" in said and "for a byte-level store, use: raftify_cli propose" in said
     await cluster.propose("ä=1".encode())
     assert answer(await cli("query", "--data", "ä", addr)) == "1"
-    assert "either the name of a query, or --data" in failure(
-        await cli("query", "--data", "a", addr, "b"), ExitCode.USAGE
-    )
-    assert "which query?" in failure(await cli("watch", addr), ExitCode.USAGE)
+    assert "either a query name or --data" in failure(await cli("query", "--data", "a", addr, "b"), ExitCode.USAGE)
+    assert "the query is missing" in failure(await cli("watch", addr), ExitCode.USAGE)
 
 
 def test_dates_are_read_with_their_zone() -> None:

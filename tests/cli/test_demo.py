@@ -225,7 +225,7 @@ def test_a_port_in_use_is_reported_in_one_line(tmp_path: Path) -> None:
         port = taken.getsockname()[1]
         done = run_command([*CLI, "--port", str(port)], tmp_path)
     assert done.returncode == 2
-    assert re.fullmatch(rf"raftify_cli: the page cannot have port {port}: .*; give another --port, .*\n", done.stderr)
+    assert re.fullmatch(rf"raftify_cli: cannot listen on port {port}: .*; choose another --port, .*\n", done.stderr)
 
 
 # ---- the page

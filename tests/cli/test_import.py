@@ -87,7 +87,7 @@ def test_an_import_says_in_words_what_it_did(old: Path, tmp_path: Path) -> None:
     peers = "1=127.0.0.1:60061,2=127.0.0.1:60062"
     done = raftify_cli(tmp_path, "import", str(old), "new", "--id", "1", "--peers", peers, "-o", "table")
     assert (done.returncode, done.stderr) == (0, "")
-    assert "they are committed now" in done.stdout and "then node 2 with empty directories" in done.stdout
+    assert "they are now committed" in done.stdout and "then start node 2 with empty directories" in done.stdout
 
 
 @pytest.mark.parametrize(
@@ -96,8 +96,8 @@ def test_an_import_says_in_words_what_it_did(old: Path, tmp_path: Path) -> None:
         (("nowhere", "new", "--id", "1", "--peers", "1=a:1"), ExitCode.USAGE, "no such directory"),
         (("empty", "new", "--id", "1", "--peers", "1=a:1"), ExitCode.FAILURE, "data.mdb"),
         (("old", "new", "--id", "0", "--peers", "1=a:1"), ExitCode.USAGE, "--id"),
-        (("old", "new", "--id", "1"), ExitCode.USAGE, "where is node 1"),
-        (("old", "new", "--id", "1", "--peers", "2=a:1"), ExitCode.USAGE, "where is node 1"),
+        (("old", "new", "--id", "1"), ExitCode.USAGE, "the address of node 1 is missing"),
+        (("old", "new", "--id", "1", "--peers", "2=a:1"), ExitCode.USAGE, "the address of node 1 is missing"),
         (("old", "new", "--id", "1", "--peers", "a:1"), ExitCode.USAGE, "expected id=host:port"),
         (("old", "new", "--id", "1", "--peers", "1=a:1", "--peers", "1=b:1"), ExitCode.USAGE, "two addresses"),
         (("old", "new", "--id", "1", "--peers", "1=a:1,2=a:1"), ExitCode.USAGE, "same address"),

@@ -157,11 +157,11 @@ def test_a_lock_outlives_a_leader_that_hangs(
 @pytest.mark.parametrize(
     ("arguments", "code", "said"),
     [
-        (("lock", "ADDR", "a", "--"), 2, "which program?"),
-        (("lock", "ADDR", "a", "there-is-none"), 2, "there-is-none: there is no such program"),
-        (("lock", "ADDR", "a", "--timeout", "0", "true"), 2, "options stand before ADDR"),
+        (("lock", "ADDR", "a", "--"), 2, "the program is missing"),
+        (("lock", "ADDR", "a", "there-is-none"), 2, "there-is-none: program not found"),
+        (("lock", "ADDR", "a", "--timeout", "0", "true"), 2, "options must come before ADDR"),
         (("elect", "ADDR", "a", "true"), 3, "connection refused"),
-        (("serve", "--id", "4", "--peers", "1=ADDR"), 1, "node_id: 4 is none of the nodes"),
+        (("serve", "--id", "4", "--peers", "1=ADDR"), 1, "node_id: 4 is not one of the nodes"),
         (("serve", "--config", "none.toml"), 2, "none.toml: No such file or directory"),
     ],
 )

@@ -71,7 +71,7 @@ async def test_commands_for_dicts_and_queues_say_what_they_have_done(
     run = cli(cluster)
     assert await run.says("set", "ADDR", "theme", "size", "5") > 0
     assert await run.says("get", "ADDR") == ["theme"]
-    assert await run.says("delete", "ADDR", "theme", "size") == "the dict theme has no key size any more"
+    assert await run.says("delete", "ADDR", "theme", "size") == "the dict theme no longer has the key size"
     assert await run.says("delete", "-o", "json", "ADDR", "theme", "size") == {"dict": "theme", "key": "size"}
     async with kit.connect(*cluster.addrs.values()) as shared:
         mail = shared.queue("mail")
@@ -81,7 +81,7 @@ async def test_commands_for_dicts_and_queues_say_what_they_have_done(
         assert (await run.says("queue", "show", "ADDR", "mail"))["mail"]["dead"] == 2
         first, second = map(str, numbers)
         said = await run.says("queue", "revive", "ADDR", "mail", first)
-        assert said == f"job {first} of the queue mail waits for a worker again"
+        assert said == f"job {first} of the queue mail was requeued"
         said = await run.says("queue", "revive", "-o", "json", "ADDR", "mail", second)
         assert said == {"queue": "mail", "number": int(second)}
         assert (await run.says("queue", "show", "ADDR"))["mail"]["waiting"] == 2
@@ -136,11 +136,11 @@ async def test_a_node_that_does_not_know_a_query_yet_is_named_as_older(
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("set", "ADDR", "theme", "size", "5", "--json"), "options stand before ADDR"),
-        (("queue", "put", "ADDR", "mail", "a", "--priority", "5"), "options stand before ADDR"),
+        (("set", "ADDR", "theme", "size", "5", "--json"), "options must come before ADDR"),
+        (("queue", "put", "ADDR", "mail", "a", "--priority", "5"), "options must come before ADDR"),
         (("queue", "show", "ADDR", "mail", "more"), "Got unexpected extra argument (more) (see"),
-        (("leader", "ADDR"), "it has show, transfer"),
-        (("status", "--tls-cert", "a.pem", "ADDR"), "it stands before the command: raftify_cli --tls-cert FILE status"),
+        (("leader", "ADDR"), "available commands: show, transfer"),
+        (("status", "--tls-cert", "a.pem", "ADDR"), "put it before the command: raftify_cli --tls-cert FILE status"),
     ],
     ids=" ".join,
 )
@@ -157,7 +157,7 @@ async def test_a_command_for_another_kind_of_cluster_names_the_one_for_this(
     for words in (("get", "ADDR", "theme"), ("queue", "show", "ADDR")):
         said = await accounts.fails(ExitCode.REJECTED, *words)
         assert "this command is for nodes of `raftify_cli serve`" in said
-    assert "raftify_cli call and query" in await accounts.fails(ExitCode.REJECTED, "sql", "ADDR", "SELECT 1")
+    assert "raftify_cli call" in await accounts.fails(ExitCode.REJECTED, "sql", "ADDR", "SELECT 1")
     rows = cli(await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"), nodes=1))
     assert "raftify_cli sql" in await rows.fails(ExitCode.REJECTED, "call", "ADDR", "deposit", "5")
     assert "raftify_cli sql" in await rows.fails(ExitCode.REJECTED, "get", "ADDR", "theme")

@@ -115,7 +115,7 @@ async def test_a_changed_level_of_the_log_counts_while_the_node_runs(
 async def test_a_node_without_a_leader_says_for_whom_it_waits(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(2), start=1))
     async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers) as raft:
-        with pytest.raises(NoLeader, match=f"waits for a majority, 2 of 2 voters; start node 2 at {peers[2]}"):
+        with pytest.raises(NoLeader, match=f"is waiting for a majority, 2 of 2 voters; start node 2 at {peers[2]}"):
             await raft.wait_for(leader=True, timeout=0.5)
 
 
@@ -160,7 +160,7 @@ def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove
 
     assert advice(30.0) == []
     (text,) = advice(1500.0)
-    assert text.startswith("node 3 was not heard of for 25 minutes")
+    assert text.startswith("node 3 has been unreachable for 25 minutes")
     assert "raftify_cli member replace n:1 3 NEW-ID NEW-ADDR" in text and "raftify_cli member remove n:1 3" in text
     assert advice(None) == advice(None, uptime=30.0) == [], "nodes that were just started know nothing of the others"
     assert advice(None, uptime=1500.0) == [text]
@@ -173,10 +173,12 @@ def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove
     }
     assert View(useless).judge() == (False, "2/3 voters up, tolerates 0 failures"), "although the leader hears from it"
     (other,) = map(str, View(useless).advice())
-    assert other.startswith("node 3 runs, and has nothing of its cluster") and other.endswith(text.partition(": ")[2])
+    assert other.startswith("node 3 is running, but has no data from its cluster") and other.endswith(
+        text.partition(": ")[2]
+    )
     lost = status_of(1, role="candidate", leader_id=None, peers=seen(_2=1500.0, _3=1500.0))
     (without,) = map(str, View({"n:1": lost}).advice())
-    assert without.startswith("nodes 2, 3 were not heard of for 25 minutes. Start enough of them for a majority")
+    assert without.startswith("nodes 2, 3 have been unreachable for 25 minutes. Start enough of them for a majority")
     assert without.endswith("raftify_cli recover --help"), "without a majority, no member can be replaced"
     lost["peers"]["2"]["last_seen"] = lost["peers"]["3"]["last_seen"] = 30.0
     assert View({"n:1": lost}).advice() == [], "nobody should begin anew after half a minute"
@@ -188,7 +190,7 @@ def test_a_healthy_cluster_says_whose_program_holds_a_version_up_and_whose_langu
     leader = status_of(1, versions={"in_force": 1, "since_index": 0, "known": known}, languages=languages)
     answers = {"n:1": leader, "n:2": status_of(2), "n:3": status_of(3)}
     healthy, why = View(answers).judge()
-    assert healthy and f"version 2 waits for the new program on node 3; {languages}, which may" in why
+    assert healthy and f"version 2 is waiting for the new application on node 3; {languages}, which may" in why
     leader.update(versions={"in_force": 2, "since_index": 5, "known": known}, languages=None)
     assert View(answers).judge() == (True, "3/3 voters up, tolerates 1 failure; leader 1, term 2")
 
@@ -233,9 +235,9 @@ async def test_the_status_is_watched_until_a_key_ends_it(tmp_path: Path, key: by
         assert code == 0, written
         assert "leader *" in written and "Traceback" not in written
         done = await asyncio.to_thread(run_command, command, tmp_path)
-        assert done.returncode == ExitCode.USAGE and "--watch is for a terminal" in done.stderr
+        assert done.returncode == ExitCode.USAGE and "--watch requires a terminal" in done.stderr
         code, written = await asyncio.to_thread(in_terminal, ["/usr/bin/env", "TERM=dumb", *command], tmp_path, [])
-        assert code == ExitCode.USAGE and "--watch moves the cursor" in written
+        assert code == ExitCode.USAGE and "a terminal that can move the cursor" in written
 
 
 async def test_who_watches_the_status_hands_the_leadership_over_with_a_key(tmp_path: Path) -> None:
@@ -245,11 +247,11 @@ async def test_who_watches_the_status_hands_the_leadership_over_with_a_key(tmp_p
         chosen = others[1]
         steps = [
             ("3/3 voters up", b"t"),
-            (f"Who is to lead? {others[0]}, {others[1]}, or t for any of them", b"\x1b[A"),
-            ("the leader stays", b"t9"),
-            ("the leader stays: 9 is no other voter that is up", b"t%d" % chosen),
-            (f"node {chosen} leads now", b"tt"),
-            ("leads now", b"q"),
+            (f"Transfer leadership to which node? {others[0]}, {others[1]}, or t for any", b"\x1b[A"),
+            ("transfer cancelled", b"t9"),
+            ("transfer cancelled: 9 is not another running voter", b"t%d" % chosen),
+            (f"node {chosen} is now the leader", b"tt"),
+            ("is now the leader", b"q"),
         ]
         code, written = await asyncio.to_thread(in_terminal, watching(first.addr), tmp_path, steps)
         assert (code, steps) == (0, []), written
@@ -281,7 +283,9 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(
         assert [member["id"] for member in json.loads(done.stdout)["members"]] == [1, 2, 4]
         wrong = place.adapt("raftify_cli member replace 127.0.0.1:7001 9 5 127.0.0.1:7003")
         done = run_command(shlex.split(wrong), place.directory, place.environment())
-        assert (done.returncode, "node 9 is no member; the members are 1 at" in done.stderr) == (4, True), done.stderr
+        assert (done.returncode, "node 9 is not a member; the members are 1 at" in done.stderr) == (4, True), (
+            done.stderr
+        )
         program.write_text(before)
         with place.start("python kv.py 3") as back:
             back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster", START_TIMEOUT)

@@ -90,7 +90,7 @@ async def test_the_first_command_that_answers_differently_is_named(bank: Path) -
     told, complaint = await rehearsed(bank, program, "--against", "bank:Accounts")
     # 0 + 4 + … + 88
     assert told["difference"]["command"] == "Accounts.deposit(who='user0', amount=88)"
-    assert told["difference"]["text"] == "it returned 1000 in new/bank.py:Accounts, and returned 1012 in bank:Accounts"
+    assert told["difference"]["text"] == "it returned 1000 in new/bank.py:Accounts, but returned 1012 in bank:Accounts"
     assert f"the command at index {told['difference']['index']}, Accounts.deposit(who='user0'" in complaint
 
 
@@ -101,7 +101,7 @@ async def test_a_command_that_answers_the_same_and_leaves_another_state_is_named
     told, _ = await rehearsed(bank, program, "--against", "bank:Accounts")
     assert told["difference"]["command"] == "Accounts.deposit(who='user1', amount=77)"
     assert told["difference"]["text"] == (
-        "Accounts.balance['bank'] is 1 in new/bank.py:Accounts, and left as it was in bank:Accounts"
+        "Accounts.balance['bank'] is 1 in new/bank.py:Accounts, but unchanged in bank:Accounts"
     )
 
 
@@ -140,7 +140,7 @@ async def test_a_log_in_which_another_version_came_into_force_is_applied_in_both
     assert (told["commands"], told["version"], told["newest"], complaint) == (4, 2, 2, "")
     shutil.rmtree(tmp_path / "new")
     told, complaint = await rehearsed(tmp_path, BANK)
-    assert "version 2 of the state machine is in force, and this program knows 1" in complaint
+    assert "version 2 of the state machine is active, but this application only supports 1" in complaint
 
 
 async def test_commands_that_clients_sent_twice_are_applied_once(tmp_path: Path) -> None:
@@ -163,7 +163,7 @@ async def test_commands_that_clients_sent_twice_are_applied_once(tmp_path: Path)
 async def test_a_program_that_cannot_be_found_is_named(bank: Path) -> None:
     for store, said in (
         ("bank", "expected module:Class or path/to/file.py:Class"),
-        ("nowhere/bank.py:Accounts", "there is no file nowhere/bank.py"),
+        ("nowhere/bank.py:Accounts", "the file nowhere/bank.py does not exist"),
         ("bank:Nobody", "module 'bank' has no attribute 'Nobody'"),
         ("nobody:Accounts", "No module named 'nobody'"),
     ):

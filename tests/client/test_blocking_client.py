@@ -427,7 +427,7 @@ async def test_inside_an_event_loop_it_says_what_to_use_instead() -> None:
     calls: list[Callable[[], Any]] = [client.__enter__, client.status, lambda: client.propose(b"")]
     calls += [lambda: client.call(Accounts.deposit, "ann"), lambda: client.members.remove(1)]
     for call in calls:
-        with pytest.raises(InvalidArgument, match=r"would hold the event loop.*RaftServiceClient\.connect"):
+        with pytest.raises(InvalidArgument, match=r"would block the event loop.*RaftServiceClient\.connect"):
             call()
     assert not client._threads
 
@@ -477,7 +477,7 @@ def test_threads_that_are_none_are_refused_by_name(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(textwrap.dedent(text))
     done = run_command([sys.executable, "program.py"], tmp_path, environment(), PATIENCE)
     assert done.returncode == 1
-    assert "needs real threads, and gevent has replaced them" in done.stderr.splitlines()[-1]
+    assert "requires real threads, but gevent has monkey-patched them" in done.stderr.splitlines()[-1]
 
 
 def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:

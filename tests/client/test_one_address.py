@@ -44,5 +44,5 @@ async def test_a_status_without_an_answer_names_the_members_that_are_asked(tmp_p
             else:
                 await member.kill()
             for ask in (client.status, client.get_peers):
-                with pytest.raises(RaftError, match=rf"it was given \({member.addr}\): give it more"):
+                with pytest.raises(RaftError, match=rf"it was created with \({member.addr}\), so add more"):
                     await ask(timeout=1.0)

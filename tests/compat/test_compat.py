@@ -161,8 +161,8 @@ async def test_a_node_without_initial_members_leads_alone_whatever_its_id(
         await raft.close()
         await running
     assert list(raft.store.data) == ["0", "1"]
-    assert [record.message for record in caplog.records if "cluster of its own" in record.message] == [
-        "node 5 begins a cluster of its own: it has neither initial_peers nor a ticket (Raft.request_id) of another one"
+    assert [record.message for record in caplog.records if "bootstrapping a new cluster" in record.message] == [
+        "node 5 is bootstrapping a new cluster, because it has neither initial_peers nor a join ticket (Raft.request_id)"
     ]
 
 

@@ -104,7 +104,7 @@ def test_a_web_server_beside_the_node_answers_to_the_end(place: Place) -> None:
 
         eventually("it has what the others wrote", contents)
         server.interrupt(signal.SIGINT)
-        server.wait_for_line("node 1 ends, by SIGINT", PATIENCE)
+        server.wait_for_line("node 1 is shutting down after SIGINT", PATIENCE)
         assert server.wait(PATIENCE) == 0
         assert "Traceback" not in server.text()
 
@@ -166,7 +166,7 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> No
                 here.mkdir()
             case "ENTRYPOINT":
                 with Process([*json.loads(inside(rest)), "1"], here, environment) as node:
-                    node.wait_for_line("node 1 waits for a majority", PATIENCE)
+                    node.wait_for_line("node 1 is waiting for a majority", PATIENCE)
                     node.interrupt(signal.SIGTERM)
                     assert node.wait(PATIENCE) == 0
                 break

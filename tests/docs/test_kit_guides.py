@@ -231,7 +231,7 @@ def test_the_command_line_has_dicts_and_queues(service: Service) -> None:
         worker.interrupt(signal.SIGTERM)
         assert worker.wait(PATIENCE) == 130
     (dead,) = json.loads(service.type("raftify_cli queue dead 127.0.0.1:7001 files"))
-    assert (dead["value"], dead["attempts"]) == ("a file", 1) and "sh has ended with 1" in dead["reason"]
+    assert (dead["value"], dead["attempts"]) == ("a file", 1) and "sh exited with code 1" in dead["reason"]
     service.type(f"raftify_cli queue revive 127.0.0.1:7001 files {dead['number']}")
     assert service.cli("queue", "revive", service.addr, "files", "1000000")[0] == 1
     assert "waiting" in service.cli("queue", "show", "-o", "table", service.addr)[1]

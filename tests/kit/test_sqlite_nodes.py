@@ -229,7 +229,7 @@ async def test_a_node_with_another_store_has_no_database(tmp_path: Path) -> None
     with pytest.raises(InvalidArgument, match="is a Store"):
         SqliteStore.on(Raft.build(1, "127.0.0.1:0", Store(), quick_config(tmp_path)))
     raft = Raft.build(1, "127.0.0.1:0", SqliteStore(tmp_path / "data.db"), quick_config(tmp_path))
-    with pytest.raises(InvalidArgument, match="does not run"):
+    with pytest.raises(InvalidArgument, match="is not running"):
         await SqliteStore.on(raft).query("SELECT 1", level="stale")
 
 

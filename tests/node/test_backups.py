@@ -250,7 +250,7 @@ async def test_damage_and_files_of_another_kind_are_told_apart(tmp_path: Path) -
         assert not [item for item in tmp_path.iterdir() if item.name.startswith("restored")], name
     assert "raftify_cli check" in raftify_cli(tmp_path, "snapshot", "inspect", "logs").stderr
     said = raftify_cli(tmp_path, "check", "whole", "-o", "table")
-    assert (said.returncode, "whole is whole: a backup with everything up to index" in said.stdout) == (0, True)
+    assert (said.returncode, "whole is intact: a backup with everything up to index" in said.stdout) == (0, True)
 
 
 # ---- a new cluster ---------------------------------------------------------------------------------------------------------------------------
@@ -368,7 +368,7 @@ async def test_a_directory_is_checked_while_its_node_writes(tmp_path: Path, log_
     found = answer(raftify_cli(tmp_path, "check", "node-1"))
     assert (found["index"], found["node_id"], found["problems"]) == (last, 1, [])
     shown = raftify_cli(tmp_path, "check", "node-1", "-o", "table")
-    assert shown.returncode == 0 and f"is whole: node 1, the log goes up to index {last}" in shown.stdout
+    assert shown.returncode == 0 and f"is intact: node 1, the log ends at index {last}" in shown.stdout
 
 
 @pytest.mark.parametrize("what", ["log", "snapshots"])
@@ -465,7 +465,7 @@ async def test_a_command_at_which_every_node_stops_can_be_left_out(tmp_path: Pat
     with pytest.raises(InvalidConfig, match="no command at index 2"):  # there the cluster was founded
         rebuild(old / "node-1", tmp_path / "wrong", peers, skip=2)
     asked = raftify_cli(tmp_path, *command, "--skip", str(index))
-    assert "nowhere" in asked.stderr and "is left out for good" in asked.stderr and "--yes" in asked.stderr
+    assert "nowhere" in asked.stderr and "will be skipped permanently" in asked.stderr and "--yes" in asked.stderr
     answer(raftify_cli(tmp_path, *command, "--skip", str(index), "--yes"))
     async with running(tmp_path / "recovered", peers, store=Reading) as nodes:
         for node in nodes.values():

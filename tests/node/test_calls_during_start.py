@@ -171,5 +171,5 @@ async def test_a_call_that_waits_for_a_start_that_fails_is_told_why(tmp_path: Pa
 async def test_a_call_of_a_node_that_nobody_starts_names_the_call_that_is_missing(tmp_path: Path) -> None:
     raft = build(tmp_path, KeyValue())
     for call in (raft.propose(b"a=1"), raft.read(), raft.wait_for(leader=True), raft.snapshot(), raft.leave()):
-        with pytest.raises(InvalidArgument, match=r"node 1 does not run; call run\(\) first, or use async with"):
+        with pytest.raises(InvalidArgument, match=r"node 1 is not running; call run\(\) first, or use `async with`"):
             await call

@@ -89,7 +89,7 @@ async def test_a_learner_takes_the_place_of_a_killed_voter(tmp_path: Path, caplo
         assert len(cluster[one].status.voters) == 3
         await cluster.propose(b"b=2")
         assert await cluster[learner].raft.read(lambda store: store.data) == {"a": "1", "b": "2"}
-        while "which was removed: nobody had heard of it for 3 s (replace_lost_voters)" not in caplog.text:
+        while "which was removed after being unreachable for 3 s (replace_lost_voters)" not in caplog.text:
             await asyncio.sleep(0.05)
         await cluster[lost].start()
         while cluster[lost].status.role is not Role.REMOVED:

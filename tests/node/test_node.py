@@ -317,7 +317,7 @@ async def test_initial_members_have_to_agree_about_who_learns(tmp_path: Path) ->
 
 def test_only_learners_are_an_invalid_config() -> None:
     peers = {1: Peer("127.0.0.1:1", InitialRole.LEARNER)}
-    with pytest.raises(InvalidConfig, match="one at least must be a voter") as caught:
+    with pytest.raises(InvalidConfig, match="at least one peer must be a voter") as caught:
         Raft.build(1, "127.0.0.1:1", KeyValue(), None, peers)
     assert caught.value.field == "peers"
     # This node is not among the `peers`, so they are only contacts, and their roles do not matter.
@@ -358,12 +358,12 @@ async def test_what_is_no_ticket_and_no_id_is_refused(tmp_path: Path) -> None:
         ("index", lambda raft, *_: raft.wait_for(applied="5")),
         ("ConfChangeV2", lambda raft, node, client: node.change_config(5)),
         ("ConfChangeV2", lambda raft, node, client: client.change_config(5)),
-        ("no Message", lambda raft, node, client: node.send_message(5)),
-        ("no Message", lambda raft, node, client: client.send_message(5)),
+        ("expected a Message", lambda raft, node, client: node.send_message(5)),
+        ("expected a Message", lambda raft, node, client: client.send_message(5)),
         ("not a valid role", lambda raft, node, client: node.add_peer(2, "127.0.0.1:1", "learner")),
         ("expected a ClusterJoinTicket", lambda raft, node, client: node.join_cluster([5])),
         ("list of addresses", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", KeyValue(), seeds=raft.addr)),
-        ("cfg: .* a Config", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", KeyValue(), {}, seeds=[raft.addr])),  # type: ignore[arg-type]
+        ("must be a Config", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", KeyValue(), {}, seeds=[raft.addr])),  # type: ignore[arg-type]
         ("has no method apply", lambda raft, *_: Raft.join_cluster("127.0.0.1:1", None, seeds=[raft.addr])),
     ],
 )

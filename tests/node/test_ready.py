@@ -28,7 +28,7 @@ async def test_a_node_is_ready_once_its_store_has_what_was_committed_before_it_s
         status = raft.status
         assert 0 < status.applied_index < status.commit_index
         assert str(caught.value).startswith(
-            f"node 1 is not ready within 0.1 s: its store has {status.applied_index} of the {status.commit_index} entries"
+            f"node 1 was not ready within 0.1 s: its store has applied {status.applied_index} of the {status.commit_index} entries"
         )
         assert "timeout=None" in str(caught.value)
         assert "b" not in store.data
@@ -54,7 +54,7 @@ async def test_a_node_that_has_ended_is_not_ready_any_more_and_knows_no_leader(t
         await raft.wait_for(ready=True, leader=True)
         index = raft.status.applied_index
     for call in (raft.wait_for(ready=True), raft.wait_for(leader=True), raft.wait_for(applied=index + 1)):
-        with pytest.raises(Closed, match="node 1 has ended"):
+        with pytest.raises(Closed, match="node 1 has stopped"):
             await call
     # The store still has what it had.
     assert (await raft.wait_for(applied=index)).applied_index >= index
@@ -63,7 +63,7 @@ async def test_a_node_that_has_ended_is_not_ready_any_more_and_knows_no_leader(t
 async def test_a_node_that_no_leader_tells_what_is_committed_says_so_when_it_is_not_ready(tmp_path: Path) -> None:
     addrs = free_addrs(3)
     async with Raft.build(1, addrs[0], KeyValue(), quick_config(tmp_path), dict(enumerate(addrs, 1))) as raft:
-        with pytest.raises(NoLeader, match=r"node 1 is not ready within 0\.3 s: .* no leader has confirmed"):
+        with pytest.raises(NoLeader, match=r"node 1 was not ready within 0\.3 s: .* no leader has confirmed"):
             await raft.wait_for(ready=True, timeout=0.3)
 
 

@@ -58,7 +58,7 @@ def test_a_node_that_is_alone_names_the_others_and_ends_on_ctrl_c_without_a_trac
     nodes = dict(enumerate(free_addrs(3), start=1))
     with start(tmp_path, 1, nodes) as process:
         process.wait_for_line(
-            f"WARNING node 1 waits for a majority, 2 of 3 voters; start node 2 at {nodes[2]} or node 3 at {nodes[3]}",
+            f"WARNING node 1 is waiting for a majority, 2 of 3 voters; start node 2 at {nodes[2]} or node 3 at {nodes[3]}",
             PATIENCE,
         )
         process.interrupt(signal.SIGINT)
@@ -75,25 +75,25 @@ NODES = {1: "a:1", 2: "b:2", 3: "c:3"}
 @pytest.mark.parametrize(
     ("facts", "said"),
     [
-        ({"voters": (1,)}, "node 1 waits for the election of a leader"),
-        ({"voters": (1, 2, 3), "peers": PEERS}, "node 1 waits for a majority, 2 of 3 voters; start node 2 at b:2 or node 3 at c:3"),
+        ({"voters": (1,)}, "node 1 is waiting for a leader to be elected"),
+        ({"voters": (1, 2, 3), "peers": PEERS}, "node 1 is waiting for a majority, 2 of 3 voters; start node 2 at b:2 or node 3 at c:3"),
         (
             {"voters": (1, 2, 3), "peers": {**PEERS, 2: PeerStatus("b:2", connected=True)}},
-            "node 1 has a majority, and gives node 3 at c:3 some seconds to come before the cluster begins",
+            "node 1 has a majority, and is waiting a few seconds for node 3 at c:3 before it bootstraps the cluster",
         ),
         (
             {"voters": (1, 2, 3), "peers": {**PEERS, 2: PeerStatus("b:2", refused="the initial members differ")}},
-            "node 1 waits for node 2 at b:2: the initial members differ",
+            "node 1 is waiting for node 2 at b:2: the initial members differ",
         ),
-        ({"voters": (1,), "leader_id": 1}, "node 1 applies what was committed before its start"),
+        ({"voters": (1,), "leader_id": 1}, "node 1 is applying the entries that were committed before it started"),
         (
             {},
-            "node 1 belongs to no cluster yet, and waits until a member adds it: raftify_cli member add b:2 1 a:1",
+            "node 1 is not in a cluster yet, and is waiting to be added: raftify_cli member add b:2 1 a:1",
         ),
         (
             {"leader_id": 2},
-            "node 1 waits for the data of its cluster, which node 2 leads. If that stays so, it began with other initial "
-            "members: stop it, and let another node take its place: raftify_cli member replace --help",
+            "node 1 is waiting for the cluster's data from the leader, node 2. If this persists, it was started with "
+            "different initial members; stop it and replace it: raftify_cli member replace --help",
         ),
         ({"error": "there is a cluster already"}, "node 1: there is a cluster already"),
         ({"error": "node 1 has no disk"}, "node 1 has no disk"),
@@ -152,7 +152,7 @@ def test_a_leader_that_is_told_to_end_hands_over_first(tmp_path: Path, number: s
         processes[leader].interrupt(number)
         said = rest_of(processes[leader])
         assert processes[leader].wait(PATIENCE) == 0
-        assert f"node {leader} ends, by {number.name}" in said
+        assert f"node {leader} is shutting down after {number.name}" in said
         # It has heard of its successor's election. A leader that just goes ends in its own term.
         (last,) = re.findall(r"returned in term (\d+)", said)
         assert int(last) > int(re.findall(rf"node {leader} leads in term (\d+)", said)[-1])
@@ -285,9 +285,9 @@ def test_a_start_that_fails_ends_the_program_with_the_reason(tmp_path: Path) -> 
 
 def test_a_node_that_waits_for_its_own_name_says_so(tmp_path: Path) -> None:
     with start(tmp_path, 1, {1: "nobody.invalid:7001"}) as node:
-        node.wait_for_line("knows an address for its own name, nobody.invalid", PATIENCE)
+        node.wait_for_line("is waiting for its own host name, nobody.invalid", PATIENCE)
         node.interrupt(signal.SIGINT)
-        node.wait_for_line("node 1 ends, by SIGINT; Ctrl-C ends it at once", PATIENCE)
+        node.wait_for_line("node 1 is shutting down after SIGINT; press Ctrl-C to exit immediately", PATIENCE)
         node.interrupt(signal.SIGINT)
         assert node.wait(PATIENCE) != 0
 
@@ -301,19 +301,19 @@ def test_a_node_that_fails_ends_the_program_with_the_reason(tmp_path: Path) -> N
     async def main(raft: Raft[Any]) -> None:
         await raft.propose(b"a=1")
 
-    with pytest.raises(SystemExit, match=r"^node 1 has ended: .*the disk is gone"):
+    with pytest.raises(SystemExit, match=r"^node 1 stopped: .*the disk is gone"):
         run(Broken(), nodes={1: free_addrs(1)[0]}, node_id=1, config=quick_config(tmp_path), main=main)
 
 
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        ({"node_id": 1}, "node 1 did not start: nodes: there are none; give the addresses"),
-        ({"node_id": 1, "nodes": {}}, "node 1 did not start: nodes: there are none"),
+        ({"node_id": 1}, "node 1 did not start: nodes: no nodes were given; pass every node's address"),
+        ({"node_id": 1, "nodes": {}}, "node 1 did not start: nodes: no nodes were given"),
         ({"node_id": 1, "nodes": ["a:1"]}, "node 1 did not start: nodes: .* must be None, a Peers object"),
         ({"node_id": 1, "nodes": {1: "a"}}, 'node 1 did not start: nodes: .a. .the address of node 1. must have the form "host:port"'),
         ({"node_id": "1", "nodes": NODES}, "node 1 did not start: node_id: '1' must be an integer"),
-        ({"node_id": 4, "nodes": NODES}, "node 4 did not start: node_id: 4 is none of the nodes, which are 1, 2, 3; add it"),
+        ({"node_id": 4, "nodes": NODES}, "node 4 did not start: node_id: 4 is not one of the nodes .1, 2, 3.; add it"),
     ],
 )  # fmt: skip
 def test_arguments_that_cannot_work_are_told_by_their_names(arguments: dict[str, Any], said: str) -> None:
@@ -332,7 +332,7 @@ async def test_a_program_with_a_loop_is_told_how_to_start_a_node_there() -> None
 
 
 def test_main_has_to_be_async(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="is no async function"):
+    with pytest.raises(ValueError, match="must be an async function"):
         run_here(tmp_path, lambda raft: None)
 
 

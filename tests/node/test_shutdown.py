@@ -210,7 +210,7 @@ def test_a_client_of_a_loop_that_is_closed_says_so_and_can_be_closed() -> None:
             await client.status(timeout=0.2)
 
     async def second() -> None:
-        with pytest.raises(Closed, match="event loop was closed"):
+        with pytest.raises(Closed, match="event loop of this node or client was closed"):
             await client.status(timeout=0.2)
         await client.close()
         await client.close()
@@ -480,7 +480,7 @@ async def test_what_ended_a_node_is_told_to_those_who_come_later(tmp_path: Path)
         with pytest.raises(MachineFailed, match="broken"):
             async with raft.leadership(timeout=SOON):
                 pass
-        with pytest.raises(InvalidArgument, match="node 1 has ended; build a new one"):
+        with pytest.raises(InvalidArgument, match="node 1 has stopped; build a new one"):
             await raft.run()
 
 
@@ -499,7 +499,7 @@ async def test_leadership_may_be_waited_for_again_with_the_same_object(tmp_path:
                 await asyncio.wait_for(lead(), SOON)
         async with leadership as term:
             assert terms[0] < terms[1] < term
-            with pytest.raises(InvalidArgument, match="held, already"):
+            with pytest.raises(InvalidArgument, match="already in use"):
                 async with leadership:
                     pass
 
@@ -528,7 +528,7 @@ async def test_a_snapshot_whose_own_work_was_cancelled_is_a_snapshot_that_failed
         assert isinstance(caught.value.__cause__, asyncio.CancelledError)
 
 
-@pytest.mark.loop_complains("a record could not be handled")
+@pytest.mark.loop_complains("failed to handle a record")
 async def test_whatever_keeps_the_store_from_being_served_ends_the_node(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

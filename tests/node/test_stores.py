@@ -473,7 +473,7 @@ async def test_a_store_that_closes_its_node_while_it_is_restored_is_told_so_by_r
 
     store = Closing()
     again = Raft.build(1, raft.addr, store, quick_config(tmp_path))
-    with pytest.raises(Closed, match="was closed while it started"):
+    with pytest.raises(Closed, match="was closed while it was starting"):
         await again.run()
     await again.close()
     assert store.data == {"a": "1"}

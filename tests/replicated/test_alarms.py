@@ -113,7 +113,7 @@ def test_timed_parts_in_a_dict_are_refused() -> None:
         def __init__(self) -> None:
             self.hotels = {}
 
-    with pytest.raises(InvalidConfig, match=r"Hotels.hotels is dict\[str, House\], and Guests sets alarms"):
+    with pytest.raises(InvalidConfig, match=r"Hotels.hotels is dict\[str, House\], but Guests sets alarms"):
         Alone(Hotels())
 
 
@@ -138,7 +138,7 @@ async def test_an_alarm_that_fails_is_told_and_holds_up_no_other(
         await cluster.at("guests").call(Guests.come, name, 0.1)
     await cluster.at("guests").call(Guests.vanish, "ann")
     await have_left(cluster, ["bob"])
-    while "an alarm has failed, and does not ring again: KeyError: 'ann'" not in caplog.text:
+    while "an alarm handler failed, and will not be retried: KeyError: 'ann'" not in caplog.text:
         await asyncio.sleep(0.01)
 
 

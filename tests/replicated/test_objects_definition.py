@@ -501,9 +501,9 @@ def test_a_refusal_keeps_code_and_data_as_json_has_them() -> None:
     assert str(Refused(5)) == "5"  # type: ignore[arg-type]
     with pytest.raises(TypeError):
         Refused("no", data=object())
-    with pytest.raises(TypeError, match="a code is text"):
+    with pytest.raises(TypeError, match="code must be a string"):
         Refused("no", code=404)  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match="may have 3000 characters"):
+    with pytest.raises(ValueError, match="must be at most 3000 characters"):
         Refused("no", data="a" * 3000)
 
 

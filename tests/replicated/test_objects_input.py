@@ -256,7 +256,7 @@ async def test_a_refusal_of_any_kind_is_an_answer(tmp_path: Path) -> None:
     async with nodes_in_one_loop(tmp_path, 3, Odd) as rafts:
         for how, kind, said in (
             ("error", Refused, "'ann'"),
-            ("code", ApplyError, r"TypeError: Refused\(code=404\): a code is text"),
+            ("code", ApplyError, r"TypeError: Refused\(code=404\): code must be a string"),
             ("broken", ApplyError, "Broken: "),
             ("poor", Refused, "has 5"),
         ):

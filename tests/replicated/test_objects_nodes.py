@@ -78,11 +78,11 @@ async def test_a_first_state_that_is_too_large_says_how_to_begin(tmp_path: Path)
 
     async with one_node(tmp_path, Large(), max_proposal_size=2000) as raft:
         said = ""
-        while "is one entry of the log" not in said:
+        while "must fit in one log entry" not in said:
             with pytest.raises(RaftTimeout) as caught:
                 await raft.within(0.2).call(Large.total)
             said = str(caught.value)
-        assert "begin with a smaller one, and let commands add the rest" in said
+        assert "start with a smaller state, and add the rest with commands" in said
 
 
 async def test_a_wrong_argument_is_refused_before_anything_is_proposed(tmp_path: Path) -> None:
@@ -390,7 +390,7 @@ async def test_a_log_of_another_program_is_not_begun_in(tmp_path: Path) -> None:
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path)) as other:
         await other.propose(b"a=1")
     async with Raft.build(1, addr, Accounts(), quick_config(tmp_path)) as raft:
-        with pytest.raises(RaftTimeout, match="is of another program, so Accounts does not begin in it"):
+        with pytest.raises(RaftTimeout, match="belongs to another application, so Accounts cannot use the log"):
             await raft.within(1.0).call(Accounts.total)
         with pytest.raises(SnapshotFailed, match="belongs to another application"):
             await raft.snapshot()
@@ -463,7 +463,7 @@ async def test_calls_that_wait_for_the_first_state_end_with_the_node(tmp_path: P
     peers = dict(enumerate(free_addrs(3), start=1))
     raft = Raft.build(1, peers[1], Accounts(), quick_config(tmp_path), peers)
     await raft.run()
-    with pytest.raises(RaftTimeout, match=r"first state of Accounts yet: node 1 waits for.* start node 2 at"):
+    with pytest.raises(RaftTimeout, match=r"initial state of Accounts yet: node 1 is waiting for.* start node 2 at"):
         await raft.within(0.2).call(Accounts.deposit, "ann")
     calls = [
         asyncio.ensure_future(raft.within(None).call(Accounts.deposit, "ann")),
@@ -478,5 +478,5 @@ async def test_calls_that_wait_for_the_first_state_end_with_the_node(tmp_path: P
 
 async def test_a_call_on_a_store_of_bytes_says_what_to_use(tmp_path: Path) -> None:
     async with one_node(tmp_path, KeyValue()) as raft:
-        with pytest.raises(InvalidArgument, match=r"this node's is a KeyValue; use propose\(\) and read\(\)"):
+        with pytest.raises(InvalidArgument, match=r"this node's store is a KeyValue; use propose\(\) and read\(\)"):
             await raft.call(Accounts.total)

@@ -208,7 +208,9 @@ async def test_a_path_that_leads_to_no_such_part_is_refused_before_anything_is_p
                 raft.at(*path)
         with pytest.raises(InvalidArgument, match=r"Expected `str`, got `int` - at `\$\.owner`"):
             await raft.at("locks", "a").call(Lock.claim, 5)  # type: ignore[arg-type]
-        with pytest.raises(InvalidArgument, match=r"not one of Shop.*; Shop\.till is Lock: raft\.at\('till'"):
+        with pytest.raises(
+            InvalidArgument, match=r"not a method of Shop.*; Shop\.till is Lock, so use raft\.at\('till'"
+        ):
             await raft.call(Lock.claim, "ann")  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match="expected a @command"):
             await raft.at("locks", "a").call(Shop.__init__)  # type: ignore[arg-type]
@@ -348,9 +350,9 @@ def test_check_knows_parts() -> None:
     with pytest.raises(CheckFailed, match=r"(?s)Odds\.odds\['a'\]\.log.*list\(self\.names\)") as caught:
         check(Odds, commands=[*add, at("odds", "a").call(Odd.order)])
     assert caught.value.script[-1] == "odds.odds['a'].order()"
-    with pytest.raises(CheckFailed, match=r"odds\.odds\['a'\]\.clear\(\) is a query and changes the state"):
+    with pytest.raises(CheckFailed, match=r"odds\.odds\['a'\]\.clear\(\) is a query, but it changes the state"):
         check(Odds, commands=[*add[:1], at("odds", "a").call(Odd.order)])
-    with pytest.raises(CheckFailed, match="one object stands in the state in two places"):
+    with pytest.raises(CheckFailed, match="the state references one object from two places"):
         check(Odds, commands=[*add[:1], call(Odds.twice, "a", "b"), *add[1:2]])
     with pytest.raises(InvalidArgument, match="Odds has no part 'x'"):
         check(Odds, commands=[at("x").call(Odd.order)])

@@ -89,7 +89,7 @@ async def test_a_rolling_deploy_changes_nothing_until_somebody_says_so(tmp_path:
             assert await raft.call(New.touch) == 1
             assert await raft.call(New.total) == 5
             assert isinstance(raft.store, Old)
-            with pytest.raises(Refused, match=r"close.* is not there in version 1 of Accounts") as caught:
+            with pytest.raises(Refused, match=r"close.* does not exist in version 1 of Accounts") as caught:
                 await raft.call(New.close, "ann")
             assert caught.value.committed is False
         # The old program may come back.
@@ -377,7 +377,7 @@ async def test_the_command_line_sets_and_shows_versions(tmp_path: Path, capsys: 
             await asyncio.to_thread(asyncio.run, cli_main(["raftify_cli", *words]))
             return capsys.readouterr().out
 
-        assert "version 2 is in force" in await cli("version", "set", addr, "2")
+        assert "version 2 is active" in await cli("version", "set", addr, "2")
         shown = json.loads(await cli("version", "show", addr))
         assert (shown["version"], shown["older_needed_by"]) == (2, [1])
         assert shown["members"] == [{"id": 1, "knows": [1, 2], "snapshot_index": raft.status.snapshot_index}]

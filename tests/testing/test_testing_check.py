@@ -169,19 +169,19 @@ def test_what_comes_to_the_same_passes() -> None:
 @pytest.mark.parametrize(
     ("mistake", "said", "line", "script"),
     [
-        ([Notes.clock], "not come to the same in every process", "time.time()", ["clock()"]),
-        ([Notes.date], "not come to the same in every process", "datetime.now(", ["date()"]),
-        ([Notes.local], "not come to the same in every process", "time.localtime(", ["local()"]),
+        ([Notes.clock], "is not deterministic across processes", "time.time()", ["clock()"]),
+        ([Notes.date], "is not deterministic across processes", "datetime.now(", ["date()"]),
+        ([Notes.local], "is not deterministic across processes", "time.localtime(", ["local()"]),
         ([Notes.draws], "it returned", "random.randrange", ["draws()"]),
-        ([Notes.names_itself], "not come to the same in every process", "uuid.uuid4()", ["names_itself()"]),
-        ([Notes.address], "not come to the same in every process", "id(self)", ["address()"]),
-        ([Notes.loops], "not come to the same in every process", "for name in self.names:", ["add", "add", "loops()"]),
-        ([(Notes.half, 5)], "had changed something before it raised Refused: too many", "", ["half(5)"]),
-        ([(Notes.reads, "/nowhere")], "every node stops at it, .*: FileNotFoundError", "", ["reads("]),
-        ([Notes.remembers], "in a second state machine of the same process", "seen.append(1)", ["remembers()"]),
-        ([Notes.counts], "in a second state machine of the same process", "return len(COUNTED)", ["counts()"]),
+        ([Notes.names_itself], "is not deterministic across processes", "uuid.uuid4()", ["names_itself()"]),
+        ([Notes.address], "is not deterministic across processes", "id(self)", ["address()"]),
+        ([Notes.loops], "is not deterministic across processes", "for name in self.names:", ["add", "add", "loops()"]),
+        ([(Notes.half, 5)], "changed the state before it raised Refused: too many", "", ["half(5)"]),
+        ([(Notes.reads, "/nowhere")], "every node would stop at this command, .*: FileNotFoundError", "", ["reads("]),
+        ([Notes.remembers], "in a second state machine in the same process", "seen.append(1)", ["remembers()"]),
+        ([Notes.counts], "in a second state machine in the same process", "return len(COUNTED)", ["counts()"]),
         ([Notes.twice, Notes.grow], "after a snapshot and a restore", "append(2)", ["twice()", "grow()"]),
-        ([Notes.spoils], r"there is no snapshot: .*Notes\.lists", "", ["spoils()"]),
+        ([Notes.spoils], r"taking a snapshot after .* failed: .*Notes\.lists", "", ["spoils()"]),
     ],
     ids=lambda value: value[-1].split("(")[0] if isinstance(value, list) and isinstance(value[-1], str) else "",
 )
@@ -201,18 +201,18 @@ def test_a_mistake_is_named_with_its_line_and_the_shortest_script(
 
 
 def test_a_query_that_changes_the_state_is_found_without_being_named() -> None:
-    with pytest.raises(CheckFailed, match=r"looks\.look\(\) is a query and changes the state: Looks\.looks is 0"):
+    with pytest.raises(CheckFailed, match=r"looks\.look\(\) is a query, but it changes the state: Looks\.looks is 0"):
         check(Looks, [Looks.reset])
 
 
 def test_a_snapshot_that_forgets_and_a_state_of_the_class_are_found_in_stores_of_bytes() -> None:
-    with pytest.raises(CheckFailed, match="The snapshot forgets something") as caught:
+    with pytest.raises(CheckFailed, match="the snapshot omits something") as caught:
         check(Forgets, [b"a", b"b", b"c", b"d"])
     assert len(caught.value.script) == 2
-    with pytest.raises(CheckFailed, match="restore keeps a part of the state that was there before") as caught:
+    with pytest.raises(CheckFailed, match="restore keeps part of the previous state") as caught:
         check(Keeps, [b"a=1", b"b=2", b"a=3"])
     assert len(caught.value.script) == 1
-    with pytest.raises(CheckFailed, match="an attribute of the class"):
+    with pytest.raises(CheckFailed, match="a class attribute"):
         check(OneForAll, [b"a", b"b"])
 
 
@@ -231,7 +231,7 @@ def test_a_store_with_a_state_on_disk_needs_a_new_file_each_time(
     check(rows_in_new_files, [b"a", b"b"])
     monkeypatch.setenv("ROWS", str(tmp_path / "rows.sqlite"))
     rows_in_one_file().apply(b"of the program", Applied(7, 1, 0.0))
-    with pytest.raises(RuntimeError, match="give a function that makes it with a new file each time"):
+    with pytest.raises(RuntimeError, match="pass a factory that creates it with a new file each time"):
         check(rows_in_one_file, [b"a", b"b"])
     assert rows_in_one_file().rows() == [(7, b"of the program")]
 
@@ -241,13 +241,13 @@ def test_wrong_use_is_told_before_a_process_is_started() -> None:
         pass
 
     wrong: list[tuple[Any, Any, str]] = [
-        (Notes(), [Notes.clock], "give it the class"),
-        (Local, [Local.clock], "define it at the top of a module"),
-        (lambda: Notes(), [Notes.clock], "define it at the top of a module"),
-        (Notes, [], "there is no command"),
-        (Notes, "clock", "give it a list of commands"),
-        (Notes, [Looks.reset], "is not one of Notes"),
-        (Notes, [b"clock"], "is no call; a call is"),
+        (Notes(), [Notes.clock], "pass the state machine's class"),
+        (Local, [Local.clock], "define it at module level"),
+        (lambda: Notes(), [Notes.clock], "define it at module level"),
+        (Notes, [], "must contain at least one command"),
+        (Notes, "clock", "commands must be a list"),
+        (Notes, [Looks.reset], "is not a method of Notes"),
+        (Notes, [b"clock"], "is not a valid call; write a call as"),
         (Notes, [(Notes.add, 5)], "Expected `str`, got `int`"),
         (KeyValue, ["a=1"], "this store takes bytes"),
     ]

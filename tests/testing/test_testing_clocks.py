@@ -29,5 +29,5 @@ class Clocks(Replicated):
     "call", [(Clocks.has_expired,), (Clocks.is_in_the_future, datetime.date(2090, 1, 1)), (Clocks.year,)], ids=repr
 )
 def test_check_finds_a_comparison_with_the_clock(call: tuple[object, ...]) -> None:
-    with pytest.raises(CheckFailed, match=r"in one process, and .* in another"):
+    with pytest.raises(CheckFailed, match=r"in one process, but .* in another"):
         check(Clocks, [call])

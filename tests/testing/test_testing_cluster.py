@@ -31,11 +31,11 @@ async def test_a_leader_that_is_cut_off_commits_nothing_and_follows_afterwards(r
 
 async def test_without_a_majority_there_is_no_leader_and_the_reason_is_told(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(Accounts)
-    with cluster.partition([1], [2], [3]), pytest.raises(NoLeader, match="a majority of 3 nodes has to run"):
+    with cluster.partition([1], [2], [3]), pytest.raises(NoLeader, match="a majority of the 3 nodes must be running"):
         await cluster.call(Accounts.total)
     await cluster[1].kill()
     await cluster[2].stop()
-    with pytest.raises(NoLeader, match="nobody leads at this moment"):
+    with pytest.raises(NoLeader, match="currently has no leader"):
         _ = cluster.leader
     await cluster[1].start()
     await cluster[2].restart()
@@ -57,8 +57,8 @@ async def test_states_that_differ_are_told_by_place(raft_cluster: RaftClusters) 
     cluster[2].store.balance["ann"] = 5
     found = await cluster.states_equal()
     assert not found
-    assert repr(found) == "Accounts.balance['ann'] is 1 on node 1, and 5 on node 2"
-    with pytest.raises(AssertionError, match=r"Accounts.balance\['ann'\] is 1 on node 1, and 5 on node 2"):
+    assert repr(found) == "Accounts.balance['ann'] is 1 on node 1, but 5 on node 2"
+    with pytest.raises(AssertionError, match=r"Accounts.balance\['ann'\] is 1 on node 1, but 5 on node 2"):
         assert cluster.states_equal()
 
 
@@ -75,14 +75,14 @@ async def test_after_a_restart_of_all_the_states_can_be_compared_at_once(raft_cl
         await cluster.call(Accounts.deposit, "ann", 1)
         await cluster.settle()
         assert cluster[1].store.balance == cluster[2].store.balance == {"ann": 101}
-    with pytest.raises(InvalidArgument, match=r"node 3 has not applied yet .* assert await cluster"):
+    with pytest.raises(InvalidArgument, match=r"node 3 has not caught up .* assert await cluster"):
         assert cluster.states_equal()
 
 
 async def test_a_snapshot_that_is_awaited_is_compared_by_awaiting(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(AsyncKeyValue)
     await cluster.propose(b"a=1")
-    with pytest.raises(InvalidArgument, match="snapshot has to be awaited"):
+    with pytest.raises(InvalidArgument, match="snapshot must be awaited"):
         assert cluster.states_equal()
     assert await cluster.states_equal()
 
@@ -127,9 +127,9 @@ async def test_a_refusal_comes_out_as_it_was_raised(raft_cluster: RaftClusters) 
 
 async def test_wrong_use_is_told_with_the_way_out(tmp_path: Path, raft_cluster: RaftClusters) -> None:
     made: list[tuple[Any, dict[str, Any], type[Exception], str]] = [
-        (Accounts(), {}, InvalidArgument, "give it the class, Accounts"),
+        (Accounts(), {}, InvalidArgument, "pass the class, Accounts"),
         (Accounts, {"nodes": 0}, InvalidArgument, "1 to 9 nodes"),
-        (Accounts, {"log_dir": "x"}, InvalidArgument, "log_dir is chosen"),
+        (Accounts, {"log_dir": "x"}, InvalidArgument, "log_dir is set by"),
         (Accounts, {"tick_interval": -1}, InvalidConfig, "tick_interval"),
         (Accounts, {"ticks": 1}, TypeError, "ticks"),
     ]
@@ -141,7 +141,7 @@ async def test_wrong_use_is_told_with_the_way_out(tmp_path: Path, raft_cluster: 
         ((1, 2), r"partition\(\[1\], \[2, 3\]\)"),
         (([1], [1, 2]), "node 1 is in two groups"),
         (([1, 2],), "all nodes are in one group"),
-        (([4],), "there is no node 4; ids are 1, 2"),
+        (([4],), "there is no node 4; the node ids are 1, 2"),
     ]
     for groups, said in wrong:
         with pytest.raises(InvalidArgument, match=said), cluster.partition(*groups):
@@ -150,10 +150,10 @@ async def test_wrong_use_is_told_with_the_way_out(tmp_path: Path, raft_cluster: 
         await cluster.states_equal()
     with pytest.raises(InvalidArgument, match="was not started"):
         await Cluster(Accounts, tmp_path).call(Accounts.total)
-    with pytest.raises(InvalidArgument, match="is running already"):
+    with pytest.raises(InvalidArgument, match="is already running"):
         await cluster[1].start()
     await cluster[1].kill()
-    with pytest.raises(InvalidArgument, match="node 1 does not run"):
+    with pytest.raises(InvalidArgument, match="node 1 is not running"):
         await cluster[1].kill()
 
 

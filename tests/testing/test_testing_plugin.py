@@ -91,7 +91,7 @@ def test_plain(raft_cluster):
 """)
     code, text = run_pytest(tmp_path, "-p", "no:asyncio")
     assert code == 1 and "1 passed, 1 error" in text, text
-    assert "raft_cluster is for `async def` tests; elsewhere use raftify_ffi.testing.Cluster" in text
+    assert "requires an `async def` test; otherwise use raftify_ffi.testing.Cluster" in text
 
 
 def test_clusters_end_on_the_loop_of_the_test_whatever_its_scope(tmp_path: Path) -> None:
