@@ -297,6 +297,11 @@
 #define RAFTIFY_ERR_HISTORY_LOST -30
 
 /**
+ * The state has reached its quota, and the command does not free space. It was not committed.
+ */
+#define RAFTIFY_ERR_QUOTA_EXCEEDED -36
+
+/**
  * There is no signal: the owner polls, or calls raftify_queue_wait.
  */
 #define RAFTIFY_WAKE_NONE 0
@@ -404,6 +409,26 @@
 #define RAFTIFY_EVENT_QUERY 8
 
 /**
+ * Pull form, with the setting "prepare": judge `count` commands on the leader before they are logged.
+ * `token` is the request's number. Serve it in order with APPLY, SNAPSHOT and RESTORE, and answer with
+ * raftify_prepare_done or raftify_machine_failed.
+ *
+ * `data` is little-endian, without padding. It starts with { uint64 time_us; uint64 waiting; uint32 format;
+ * uint32 full }, followed by { uint64 timeout_us; uint32 len; uint8 data[len] } for each command.
+ *
+ * - time_us, format and raftify_event_version: the values with which the logged commands will be applied.
+ * - waiting: the number of older commands that got RAFTIFY_VERDICT_WAIT and are not in this batch.
+ * - full: 1 if the state has reached an enforced quota.
+ * - timeout_us: the time left for the verdict, or UINT64_MAX if the caller has no deadline.
+ *
+ * All earlier commands have been applied, and the accepted ones are the next to be logged. They change
+ * the visible state only when they come back in an APPLY. A PREPARE with `count` 0 tells the state machine
+ * to discard the work that it has not committed, for example because the node has lost leadership. It
+ * needs an answer too.
+ */
+#define RAFTIFY_EVENT_PREPARE 14
+
+/**
  * No deadline: the request completes when its outcome is decided, or when the node closes.
  */
 #define RAFTIFY_TIMEOUT_NONE -1
@@ -443,6 +468,37 @@
  * Change the address of member `id`. The other members connect to it at `addr` from now on.
  */
 #define RAFTIFY_MEMBER_UPDATE_ADDRESS 6
+
+/**
+ * Log the command unchanged.
+ */
+#define RAFTIFY_VERDICT_LOG 0
+
+/**
+ * Log `data` instead of the command. It may exceed max_proposal_size by 4096 bytes. If it is larger, the
+ * caller gets RAFTIFY_ERR_PROPOSAL_TOO_LARGE, and the rest of the batch is discarded and offered again.
+ */
+#define RAFTIFY_VERDICT_REWRITE 1
+
+/**
+ * Return `data` as the result, without logging the command. A delayed copy of the command must be harmless.
+ */
+#define RAFTIFY_VERDICT_REPLY 2
+
+/**
+ * Fail the command with RAFTIFY_ERR_APPLY_FAILED, as not committed. `data` is the UTF-8 error message.
+ */
+#define RAFTIFY_VERDICT_REJECT 3
+
+/**
+ * Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space.
+ */
+#define RAFTIFY_VERDICT_FULL 4
+
+/**
+ * Keep the command on the leader until raftify_prepare_wake, or until its deadline.
+ */
+#define RAFTIFY_VERDICT_WAIT 5
 
 /**
  * A client of a cluster. It finds the leader, follows leader changes, and retries requests that are
@@ -633,6 +689,16 @@ typedef int32_t (*raftify_restore_fn)(void *user_data, struct raftify_snapshot_r
 typedef int32_t (*raftify_query_fn)(void *user_data, const uint8_t *data, size_t len, struct raftify_results *answer);
 
 /**
+ * Returns the size of the state. See raftify_machine.
+ */
+typedef uint64_t (*StateSizeFn)(void *user_data);
+
+/**
+ * Says whether a command frees space. See raftify_machine.
+ */
+typedef int32_t (*FreesSpaceFn)(void *user_data, const uint8_t *data, size_t len);
+
+/**
  * A state machine in push form: the library calls these functions. All calls come from one thread
  * of the node's own, in log order, never two at a time. The functions must not unwind (no C++
  * exception, no longjmp). Inside them requests may be submitted; close, free, wait and start are
@@ -688,6 +754,17 @@ typedef struct raftify_machine {
    * that the query has failed; the node goes on. All pointers are borrowed for the call.
    */
   raftify_query_fn query;
+  /**
+   * Optional: enables the state quota. Returns the size of the state in bytes. It is called after every
+   * batch, so it must be cheap. Once every member has it, the cluster activates library format 2, and a
+   * node without it can no longer start.
+   */
+  StateSizeFn state_size;
+  /**
+   * Optional. Returns nonzero if the command `data` is accepted above the state quota, such as a delete.
+   * It is called only on the leader, before the command is logged, and must change nothing.
+   */
+  FreesSpaceFn frees_space;
 } raftify_machine;
 
 /**
@@ -910,6 +987,9 @@ struct raftify_config *raftify_config_new(void);
  *   activate_format               true       the node may raise the library format: see below
  *   machine_paused                false      the state machine is paused: see below
  *   reserved_prefix               -          commands that clients may not propose: see below
+ *   prepare                       never      when the leader's state machine judges commands: see below
+ *   state_quota                   0          size of state that this member can hold; 0: no limit
+ *   enforce_state_quota           true       reject commands at state_quota; false: only report it
  *   answers_queries               false      the state machine answers queries: see below
  *   language                      -          language of the state machine: see below
  *   election_tick                 10         ticks without a leader before an election
@@ -945,7 +1025,7 @@ struct raftify_config *raftify_config_new(void);
  * every member supports it.
  *
  * "format": the newest library format that the state machine supports. Formats version the commands
- * of the Python package's own state machines, so other applications leave it at 1. A node stops with
+ * of the Python package's own state machines, so other applications need it only for "prepare". A node stops with
  * RAFTIFY_ERR_FORMAT_TOO_NEW if its cluster uses a newer format. See RAFTIFY_EVENT_APPLY.
  *
  * "machine_paused": set this to "true" with raftify_node_set while a snapshot blocks the state machine, and
@@ -957,6 +1037,14 @@ struct raftify_config *raftify_config_new(void);
  * "reserved_prefix": bytes in hexadecimal. The node rejects a client's command that starts with them,
  * with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
  * all members.
+ *
+ * "prepare": "never", "quota" or "always". With "always", the leader delivers every command as
+ * RAFTIFY_EVENT_PREPARE before it logs it. With "quota" it does so only while the state has reached its
+ * quota; see raftify_report_state_size. Both need a "format" of 2 or more, and take effect once every member
+ * has it. In the push form, set the `state_size` callback of raftify_machine instead.
+ *
+ * "state_quota": the cluster uses the smallest value among the members that enforce theirs, unless
+ * raftify_set_state_quota has set one.
  *
  * "answers_queries": with "true", the node delivers each query as RAFTIFY_EVENT_QUERY. Otherwise it
  * rejects queries. In the push form, set the `query` callback of raftify_machine instead.
@@ -1522,6 +1610,22 @@ raftify_status raftify_set_machine_version(struct raftify_node *node,
                                            struct raftify_error **error);
 
 /**
+ * Sets the cluster's state quota to `bytes`, and enforces it. The value is replicated, and takes
+ * precedence over the members' "state_quota" settings; 0 returns to those. COMPLETION: this node has the
+ * new quota. The request fails with RAFTIFY_ERR_INVALID_ARGUMENT if the state machine reports no size,
+ * or if a member does not support quotas yet.
+ *
+ * token, timeout_ms, error: as for raftify_propose.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_set_state_quota(struct raftify_node *node,
+                                       uint64_t token,
+                                       uint64_t bytes,
+                                       int64_t timeout_ms,
+                                       struct raftify_error **error);
+
+/**
  * Gives up leadership without choosing a successor. COMPLETION: this node is no longer the leader. If
  * it was not the leader, the status is RAFTIFY_ERR_NOT_LEADER.
  *
@@ -1697,7 +1801,7 @@ raftify_status raftify_restore_read(struct raftify_node *node,
 raftify_status raftify_restore_done(struct raftify_node *node, uint64_t request, struct raftify_error **error);
 
 /**
- * Answers APPLY or RESTORE when the state machine itself has failed, rather than a command: for example,
+ * Answers APPLY, PREPARE or RESTORE when the state machine itself has failed, rather than a command: for example,
  * on a disk or memory error. The node stops, and its CLOSED record carries RAFTIFY_ERR_MACHINE_FAILED
  * with this reason.
  *
@@ -1717,6 +1821,41 @@ raftify_status raftify_machine_failed(struct raftify_node *node,
                                       const char *reason,
                                       size_t len,
                                       struct raftify_error **error);
+
+/**
+ * Answers PREPARE with one verdict for each command, in order. Any other number of verdicts stops the node.
+ *
+ * request: the record's token.
+ * verdicts, len: a sequence of { uint32 verdict; uint32 len; uint8 data[len] }, little-endian, without
+ *   padding; copied. `verdict` is one of RAFTIFY_VERDICT_*.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
+ *   FORKED. Since: ABI 1.
+ */
+raftify_status raftify_prepare_done(struct raftify_node *node,
+                                    uint64_t request,
+                                    const uint8_t *verdicts,
+                                    size_t len,
+                                    struct raftify_error **error);
+
+/**
+ * Has the commands that got RAFTIFY_VERDICT_WAIT offered again, ahead of newer ones. This includes those
+ * of a PREPARE that is still open.
+ *
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_prepare_wake(struct raftify_node *node, struct raftify_error **error);
+
+/**
+ * Reports the size of the state, for the state quota and the status. Call it once after the start, and
+ * before you answer each APPLY or RESTORE that has changed the size. In the push form, set the `state_size`
+ * callback of raftify_machine instead.
+ *
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_report_state_size(struct raftify_node *node, uint64_t bytes, struct raftify_error **error);
 
 /**
  * Sets the outcome of command `i` of the batch; to be called inside `apply`, or inside `query` for the
@@ -1972,6 +2111,20 @@ raftify_status raftify_client_set_machine_version(struct raftify_client *client,
                                                   uint32_t version,
                                                   int64_t timeout_ms,
                                                   struct raftify_error **error);
+
+/**
+ * Like raftify_set_state_quota, but sends the request to the cluster's leader.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_set_state_quota(struct raftify_client *client,
+                                              uint64_t token,
+                                              uint64_t bytes,
+                                              int64_t timeout_ms,
+                                              struct raftify_error **error);
 
 /**
  * Like raftify_snapshot, but takes the snapshot on the node that the client contacts. That is usually

@@ -62,6 +62,7 @@ from ._errors import (
     NotLeader,
     Overloaded,
     ProposalTooLarge,
+    QuotaExceeded,
     RaftError,
     RaftTimeout,
     Refused,
@@ -140,7 +141,7 @@ from ._model.events import (
 )
 from ._model.peers import InitialRole, Peer, Peers
 from ._model.raft_config import RaftConfig, ReadOnlyOption
-from ._model.status import LibraryFormat, PeerStatus, Role, SnapshotInfo, Status, Versions
+from ._model.status import LibraryFormat, PeerStatus, QuotaStatus, Role, SnapshotInfo, Status, Versions
 from ._model.store import Applied, StateMachine
 from ._model.ticket import ClusterJoinTicket
 from ._model.tls import TlsConfig
@@ -227,6 +228,8 @@ __all__ = [
     "PresentState",
     "ProposalTooLarge",
     "Query",
+    "QuotaExceeded",
+    "QuotaStatus",
     "Raft",
     "RaftConfig",
     "RaftError",

@@ -118,6 +118,14 @@ class Overloaded(RaftError):
     """One of the node's queues is full, so the command was not proposed. Retry with backoff."""
 
 
+@_status(-36)
+class QuotaExceeded(Overloaded):
+    """The state has reached its quota, so the leader rejected the command. It was not committed.
+
+    Reads and commands that free space still work. Delete data, or raise the quota with `set_state_quota`.
+    """
+
+
 @_status(-6)
 class ProposalTooLarge(RaftError):
     """The command is larger than `max_proposal_size`, and was not proposed."""

@@ -109,6 +109,9 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   activate_format               true       the node may raise the library format: see below
 ///   machine_paused                false      the state machine is paused: see below
 ///   reserved_prefix               -          commands that clients may not propose: see below
+///   prepare                       never      when the leader's state machine judges commands: see below
+///   state_quota                   0          size of state that this member can hold; 0: no limit
+///   enforce_state_quota           true       reject commands at state_quota; false: only report it
 ///   answers_queries               false      the state machine answers queries: see below
 ///   language                      -          language of the state machine: see below
 ///   election_tick                 10         ticks without a leader before an election
@@ -144,7 +147,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// every member supports it.
 ///
 /// "format": the newest library format that the state machine supports. Formats version the commands
-/// of the Python package's own state machines, so other applications leave it at 1. A node stops with
+/// of the Python package's own state machines, so other applications need it only for "prepare". A node stops with
 /// RAFTIFY_ERR_FORMAT_TOO_NEW if its cluster uses a newer format. See RAFTIFY_EVENT_APPLY.
 ///
 /// "machine_paused": set this to "true" with raftify_node_set while a snapshot blocks the state machine, and
@@ -156,6 +159,14 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// "reserved_prefix": bytes in hexadecimal. The node rejects a client's command that starts with them,
 /// with RAFTIFY_ERR_INVALID_ARGUMENT. Members can still propose such commands. Use the same value on
 /// all members.
+///
+/// "prepare": "never", "quota" or "always". With "always", the leader delivers every command as
+/// RAFTIFY_EVENT_PREPARE before it logs it. With "quota" it does so only while the state has reached its
+/// quota; see raftify_report_state_size. Both need a "format" of 2 or more, and take effect once every member
+/// has it. In the push form, set the `state_size` callback of raftify_machine instead.
+///
+/// "state_quota": the cluster uses the smallest value among the members that enforce theirs, unless
+/// raftify_set_state_quota has set one.
 ///
 /// "answers_queries": with "true", the node delivers each query as RAFTIFY_EVENT_QUERY. Otherwise it
 /// rejects queries. In the push form, set the `query` callback of raftify_machine instead.

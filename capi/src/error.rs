@@ -82,6 +82,8 @@ pub const RAFTIFY_ERR_SESSION_EXPIRED: i32 = -29;
 /// Members came back with older copies of their directories, and a majority went on without entries
 /// that this node knows to be committed.
 pub const RAFTIFY_ERR_HISTORY_LOST: i32 = -30;
+/// The state has reached its quota, and the command does not free space. It was not committed.
+pub const RAFTIFY_ERR_QUOTA_EXCEEDED: i32 = -36;
 
 /// A failure: its code, a text for people (what, why, what to do), and the facts that a program
 /// acts on. An error object never changes, so that many threads may read it.
@@ -145,7 +147,7 @@ pub extern "C" fn raftify_status_name(status: i32) -> *const c_char {
         InvalidConfig InvalidArgument NotLeader NoLeader Overloaded ProposalTooLarge LeadershipLost Timeout ApplyFailed
         ResultLost SnapshotFailed StateDiverged Membership Removed Storage DiskFull CorruptData WrongDirectory DirectoryInUse
         FormatTooNew ConnectionFailed Tls ClusterMismatch Closed Forked Internal Reentrant MachineFailed SessionExpired
-        HistoryLost
+        HistoryLost QuotaExceeded
     };
     name.as_ptr().cast()
 }
@@ -313,6 +315,7 @@ mod tests {
             RAFTIFY_ERR_MACHINE_FAILED,
             RAFTIFY_ERR_SESSION_EXPIRED,
             RAFTIFY_ERR_HISTORY_LOST,
+            RAFTIFY_ERR_QUOTA_EXCEEDED,
         ];
         assert_eq!(constants.to_vec(), ErrorCode::ALL.map(|code| code as i32).to_vec());
         for code in ErrorCode::ALL {

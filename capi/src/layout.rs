@@ -18,7 +18,7 @@ const LAYOUTS: [&[usize]; 7] = [
     layout!(Proposal: token data len),
     layout!(Peer: id addr addr_len),
     layout!(MemberChange: kind reserved id addr addr_len),
-    layout!(Machine: struct_size reserved user_data apply snapshot restore destroy query),
+    layout!(Machine: struct_size reserved user_data apply snapshot restore destroy query state_size frees_space),
     layout!(MachineOutcome: index data len failed reserved),
 ];
 

@@ -45,6 +45,8 @@ mod requests;
 
 mod answers;
 
+mod prepare;
+
 mod machine;
 
 mod client;
@@ -83,6 +85,7 @@ pub use layout::*;
 pub use machine::*;
 pub use node::*;
 pub use offline::*;
+pub use prepare::*;
 pub use queue::*;
 pub use record::*;
 pub use requests::*;

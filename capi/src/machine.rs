@@ -52,6 +52,10 @@ pub type RestoreFn = Option<unsafe extern "C" fn(user_data: *mut c_void, reader:
 pub type QueryFn = Option<
     unsafe extern "C" fn(user_data: *mut c_void, data: *const u8, len: usize, answer: *mut ResultsHandle) -> i32,
 >;
+/// Returns the size of the state. See raftify_machine.
+pub type StateSizeFn = Option<unsafe extern "C" fn(user_data: *mut c_void) -> u64>;
+/// Says whether a command frees space. See raftify_machine.
+pub type FreesSpaceFn = Option<unsafe extern "C" fn(user_data: *mut c_void, data: *const u8, len: usize) -> i32>;
 
 /// A state machine in push form: the library calls these functions. All calls come from one thread
 /// of the node's own, in log order, never two at a time. The functions must not unwind (no C++
@@ -95,6 +99,13 @@ pub struct Machine {
     /// raftify_results_set(answer, 0, ...), and return 0. On any other number whoever has asked is told
     /// that the query has failed; the node goes on. All pointers are borrowed for the call.
     pub query: QueryFn,
+    /// Optional: enables the state quota. Returns the size of the state in bytes. It is called after every
+    /// batch, so it must be cheap. Once every member has it, the cluster activates library format 2, and a
+    /// node without it can no longer start.
+    pub state_size: StateSizeFn,
+    /// Optional. Returns nonzero if the command `data` is accepted above the state quota, such as a delete.
+    /// It is called only on the leader, before the command is logged, and must change nothing.
+    pub frees_space: FreesSpaceFn,
 }
 
 /// The largest struct_size that is believed. No version of the struct is longer, so that a larger
@@ -123,6 +134,8 @@ impl Machine {
             restore: None,
             destroy: None,
             query: None,
+            state_size: None,
+            frees_space: None,
         };
         let known = size.min(size_of::<Machine>());
         // SAFETY: the caller says that `size` bytes are there (header). `known` is at most that and
@@ -161,6 +174,10 @@ unsafe impl Send for CMachine {}
 impl CMachine {
     pub(crate) fn answers_queries(&self) -> bool {
         self.functions.query.is_some()
+    }
+
+    pub(crate) fn reports_size(&self) -> bool {
+        self.functions.state_size.is_some()
     }
 }
 
@@ -208,6 +225,20 @@ impl StateMachine for CMachine {
         let _scope = CallbackScope::enter();
         // SAFETY: the caller's function; the reader lives until it returns.
         verdict("restore", unsafe { restore(self.user_data.pointer, &raw mut reader) })
+    }
+
+    fn state_size(&mut self) -> Option<u64> {
+        let state_size = self.functions.state_size?;
+        let _scope = CallbackScope::enter();
+        // SAFETY: the caller's function, with the caller's own pointer.
+        Some(unsafe { state_size(self.user_data.pointer) })
+    }
+
+    fn frees_space(&mut self, command: &[u8]) -> bool {
+        let Some(frees_space) = self.functions.frees_space else { return false };
+        let _scope = CallbackScope::enter();
+        // SAFETY: the caller's function. The command lives until it returns, and it may not use it longer (header).
+        unsafe { frees_space(self.user_data.pointer, command.as_ptr(), command.len()) != 0 }
     }
 
     fn query(&mut self, data: &[u8], answer: &mut Results) -> Result<(), String> {

@@ -6,8 +6,10 @@ use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raftify_engine::core::PREPARE_FORMAT;
 use raftify_engine::machine_thread::MachineThread;
 use raftify_engine::node::{Node, NodeOptions};
+use raftify_engine::prepare::PrepareMode;
 use raftify_engine::{Error, ErrorCode, Result, Runtime};
 
 use crate::config::{copy, log_level, ConfigHandle};
@@ -157,6 +159,9 @@ pub unsafe extern "C" fn raftify_node_start(
         let mut config = settings.config;
         if let Some(machine) = &machine {
             config.answers_queries = machine.answers_queries();
+            if machine.reports_size() {
+                (config.prepare, config.format) = (PrepareMode::Quota, config.format.max(PREPARE_FORMAT));
+            }
         }
         let options = NodeOptions { config, node_id, raft_addr, peers, machine_applied };
         *out = hand_out(open(&runtime, &queue, options, settings.log_level, machine)?);

@@ -12,6 +12,7 @@ use crate::pointer::invalid;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Apply,
+    Prepare,
     Snapshot,
     Restore,
 }
@@ -20,6 +21,7 @@ impl Kind {
     fn name(self) -> &'static str {
         match self {
             Kind::Apply => "APPLY",
+            Kind::Prepare => "PREPARE",
             Kind::Snapshot => "SNAPSHOT",
             Kind::Restore => "RESTORE",
         }
@@ -43,6 +45,7 @@ impl OpenRequests {
     pub(crate) fn opened(&self, request: &MachineRequest) {
         let kind = match request {
             MachineRequest::Apply(_) => Kind::Apply,
+            MachineRequest::Prepare(_) => Kind::Prepare,
             MachineRequest::Snapshot { .. } => Kind::Snapshot,
             MachineRequest::Restore { .. } => Kind::Restore,
         };

@@ -3,6 +3,7 @@
 use raftify_engine::error::ErrorCode;
 use raftify_engine::machine::{ApplyBatch, ApplyEntry, MachineQuery, MachineRequest};
 use raftify_engine::node::LogRecord;
+use raftify_engine::prepare::PrepareBatch;
 use raftify_engine::request::{Completion, Reply};
 use raftify_engine::status::Event as StatusEvent;
 use raftify_engine::{Error, Result};
@@ -76,6 +77,23 @@ pub const RAFTIFY_EVENT_CLOSED: i32 = 7;
 /// before its last command was applied, and whose answer it may have changed since. Once a record was named, the
 /// library asks again, with another token.
 pub const RAFTIFY_EVENT_QUERY: i32 = 8;
+/// Pull form, with the setting "prepare": judge `count` commands on the leader before they are logged.
+/// `token` is the request's number. Serve it in order with APPLY, SNAPSHOT and RESTORE, and answer with
+/// raftify_prepare_done or raftify_machine_failed.
+///
+/// `data` is little-endian, without padding. It starts with { uint64 time_us; uint64 waiting; uint32 format;
+/// uint32 full }, followed by { uint64 timeout_us; uint32 len; uint8 data[len] } for each command.
+///
+/// - time_us, format and raftify_event_version: the values with which the logged commands will be applied.
+/// - waiting: the number of older commands that got RAFTIFY_VERDICT_WAIT and are not in this batch.
+/// - full: 1 if the state has reached an enforced quota.
+/// - timeout_us: the time left for the verdict, or UINT64_MAX if the caller has no deadline.
+///
+/// All earlier commands have been applied, and the accepted ones are the next to be logged. They change
+/// the visible state only when they come back in an APPLY. A PREPARE with `count` 0 tells the state machine
+/// to discard the work that it has not committed, for example because the node has lost leadership. It
+/// needs an answer too.
+pub const RAFTIFY_EVENT_PREPARE: i32 = 14;
 
 /// A record of a queue.
 #[repr(C)]
@@ -261,6 +279,12 @@ impl Record {
                 record.data = table_and_bytes(&batch);
                 record
             }
+            MachineRequest::Prepare(batch) => {
+                let mut record = Self::new(RAFTIFY_EVENT_PREPARE, source, Payload::Bytes(packed_proposals(&batch)));
+                (record.token, record.version) = (batch.id, batch.version);
+                record.count = u32::try_from(batch.proposals.len()).unwrap_or(u32::MAX);
+                record
+            }
             MachineRequest::Snapshot { id, index, term } => {
                 let mut record = Self::new(RAFTIFY_EVENT_SNAPSHOT, source, Payload::None);
                 (record.token, record.index, record.term) = (id, index, term);
@@ -309,6 +333,22 @@ impl Record {
 pub unsafe extern "C" fn raftify_event_version(event: *const Event) -> u32 {
     // SAFETY: NULL or a record (preface of the header).
     unsafe { event.as_ref() }.map_or(0, |event| event.reserved)
+}
+
+/// Returns the data of a PREPARE record.
+fn packed_proposals(batch: &PrepareBatch) -> Vec<u8> {
+    let mut data = Vec::new();
+    data.extend(batch.time_us.to_le_bytes());
+    data.extend(batch.waiting.to_le_bytes());
+    data.extend(batch.format.to_le_bytes());
+    data.extend(u32::from(batch.full).to_le_bytes());
+    for proposal in &batch.proposals {
+        data.extend(proposal.timeout.unwrap_or(u64::MAX).to_le_bytes());
+        // A command is at most 1 GiB (Config::validate).
+        data.extend(u32::try_from(proposal.data.len()).unwrap_or(u32::MAX).to_le_bytes());
+        data.extend_from_slice(&proposal.data);
+    }
+    data
 }
 
 /// Returns the batch as one buffer: its entries as `raftify_entry`, then their bytes, then the

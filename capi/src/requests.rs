@@ -506,6 +506,26 @@ pub unsafe extern "C" fn raftify_set_machine_version(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::SetVersion(version))) }
 }
 
+/// Sets the cluster's state quota to `bytes`, and enforces it. The value is replicated, and takes
+/// precedence over the members' "state_quota" settings; 0 returns to those. COMPLETION: this node has the
+/// new quota. The request fails with RAFTIFY_ERR_INVALID_ARGUMENT if the state machine reports no size,
+/// or if a member does not support quotas yet.
+///
+/// token, timeout_ms, error: as for raftify_propose.
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_set_state_quota(
+    node: *mut NodeHandle,
+    token: u64,
+    bytes: u64,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { submit(node, token, timeout_ms, error, || Ok(Request::SetQuota(bytes))) }
+}
+
 /// Gives up leadership without choosing a successor. COMPLETION: this node is no longer the leader. If
 /// it was not the leader, the status is RAFTIFY_ERR_NOT_LEADER.
 ///

@@ -61,6 +61,11 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_step_down(n, 1, -2, e);
         raftify_set_machine_version(n, 1, 2, -2, e);
         raftify_snapshot(n, 1, -2, e);
+        raftify_set_state_quota(n, 1, 2, -2, e);
+        raftify_prepare_done(n, 1, null(), 0, e);
+        raftify_prepare_wake(n, e);
+        raftify_report_state_size(n, 1, e);
+        raftify_client_set_state_quota(c, 1, 2, -2, e);
         raftify_send_message(n, 1, d, 1, -2, e);
         raftify_apply_done(n, 1, null(), 0, e);
         raftify_apply_done_packed(n, 1, null(), 0, e);
@@ -253,6 +258,8 @@ fn a_node_that_is_refused_has_destroyed_its_machine_exactly_once() {
         restore: None,
         destroy: Some(count),
         query: None,
+        state_size: None,
+        frees_space: None,
     };
     let whole = size_of::<Machine>();
     let (runtime, queue, config) = (new_runtime(), new_queue(RAFTIFY_WAKE_NONE), raftify_config_new());

@@ -225,6 +225,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         versions: Some(VersionStatus { in_force: 1, since_index: 1, known: [(1, vec![1])].into(), refused: true }),
         format: Some(FormatStatus { active: 1, since_index: 1, supported: [(1, 2)].into(), waiting_for: vec![1] }),
         languages: Some(String::new()),
+        quota: None,
     };
     let ticket = Ticket {
         reserved_id: 1,
@@ -270,7 +271,21 @@ const STRUCTS: [(&str, &[&str]); 7] = [
     ("raftify_proposal", &["token", "data", "len"]),
     ("raftify_peer", &["id", "addr", "addr_len"]),
     ("raftify_member_change", &["kind", "reserved", "id", "addr", "addr_len"]),
-    ("raftify_machine", &["struct_size", "reserved", "user_data", "apply", "snapshot", "restore", "destroy", "query"]),
+    (
+        "raftify_machine",
+        &[
+            "struct_size",
+            "reserved",
+            "user_data",
+            "apply",
+            "snapshot",
+            "restore",
+            "destroy",
+            "query",
+            "state_size",
+            "frees_space",
+        ],
+    ),
     ("raftify_outcome", &["index", "data", "len", "failed", "reserved"]),
 ];
 
@@ -315,7 +330,7 @@ fn the_layout_of_abi_1_is_as_it_was() {
         &[24, 0, 8, 16],
         &[24, 0, 8, 16],
         &[32, 0, 4, 8, 16, 24],
-        &[56, 0, 4, 8, 16, 24, 32, 40, 48],
+        &[72, 0, 4, 8, 16, 24, 32, 40, 48, 56, 64],
         &[32, 0, 8, 16, 24, 28],
     ];
     for (which, numbers) in (0..).zip(table) {

@@ -355,6 +355,8 @@ impl Pushed {
             restore: Some(push_restore),
             destroy: Some(push_destroy),
             query: None,
+            state_size: None,
+            frees_space: None,
         }
     }
 

@@ -130,6 +130,7 @@ impl Cluster {
                             self.done += batch.entries.iter().filter(|entry| entry.token != 0).count() as u64;
                             MachineAnswer::AppliedAndTold { id, outcomes: Vec::new() }
                         }
+                        MachineRequest::Prepare(_) => unreachable!("the prepare step is off"),
                         MachineRequest::Restore { .. } => MachineAnswer::Restored { id },
                         MachineRequest::Snapshot { .. } => MachineAnswer::Snapshot { id, result: Err("none".into()) },
                     });

@@ -39,7 +39,7 @@ impl Fault {
 
 /// The number of seeds within which each fault must be found. It is several times the number that
 /// was needed when this was last measured, from several bases.
-const BOUNDS: [(Fault, u64); 44] = [
+const BOUNDS: [(Fault, u64); 48] = [
     (Fault::Core(Bug::AcknowledgesBeforeSync), 50),
     (Fault::Core(Bug::ForgetsItsVote), 50),
     (Fault::Core(Bug::VotesPassTheDisk), 50),
@@ -79,6 +79,10 @@ const BOUNDS: [(Fault, u64); 44] = [
     (Fault::Core(Bug::AppliesUnknownVersions), 500),
     (Fault::Core(Bug::AppliesUnknownFormats), 1000),
     (Fault::Core(Bug::AcceptsOlderFormats), 1000),
+    (Fault::Core(Bug::PreparesBeforeApplied), 150),
+    (Fault::Core(Bug::PreparesRetries), 500),
+    (Fault::Core(Bug::RejectsRetriesUnlogged), 500),
+    (Fault::Core(Bug::AnswersUnconfirmed), 500),
     (Fault::Shell(Sabotage::OpenDoesNotSync), 2500),
     (Fault::Shell(Sabotage::WrittenTooEarly), 50),
     (Fault::Shell(Sabotage::WipedKeepsItsName), 1000),

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::machine::{ApplyBatch, MachineAnswer, MachineQuery, MachineRequest, Outcome};
 use crate::node::Node;
+use crate::prepare::{PrepareVerdict, Proposal};
 
 /// The piece size, in bytes, into which a state machine's small writes and reads are gathered.
 const PIECE: usize = 64 << 10;
@@ -44,6 +45,14 @@ pub trait StateMachine: Send {
     /// the node goes on. It is called only for a node with the setting `answers_queries`.
     fn query(&mut self, _data: &[u8], _answer: &mut Results) -> Result<(), String> {
         Err("this state machine answers no queries".into())
+    }
+    /// Returns the size of the state in bytes, for the state quota. It is called after every batch, so it must be cheap.
+    fn state_size(&mut self) -> Option<u64> {
+        None
+    }
+    /// Whether the leader accepts this command above the state quota.
+    fn frees_space(&mut self, _command: &[u8]) -> bool {
+        false
     }
 }
 
@@ -232,6 +241,13 @@ fn failed(index: u64, doing: &str, reason: &str) -> (u64, Error) {
     (index, Error::new(ErrorCode::MachineFailed, Committed::Unknown, text).with_index(index))
 }
 
+/// Reports the size of the state, if the state machine knows it. A panic leaves the previous size in place.
+fn report_size(machine: &mut dyn StateMachine, node: &dyn Answers) {
+    if let Ok(Some(bytes)) = catch_unwind(AssertUnwindSafe(|| machine.state_size())) {
+        let _ = node.answer(MachineAnswer::StateSize(bytes));
+    }
+}
+
 /// Carries out one request. The error is the state machine's own failure, with the index at which
 /// it stopped.
 fn serve(
@@ -251,7 +267,20 @@ fn serve(
                     return Err(failed(stopped_at, "apply", &reason));
                 }
             }
+            report_size(machine, node);
             let _ = node.answer(MachineAnswer::Applied { id: batch.id, outcomes: results.into_answer(&batch) });
+            Ok(())
+        }
+        MachineRequest::Prepare(batch) => {
+            let judge = |proposal: &Proposal| {
+                let frees = || catch_unwind(AssertUnwindSafe(|| machine.frees_space(&proposal.data))).unwrap_or(false);
+                match batch.full.then(frees) {
+                    Some(false) => PrepareVerdict::Full,
+                    _ => PrepareVerdict::Log,
+                }
+            };
+            let verdicts = batch.proposals.iter().map(judge).collect();
+            let _ = node.answer(MachineAnswer::Prepared { id: batch.id, verdicts });
             Ok(())
         }
         MachineRequest::Snapshot { id, index, .. } => {
@@ -273,6 +302,7 @@ fn serve(
                 return Err((index, error));
             }
             called.map_err(|reason| failed(index, "restore a snapshot", &reason))?;
+            report_size(machine, node);
             let _ = node.answer(MachineAnswer::Restored { id });
             Ok(())
         }
@@ -402,6 +432,9 @@ fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, stopping: &
     while let Ok(message) = messages.recv() {
         match message {
             Message::Attach(answers) => {
+                if let Some(present) = machine.as_deref_mut().filter(|_| !stopping.load(Ordering::SeqCst)) {
+                    report_size(present, &*answers);
+                }
                 for request in early.drain(..) {
                     step(&mut machine, &*answers, request, stopping);
                 }

@@ -31,6 +31,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import operator
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine
@@ -43,12 +44,22 @@ from .._ffi.logs import raft_log
 from .._ffi.pointer import Pointer
 from .._model.reentrancy import enter_store
 from .._model.store import StoreMethods, contiguous_bytes
-from .._model.store_requests import ENTRY, ApplyRequest, Request, SnapshotRequest, commands_of, term_of, with_places
+from .._model.store_requests import (
+    ENTRY,
+    ApplyRequest,
+    PrepareRequest,
+    Request,
+    SnapshotRequest,
+    commands_of,
+    term_of,
+    with_places,
+)
 from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
 from .._util.eager_step import EagerStep
 from .error_log import Refusals
 from .faults import is_of_this_node
+from .preparer import Preparer
 from .replies import OUTCOME, Answers, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Turns
 from .snapshotter import Snapshotter
@@ -114,7 +125,9 @@ class Applier:
         self.raised: OrderedDict[int, BaseException] = OrderedDict()
         #: The applied index. It is reported to the library at the end of each batch.
         self.told_index = 0
+        self._size_failed = False
 
+        self._preparer = Preparer(node_id, methods, self._answers.wake_waiting, log)
         self.turns = Turns()
         self.snapshots = Snapshotter(node, node_id, methods, self.turns, self._answers, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
@@ -182,6 +195,8 @@ class Applier:
         `CancelledError`, `KeyboardInterrupt`, `SystemExit`."""
         enter_store()
         try:
+            self._measure_state()
+            self._answers.send_state_size()
             while not self._stopping:
                 if self._requests:
                     if self.turns.reading and not isinstance(self._requests[0], SnapshotRequest):
@@ -197,6 +212,7 @@ class Applier:
                     await self._step.rest(cancelled)
                 self._on_progress()
                 await self.turns.between()
+            await self._preparer.discard()
         except MachineStopped:
             pass
         finally:
@@ -224,6 +240,13 @@ class Applier:
     async def _serve(self, request: Request) -> None:
         if isinstance(request, ApplyRequest):
             await self._apply_batch(request)
+        elif isinstance(request, PrepareRequest):
+            # The visible state does not change, so readers need not wait.
+            try:
+                verdicts = await self._preparer.serve(request)
+            except BaseException as error:
+                self._machine_failed(request.request, self.told_index + 1, "prepare", error)
+            self._answers.prepared(request.request, verdicts)
         elif isinstance(request, SnapshotRequest):
             try:
                 await self.snapshots.take(request)
@@ -238,7 +261,26 @@ class Applier:
                 await self.snapshots.restore(request)
             except BaseException as error:
                 self._machine_failed(request.request, request.at, "restore", error)
+            self._measure_state()
             self._answers.restore_done(request.request)
+
+    def _measure_state(self) -> None:
+        """Records the size of the state for the next reply. If the store cannot tell it, the last size stays."""
+        if self._methods.state_size is None:
+            return
+        try:
+            size = operator.index(self._methods.state_size())
+            if not 0 <= size < 1 << 64:
+                raise ValueError(f"the size must be a number of bytes, not {size}")
+        except Exception as error:
+            if not self._size_failed:
+                self._log.error(
+                    "node %d: state_size failed, so the state quota uses the last known size until it is fixed: %s",
+                    self._node_id, text_of(error), exc_info=error, extra={"node_id": self._node_id, "term": None},
+                )  # fmt: skip
+            self._size_failed = True
+        else:
+            self._answers.state_size = size
 
     # ---- applying a batch --------------------------------------------------------------------------------------------
 
@@ -330,6 +372,8 @@ class Applier:
             # the payloads.
             data = table = b""
         self._durations.observe(monotonic() - begun)
+        if methods.state_size is not None:
+            self._measure_state()
         soon = count == 1 and token and not outcomes and self._step.going_on
         if methods.watched is not None and (changed := methods.watched.changed_by(count)) is not None:
             outcomes.insert(0, OUTCOME.pack(0, 0, len(changed)) + changed)
@@ -362,6 +406,7 @@ class Applier:
             finally:
                 self.turns.busy = False
         self.told_index = index
+        self._measure_state()
         self._answers.applied(request, outcomes)
 
     def _command_failed(self, request: int, index: int, table: bytes, error: Exception, token: int, wanted: int) -> str:
@@ -425,6 +470,8 @@ class Applier:
         """Stops the applier after the current entry. Queued requests are dropped; their entries remain in the log."""
         self._stopping = True
         self._requests.clear()
+        if self._methods.interrupt is not None:
+            self._methods.interrupt()
         if self.turns.threads is not None:
             self.turns.threads.stop()
         self._wake_up()

@@ -19,6 +19,8 @@ from .._ffi.pointer import Pointer
 OUTCOME: Final = struct.Struct("<QII")
 #: The maximum length of an exception message sent to other nodes.
 _MAX_MESSAGE_CHARS: Final = 4096
+#: A state that has grown by more than this is reported without delay, so that the quota sees it before the next command.
+_URGENT_GROWTH_BYTES: Final = 1024
 
 
 def text_of(error: BaseException) -> str:
@@ -40,6 +42,21 @@ class Answers:
         #: The deferred reply: the request number and outcomes of a batch that is applied but not yet reported. The
         #: number is 0 if there is none.
         self._put_off = 0, b""
+        #: The size of the state, or None if the store reports none. A change is sent ahead of the next reply.
+        self.state_size: int | None = None
+        self._sent_state_size: int | None = None
+
+    def send_state_size(self) -> None:
+        if self.state_size != self._sent_state_size:
+            self._sent_state_size = self.state_size
+            self._call_library(lib.raftify_report_state_size, self.state_size)
+
+    def prepared(self, request: int, verdicts: bytes) -> None:
+        self._answer(lib.raftify_prepare_done, request, verdicts, len(verdicts))
+
+    def wake_waiting(self) -> None:
+        """Asks for the commands that are waiting in the prepare step."""
+        self._call_library(lib.raftify_prepare_wake)
 
     def applied(self, request: int, outcomes: bytes) -> None:
         """Reports a batch as applied. `outcomes` holds the outcomes that the library asked for."""
@@ -50,7 +67,8 @@ class Answers:
 
         A sequential caller submits its next command before then, so the library is woken only once for both.
         """
-        self._send_put_off()
+        if self._put_off[0] or (self.state_size or 0) - (self._sent_state_size or 0) > _URGENT_GROWTH_BYTES:
+            self._send_put_off()
         self._put_off = request, outcomes
         self._call_soon(self._send_put_off)
 
@@ -71,12 +89,13 @@ class Answers:
 
     def _send_put_off(self) -> None:
         (request, outcomes), self._put_off = self._put_off, (0, b"")
+        self.send_state_size()
         if request:
             self._call_library(lib.raftify_apply_told_packed, request, outcomes, len(outcomes))
 
-    def _call_library(self, function: Any, request: int, *arguments: Any) -> bool:
+    def _call_library(self, function: Any, *arguments: Any) -> bool:
         try:
-            self._node.call(function, request, *arguments)
+            self._node.call(function, *arguments)
             return True
         except RaftError as error:
             # The node is stopping, and its CLOSED record gives the reason.

@@ -53,6 +53,7 @@ class Opening:
         self._activates = methods.activates
         self._format, self._activates_format = methods.format, methods.activates_format
         self._reserved_prefix = methods.reserved_prefix
+        self._prepare = "always" if methods.prepare else "quota" if methods.state_size else "never"
         self._answers_queries = methods.query is not None
         #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
         self._lock = threading.RLock()
@@ -74,6 +75,7 @@ class Opening:
             "language": language(),
             "format": self._format,
             "activate_format": self._activates_format,
+            "prepare": self._prepare,
             "reserved_prefix": self._reserved_prefix.hex(),
         }
         if self._applied_index is not None:

@@ -156,6 +156,10 @@ class BlockingClient:
         self._new().watch(what, *args, **kwargs)  # validates the arguments
         return BlockingWatch(self._run, lambda client: client.watch(what, *args, **kwargs))
 
+    def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
+        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
+        self._run("set_state_quota()", lambda client: client.set_state_quota(quota, timeout=timeout))
+
     def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""
         self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))

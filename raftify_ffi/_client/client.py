@@ -29,6 +29,7 @@ from .._model.members import Change, MemberChanges, changes_of, native_changes
 from .._model.native_config import checked
 from .._model.paths import expand_path
 from .._model.peers import checked_peers
+from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer, command_bytes
@@ -202,6 +203,11 @@ class RaftServiceClient:
             lambda method, args, kwargs, timeout: self._call(method, args, kwargs, timeout, where),
             lambda what, args, kwargs: self._watch(question_of(what, args, kwargs, path=where)),
         )
+
+    async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
+        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
+        size = quota_bytes(quota)
+        await self._request("set_state_quota()", lib.raftify_client_set_state_quota, size, milliseconds(timeout))
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""

@@ -79,6 +79,9 @@ class Config:
         log_engine: The log format for a new directory, `"segment"` or `"lmdb"`. An existing directory keeps its
             format.
         disk_quota: The maximum size of the log on disk.
+        state_quota: The size of state that this node can hold. The cluster uses the smallest value among its members,
+            unless `Raft.set_state_quota` has set one. At the quota, commands that add data raise `QuotaExceeded`.
+        enforce_state_quota: If False, `state_quota` is only reported, and no command is rejected because of it.
         max_proposal_size: The maximum size of a command. A larger one raises `ProposalTooLarge`. It must be the same
             on every node.
         max_pending_proposals: The maximum number of proposals and reads waiting on this node. Further calls raise
@@ -134,6 +137,8 @@ class Config:
         trailing_entries: int = 10_000,
         log_engine: str = "segment",
         disk_quota: int | None = None,
+        state_quota: int | None = None,
+        enforce_state_quota: bool = True,
         hung_write: float | None = None,
         on_apply_error: str = "reply",
         verify_results: bool = False,
@@ -171,6 +176,8 @@ class Config:
         self.trailing_entries = trailing_entries
         self.log_engine = log_engine
         self.disk_quota = disk_quota
+        self.state_quota = state_quota
+        self.enforce_state_quota = enforce_state_quota
         self.hung_write = hung_write
         self.hung_program = hung_program
         self.replace_lost_voters = replace_lost_voters

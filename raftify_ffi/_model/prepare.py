@@ -6,6 +6,11 @@ import enum
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from .._errors import InvalidArgument
+
+#: The first library format that has the prepare step and the state quota.
+PREPARE_FORMAT: Final = 2
+
 
 class Proposal(NamedTuple):
     """A command that is not in the log yet."""
@@ -51,3 +56,14 @@ FULL: Final = Hold.FULL
 
 #: Bytes are logged in place of the command. An exception rejects the command, and is raised to its caller.
 Verdict = bytes | Reply | Exception | Hold
+
+
+def quota_bytes(quota: object) -> int:
+    """Validates the argument of `set_state_quota`, and returns it in the library's form."""
+    if quota is None:
+        return 0
+    if not isinstance(quota, int) or isinstance(quota, bool) or not 0 < quota < 1 << 63:
+        raise InvalidArgument(
+            f"the state quota must be a positive number of bytes, or None for the members' settings, not {quota!r}"
+        )
+    return quota

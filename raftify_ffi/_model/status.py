@@ -78,6 +78,18 @@ class LibraryFormat:
 
 
 @dataclass(frozen=True)
+class QuotaStatus:
+    """The size of a node's state, and the cluster's quota for it."""
+
+    #: The size of this node's state in bytes, as its store reports it.
+    size: int
+    #: The quota in bytes, or None if there is none.
+    limit: int | None = None
+    #: Whether the leader rejects commands at the limit. If not, the limit is only reported.
+    enforced: bool = False
+
+
+@dataclass(frozen=True)
 class Status:
     """A node's state at one point in time. `raftify_cli debug node` shows the same fields."""
 
@@ -114,13 +126,15 @@ class Status:
     verification: Verification | None = None
     #: The cluster's latest repair. None if there has been none.
     repair: RepairStatus | None = None
+    #: The size of the state and its quota. None if the store reports no size.
+    quota: QuotaStatus | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
         facts = dataclasses.asdict(self)
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in ("versions", "languages", "format", "verification", "repair"):
+        for name in ("versions", "languages", "format", "verification", "repair", "quota"):
             if facts[name] is None:
                 del facts[name]
         return facts
@@ -153,6 +167,7 @@ class Status:
             format=_format(facts.get("format")),
             verification=Verification.from_json(facts["verification"]) if "verification" in facts else None,
             repair=RepairStatus.from_json(facts["repair"]) if "repair" in facts else None,
+            quota=_quota(facts.get("quota")),
         )
 
 
@@ -168,6 +183,10 @@ def _format(facts: Mapping[str, Any] | None) -> LibraryFormat | None:
         return None
     supported = {int(node_id): number for node_id, number in facts["supported"].items()}
     return LibraryFormat(facts["active"], facts["since_index"], supported, tuple(facts["waiting_for"]))
+
+
+def _quota(facts: Mapping[str, Any] | None) -> QuotaStatus | None:
+    return None if facts is None else QuotaStatus(facts["size"], facts["limit"], facts["enforced"])
 
 
 _PEER_KEYS = tuple(field.name for field in dataclasses.fields(PeerStatus))

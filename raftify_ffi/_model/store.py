@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from .._errors import InvalidArgument, InvalidConfig
 from .._util import introspect
-from .prepare import PrepareBatch, Verdict
+from .prepare import PREPARE_FORMAT, PrepareBatch, Verdict
 
 Buffer = bytes | bytearray | memoryview
 #: The values that `apply` may return.
@@ -43,7 +43,7 @@ class Applied(NamedTuple):
         """The library format in which the command is applied. The kit, replicated classes and SQL
         use it to replay old commands with their original results. A log entry raises it once every
         member supports the new format, so it is the same on every node and in every replay. It is
-        always 1 for a store that implements `apply` itself."""
+        always 1 for a store that implements `apply` itself, unless it has `state_size`."""
         return 1
 
     @property
@@ -83,7 +83,7 @@ class StateMachine(Protocol):
     Any object with these methods works. This class exists for type checkers, and you need not inherit from it. Each
     method can be synchronous or `async`.
 
-    Three more methods are optional:
+    These methods are optional:
 
     - `restore_chunks(iterator)` is called instead of `restore`, and receives the snapshot in chunks.
     - `applied_index()` is for a store that persists its own state. It is called once at startup, and returns the
@@ -92,6 +92,11 @@ class StateMachine(Protocol):
       the command's effect, and in your snapshots.
     - `query(data)` serves queries and watches. It takes and returns bytes, and must not change the state. If it is
       async, commands keep running while it awaits.
+    - `state_size()` returns the size of the state in bytes, and enables the state quota. It is called after every
+      batch of commands, so keep a running total. It must be synchronous. Once every member has this method, the
+      cluster activates library format 2, and a store without it can no longer start there.
+    - `frees_space(command)` returns whether a command is accepted above the quota, such as a delete. It is called only
+      on the leader. It must be synchronous, and must not change the state.
 
     To change what a command does, list the versions that the store supports, oldest first:
     `applies_versions = (1, 2)`. `Applied.version` says which one to use for a command. `raft.set_version(2)`
@@ -282,6 +287,31 @@ def _check_call(store: object, name: str, method: Callable[..., Any] | None, arg
         ) from None
 
 
+def _quota_methods(store: object) -> tuple[Callable[..., Any] | None, Callable[..., Any] | None]:
+    """Returns `state_size` and `frees_space`. A `state_size` that is not a synchronous method without parameters is
+    assumed to be the application's own, and enables nothing.
+    """
+    state_size = inspect.getattr_static(store, "state_size", None)
+    if state_size is None or isinstance(state_size, property):
+        return None, None
+    state_size = store.state_size  # type: ignore[attr-defined]
+    if not callable(state_size) or inspect.iscoroutinefunction(_function(state_size)):
+        return None, None
+    try:
+        _check_call(store, "state_size", state_size, ())
+    except InvalidConfig:
+        return None, None
+    frees_space = _method(store, "frees_space", needed=False)
+    _check_call(store, "frees_space", frees_space, ("command",))
+    if frees_space is not None and inspect.iscoroutinefunction(_function(frees_space)):
+        raise InvalidConfig(
+            f"store: {type(store).__name__}.frees_space must be synchronous; define it without async",
+            field="store",
+            value=store,
+        )
+    return state_size, frees_space
+
+
 def inspect_store(store: object) -> StoreMethods:
     """Returns the store's methods. Raises `InvalidConfig` if one is missing or unusable."""
     if inspect.isclass(store):
@@ -300,6 +330,7 @@ def inspect_store(store: object) -> StoreMethods:
     wants_applied = takes_applied(apply)
     restore_chunks = _method(store, "restore_chunks", needed=False)
     applied_index = _method(store, "applied_index", needed=False)
+    state_size, frees_space = _quota_methods(store)
     for name, method, arguments in (
         ("apply", apply, ("command", "applied") if wants_applied else ("command",)),
         ("snapshot", snapshot, ()),
@@ -326,6 +357,9 @@ def inspect_store(store: object) -> StoreMethods:
         versions=_versions_of(store),
         activates=getattr(store, "activates_versions", False) is True,
         query=_query_of(store),
+        state_size=state_size,
+        frees_space=frees_space,
+        format=1 if state_size is None else PREPARE_FORMAT,
     )
 
 

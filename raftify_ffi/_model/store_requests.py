@@ -34,6 +34,17 @@ class ApplyRequest(NamedTuple):
     format: int = 1
 
 
+class PrepareRequest(NamedTuple):
+    request: int
+    #: The number of commands to judge. A request without any discards the store's uncommitted work.
+    commands: int
+    #: The data of the PREPARE record.
+    data: bytes
+    version: int
+    #: The `time.monotonic()` at which the record arrived. Its timeouts count from then.
+    received: float
+
+
 class SnapshotRequest(NamedTuple):
     request: int
     #: The index of the newest applied entry.
@@ -46,7 +57,7 @@ class RestoreRequest(NamedTuple):
     at: int
 
 
-Request = ApplyRequest | SnapshotRequest | RestoreRequest
+Request = ApplyRequest | PrepareRequest | SnapshotRequest | RestoreRequest
 
 
 def with_places(

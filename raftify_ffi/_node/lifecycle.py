@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 import warnings
 from collections.abc import Mapping
 from typing import Final
@@ -37,13 +38,14 @@ from .._model.native_config import checked
 from .._model.reentrancy import as_store
 from .._model.status import Role
 from .._model.store import StoreMethods
-from .._model.store_requests import ApplyRequest, RestoreRequest, SnapshotRequest
+from .._model.store_requests import ApplyRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._telemetry.tracing import ApplySpans
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .requests import NodeCalls
 
 _EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 _EVENT_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
+_EVENT_PREPARE: Final[int] = lib.RAFTIFY_EVENT_PREPARE
 _EVENT_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
 _EVENT_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
 _EVENT_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
@@ -289,6 +291,8 @@ class RunningNode(NodeCalls):
             # The record ends with the format if the store supports more than one.
             format = int.from_bytes(data[-4:], "little") if self._methods.format > 1 else 1
             applier.put(ApplyRequest(token, count, data, version, index, format), self.bridge.turn)
+        elif kind == _EVENT_PREPARE:
+            applier.put(PrepareRequest(token, count, data, version, time.monotonic()), self.bridge.turn)
         elif kind == _EVENT_QUERY:
             assert self._queries is not None
             if count and self._methods.watched is not None:

@@ -11,6 +11,7 @@ from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
 from .._model.native_config import checked
+from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.store import Buffer, command_bytes
 from .._model.watch import Question, Watch
@@ -87,6 +88,19 @@ class RaftCommands(RaftBase[S]):
             lambda timeout, session: self._within(timeout, session, where),
             lambda what, args, kwargs: self._watch(question_of(what, args, kwargs, path=where)),
         )
+
+    async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
+        """Sets the cluster's state quota, and enforces it. The value survives restarts and leader changes.
+
+        Args:
+            quota: The maximum size of the state in bytes. None returns to the members' `state_quota` settings.
+
+        Raises:
+            InvalidArgument: The store reports no size, or a member runs a release without quotas.
+        """
+        refuse_inside_store("set_state_quota()")
+        size = quota_bytes(quota)
+        await self._request(lib.raftify_set_state_quota, size, timeout=timeout, default=self._change_timeout)
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the store on all members, at the same log entry.

@@ -54,6 +54,9 @@ class SessionTable:
             self._bound()
         elif kind == "close_session":
             self._forget(int.from_bytes(bytes.fromhex(entry["data"]), "little"))
+        elif kind == "rejection" and (place := entry["session"]) is not None:
+            # It uses up the command's number, so a later copy is skipped.
+            self._is_new(int(place["number"], 16), place["sequence"], place["first_open"])
         elif kind == "command":
             place = entry["session"]
             return place is None or self._is_new(int(place["number"], 16), place["sequence"], place["first_open"])

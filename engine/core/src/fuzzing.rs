@@ -50,7 +50,7 @@ pub fn session_tables(bytes: &[u8]) {
     }
     for (index, place) in (AT - 2..).zip(bytes.chunks_exact(3)) {
         let [session, sequence, first_open] = [place[0], place[1], place[2]].map(u64::from);
-        let _ = sessions.decide(index, 1, InSession { session, sequence, first_open });
+        let _ = sessions.decide(index, 1, InSession { session, sequence, first_open, attempt: Default::default() });
         sessions.record_result(index, (session, sequence), Some(&Ok(place.to_vec())));
     }
     sessions.open(2000, 7);
@@ -185,6 +185,7 @@ impl Shell {
             MachineRequest::Apply(batch) => MachineAnswer::AppliedAndTold { id: batch.id, outcomes },
             MachineRequest::Snapshot { id, .. } => MachineAnswer::Snapshot { id, result: Err("no".into()) },
             MachineRequest::Restore { id, .. } => MachineAnswer::Restored { id },
+            MachineRequest::Prepare(batch) => MachineAnswer::Prepared { id: batch.id, verdicts: Vec::new() },
         });
         Ok(())
     }
@@ -248,7 +249,12 @@ fn entry(input: &mut Unstructured<'_>, term: u64, index: u64) -> Result<Entry> {
         Origin { node: input.int_in_range(0..=4)?, start: near(input, 7)?, sequence: input.int_in_range(0..=9)? };
     entry.context = Context { kind, time_us: near(input, 9)?, origin }.encode();
     if kind == EntryKind::CommandInSession {
-        let place = InSession { session: near(input, 7)?, sequence: near(input, 4)?, first_open: near(input, 4)? };
+        let place = InSession {
+            session: near(input, 7)?,
+            sequence: near(input, 4)?,
+            first_open: near(input, 4)?,
+            attempt: Default::default(),
+        };
         note_session(&mut entry.context, place);
     }
     Ok(entry)
@@ -288,6 +294,8 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         versions: (0..input.int_in_range(0..=3u8)?).map(|_| version(input)).collect::<Result<_>>()?,
         format: input.int_in_range(0..=3)?,
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
+        enforce_state_quota: false,
+        state_quota: 0,
     })
 }
 
@@ -338,7 +346,7 @@ fn forward(input: &mut Unstructured<'_>, core: &Core) -> Result<Forward> {
         } else {
             raw
         };
-        proposals.push(ForwardedProposal { sequence, data: data.into(), kind, place: None });
+        proposals.push(ForwardedProposal { sequence, data: data.into(), kind, place: None, timeout_ms: 0 });
     }
     Ok(Forward {
         term: near(input, core.term())?,

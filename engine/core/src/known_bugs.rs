@@ -108,11 +108,19 @@ pub enum Bug {
     /// The handshake accepts a node that does not support the active library format (S24, library
     /// format).
     AcceptsOlderFormats,
+    /// The leader prepares commands before its state machine has the earlier ones (S27, prepare step).
+    PreparesBeforeApplied,
+    /// The leader prepares a command without checking its session, so a retry fails on its own effects.
+    PreparesRetries,
+    /// The rejection of a retry is reported as final without an entry, so a delayed copy can still be applied.
+    RejectsRetriesUnlogged,
+    /// Replies and rejections are released before the state that they came from is confirmed.
+    AnswersUnconfirmed,
 }
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 39] = [
+    pub const ALL: [Bug; 43] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -152,6 +160,10 @@ impl Bug {
         Bug::AppliesUnknownVersions,
         Bug::AppliesUnknownFormats,
         Bug::AcceptsOlderFormats,
+        Bug::PreparesBeforeApplied,
+        Bug::PreparesRetries,
+        Bug::RejectsRetriesUnlogged,
+        Bug::AnswersUnconfirmed,
     ];
 }
 

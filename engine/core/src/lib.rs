@@ -38,6 +38,7 @@ mod log_time;
 mod machine_versions;
 mod membership;
 mod peers;
+mod prepare;
 mod replication;
 mod requests;
 mod rng;
@@ -69,6 +70,7 @@ pub use log_cache::entry_context::note_session;
 pub use log_cache::entry_context::{Context, EntryKind, Origin};
 pub use log_cache::entry_slice::{Append, EntrySlice};
 pub use peers::bootstrap::{founder_is_fresh, founding_digest};
+pub use prepare::PREPARE_FORMAT;
 pub use rng::Rng;
 pub use snapshot::SnapshotFile;
 pub use start::{new_log, CoreOptions};
@@ -99,6 +101,7 @@ use peers::older_copies::OlderCopies;
 use peers::own_address::OwnAddress;
 use peers::roll_calls::RollCalls;
 use peers::table::PeerTable;
+use prepare::PrepareStep;
 use replication::commit_coalescer::CommitCoalescer;
 use replication::fetches::Fetches;
 use replication::pending_writes::PendingWrites;
@@ -146,6 +149,9 @@ pub struct Core {
     unsent: Vec<(NodeId, MessageType)>,
     writes: PendingWrites,
     requests: Requests,
+    prepare: PrepareStep,
+    /// The size of the state in bytes, if the state machine reports it (S28, state quota).
+    state_size: Option<u64>,
     reads: PendingReads,
     queries: Queries,
     watches: Watches,
@@ -217,7 +223,8 @@ impl Core {
         let rest = self.raw.store().quota().throttled_until().filter(|_| self.failed.is_none());
         let delayed = self.apply_delay.next_due().filter(|_| self.failed.is_none());
         let look = self.next_look_at_watched();
-        self.requests.next_deadline().into_iter().chain(commit).chain(rest).chain(delayed).chain(look).min()
+        let held = self.prepare.next_deadline().filter(|_| self.failed.is_none());
+        self.requests.next_deadline().into_iter().chain(held).chain(commit).chain(rest).chain(delayed).chain(look).min()
     }
 
     pub fn id(&self) -> NodeId {
@@ -288,6 +295,7 @@ impl Core {
             }
         }
         self.tick_requests();
+        self.tick_held_forwards();
         self.tick_reads();
         self.record_known_directories();
         self.correct_own_address();
@@ -320,6 +328,7 @@ impl Core {
             self.call_roll();
             self.send_own_commands();
             self.flush_proposals();
+            self.run_prepare_step();
             self.begin_read_round();
             // A Ready that was cut by size, or that changed the membership, is followed by another.
             // The number of rounds is bounded.
@@ -341,6 +350,7 @@ impl Core {
             if self.send_own_commands() {
                 self.flush_proposals();
             }
+            self.run_prepare_step();
             self.consider_snapshot();
             self.write_extra();
             self.fetch_wanted();
@@ -358,6 +368,7 @@ impl Core {
     }
 
     fn note_role(&mut self) {
+        self.follow_leadership();
         let role = self.role();
         let raft = &self.raw.raft;
         let leader = (raft.term, raft.leader_id);

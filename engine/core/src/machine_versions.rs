@@ -180,7 +180,9 @@ impl Core {
                 | Operation::SetVersion(_),
                 RequestState::Appended { index, .. },
             ) => index >= at,
-            (Operation::Change(_) | Operation::ReserveId(_) | Operation::Transfer(_), _) => false,
+            (Operation::Change(_) | Operation::ReserveId(_) | Operation::Transfer(_) | Operation::SetQuota(_), _) => {
+                false
+            }
             (Operation::BecomeMember { .. } | Operation::Snapshot, _) => false,
             _ => true,
         };

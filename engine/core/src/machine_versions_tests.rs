@@ -61,6 +61,7 @@ fn run_with(core: &mut Core, entry: &dyn Fn(u64) -> Entry) -> (Vec<(u32, usize)>
                 }
                 MachineRequest::Restore { id, .. } => core.machine_answer(MachineAnswer::Restored { id }),
                 MachineRequest::Snapshot { .. } => {}
+                MachineRequest::Prepare(_) => panic!("the prepare step is off"),
             }
         }
         if idle {

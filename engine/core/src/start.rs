@@ -278,6 +278,8 @@ impl Core {
             own_address,
             program,
             proposed_format: (0, 0),
+            prepare: Default::default(),
+            state_size: None,
             commit_coalescer: CommitCoalescer::default(),
             apply_delay: ApplyDelay::default(),
             last_role: Role::Waiting,

@@ -110,6 +110,7 @@ impl Core {
             versions: self.version_status(),
             format: self.format_status(),
             languages: self.languages(),
+            quota: self.quota_status(),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raftify_engine::core::SnapshotFile;
 use raftify_engine::log::SnapshotMeta;
 use raftify_engine::machine::{MachineAnswer, MachineRequest};
+use raftify_engine::prepare::{PrepareMode, PrepareVerdict};
 use raftify_engine::request::{Completion, Reply};
 use raftify_engine::{Error, ErrorCode};
 
@@ -40,6 +41,8 @@ impl World {
         let mut told = Vec::new();
         let request_id = request.id();
         let mut answer = None;
+        let mode = self.profile.config.prepare;
+        let mut wakes = false;
         match request {
             MachineRequest::Apply(batch) => {
                 // A machine that gives up does so in the middle of its batch.
@@ -68,6 +71,9 @@ impl World {
                         entry.index,
                         life.machine.applied
                     );
+                    if mode == PrepareMode::Always && format > 1 {
+                        life.machine.check_prepared(id, entry.index, batch.command(entry));
+                    }
                     let position = life.machine.apply(entry.index, command);
                     let lie = host.lie.as_mut().is_some_and(|lie| lie.strikes(entry.index));
                     self.oracle.applied(
@@ -97,6 +103,11 @@ impl World {
                 });
             }
             _ if gives_up => {}
+            MachineRequest::Prepare(batch) => {
+                let verdicts = life.machine.prepare(&batch, mode, self.draws.machine(id));
+                wakes = verdicts.contains(&PrepareVerdict::Wait);
+                answer = Some(MachineAnswer::Prepared { id: batch.id, verdicts });
+            }
             MachineRequest::Snapshot { id: request, index, .. } => {
                 assert!(life.machine.applied <= index, "VIOLATION: node {id} takes a snapshot of its past");
                 if fails {
@@ -145,8 +156,14 @@ impl World {
             }
             tokens.push(token);
         }
+        if let Some(size) = self.life(at).map(|life| life.machine.size()).filter(|_| mode != PrepareMode::Never) {
+            self.answer(at, MachineAnswer::StateSize(size), Vec::new());
+        }
         if let Some(answer) = answer {
             self.answer(at, answer, tokens);
+        }
+        if wakes {
+            self.answer(at, MachineAnswer::Wake, Vec::new());
         }
         self.run_machine(at);
     }

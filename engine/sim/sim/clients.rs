@@ -17,7 +17,7 @@ use super::sessions::SENDINGS;
 use super::world::{Event, Place, Retry, World, MILLI, SECOND};
 
 /// The commands of scenarios, and of the end of a run, are numbered from here on.
-const SCRIPTED: u64 = 1 << 32;
+pub const SCRIPTED: u64 = 1 << 32;
 
 #[derive(Clone, Debug)]
 pub enum Op {
@@ -447,6 +447,7 @@ impl World {
             return;
         }
         match pending.op {
+            Op::Propose(asked) if self.ended_unlogged(asked, &result) => {}
             Op::Propose(asked) if asked.customer != 0 => self.ended_in_session(asked, Some(&result)),
             Op::Propose(asked) => self.proposal_ended(asked, &result),
             Op::Open(asked) => match &result {

@@ -121,6 +121,17 @@ impl History {
         self.void.insert(Who::Write(command));
     }
 
+    /// Notes that a command only read this value from its register, at some time since it was first proposed.
+    pub fn write_only_read(&mut self, command: u64, value: u64) {
+        // No token is this high, and the register stays the same.
+        let read = Who::Read(command + ((KEYS as u64) << 40));
+        let call = self.events.iter().rposition(|(who, _)| *who == Who::Write(command));
+        if let Some(call) = call.filter(|_| self.asked.insert(read)) {
+            self.events.insert(call, (read, Seen::Call));
+            self.events.push((read, Seen::Done(value)));
+        }
+    }
+
     pub fn read(&mut self, token: u64) {
         self.events.push((Who::Read(token), Seen::Call));
     }

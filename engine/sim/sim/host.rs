@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft::eraftpb::MessageType;
 use raftify_engine::cluster::ClusterState;
+use raftify_engine::core::PREPARE_FORMAT;
 use raftify_engine::core::{Actions, Core, CoreOptions, Outbound, PeerMessage, SessionNotes};
 use raftify_engine::machine::MachineAnswer;
+use raftify_engine::prepare::PrepareMode;
 use raftify_engine::request::Ticket;
 use raftify_engine::status::{Event as Told, Role};
 use raftify_engine::{Error, ErrorCode};
@@ -163,6 +165,9 @@ impl World {
         let mut config = self.profile.config.clone();
         config.versions = host.known();
         config.format = host.format;
+        if host.format < PREPARE_FORMAT {
+            (config.prepare, config.state_quota) = (PrepareMode::Never, 0);
+        }
         let (clock, _) = self.clock(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let machine = host.kept.take().unwrap_or_default();

@@ -19,6 +19,7 @@ pub mod losses;
 pub mod machine;
 pub mod network;
 pub mod oracle;
+mod preparing;
 pub mod profile;
 pub mod record;
 pub mod script;

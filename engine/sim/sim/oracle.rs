@@ -300,6 +300,15 @@ impl Oracle {
         assert_eq!(right, Some(position), "VIOLATION: command {command} has somebody else's result");
     }
 
+    /// Checks that the answer to a command that was not logged came from a committed state, with this many commands.
+    pub fn saw_state(&self, command: u64, position: u64, hash: u64) {
+        let committed = self.applied.iter().rev().flatten().find(|(.., at)| *at == position).map(|(_, hash, ..)| *hash);
+        assert!(
+            position == 0 || committed == Some(hash),
+            "VIOLATION: command {command} is answered from a state that is not committed (S27)"
+        );
+    }
+
     /// Notes that a caller was told only that its command is committed.
     pub fn promise(&mut self, command: u64) {
         self.promised.insert(command);

@@ -8,10 +8,12 @@
 use std::time::Duration;
 
 use raftify_engine::config::Config;
+use raftify_engine::prepare::PrepareMode;
 use serde::{Deserialize, Serialize};
 
 use super::disk::Sabotage;
 use super::draws::{pick, Draws};
+use super::preparing::QUOTA_BYTES;
 use super::world::{MILLI, SECOND};
 
 /// The kinds of faults. [`super::faults`] carries them out.
@@ -320,6 +322,15 @@ impl Profile {
             // The cluster is bootstrapped in format 2.
             profile.config.format = 2;
         }
+        if rng.chance(0.25) {
+            profile.config.prepare = pick(rng, &[PrepareMode::Always, PrepareMode::Always, PrepareMode::Quota]);
+            if profile.config.prepare == PrepareMode::Quota || rng.chance(0.3) {
+                profile.config.state_quota = QUOTA_BYTES;
+            }
+            if profile.formats == 0 {
+                (profile.formats, profile.config.format) = (2, 2);
+            }
+        }
         profile
     }
 }
@@ -396,6 +407,8 @@ mod settings {
             ("roll_call_interval", seconds(config.roll_call_interval)),
             ("activate_versions", config.activate_versions.to_string()),
             ("format", config.format.to_string()),
+            ("prepare", format!("{:?}", config.prepare).to_lowercase()),
+            ("state_quota", config.state_quota.to_string()),
         ])
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftify_engine::request::{InSession, Reply, Request};
+use raftify_engine::request::{Attempt, InSession, Reply, Request};
 use raftify_engine::{Committed, Error, ErrorCode};
 
 use super::clients::Op;
@@ -79,7 +79,11 @@ impl World {
         let Some(seat) = seat else { return };
         let of_it = self.customer(&retry).open.iter().filter(|open| open.session == seat.session);
         let first_open = of_it.map(|open| open.sequence).min().unwrap_or(seat.sequence);
-        let place = InSession { session: seat.session, sequence: seat.sequence, first_open };
+        let attempt = Attempt {
+            retry: self.customer(&retry).doubtful.contains(&seat),
+            caller_timeout_ms: timeout.map_or(0, |timeout| (timeout * (retry.left + 1) / MILLI) as u32),
+        };
+        let place = InSession { session: seat.session, sequence: seat.sequence, first_open, attempt };
         let request = Request::ProposeInSession(place, machine::encode(command, padding as usize).into());
         self.oracle.history.write(command);
         self.oracle.session_order.client_sends(command, seat.session, seat.sequence, first_open);

@@ -43,10 +43,13 @@ pub(super) enum ClientCall<'a> {
 
 impl ClientCall<'_> {
     /// Returns the request as it is to be sent now.
-    fn request(&self) -> Cow<'_, Request> {
+    fn request(&self, deadline: Option<Instant>, progress: &Progress) -> Cow<'_, Request> {
         match self {
             ClientCall::CountsEachTime(request) | ClientCall::Harmless(request) => Cow::Borrowed(request),
-            ClientCall::InSession(slot, data) => Cow::Owned(Request::ProposeInSession(slot.now(), Bytes::clone(data))),
+            ClientCall::InSession(slot, data) => {
+                let place = slot.now(progress.earlier() != Committed::No, deadline);
+                Cow::Owned(Request::ProposeInSession(place, Bytes::clone(data)))
+            }
         }
     }
 
@@ -144,7 +147,7 @@ impl Progress {
     fn settled(&self, result: Result<Reply>) -> Result<Reply> {
         result.map_err(|mut error| {
             *lock(&self.sent) = Sent::default();
-            let all = self.earlier().and(error.committed);
+            let all = error.committed_after(self.earlier());
             if all != error.committed {
                 let more = match all {
                     Committed::Yes => "it was carried out when it was sent before",
@@ -188,8 +191,8 @@ async fn until_final(
         let first = first.take();
         let addr = first.as_ref().map_or_else(|| cluster.pick_for(&call.request()), |first| first.route.addr.clone());
         let result = match first {
-            Some(first) => go_on(cluster, &call.request(), first, patience, progress).await,
-            None => attempt(cluster, &call.request(), &addr, deadline, patience, progress).await,
+            Some(first) => go_on(cluster, &call.request(deadline, progress), first, patience, progress).await,
+            None => attempt(cluster, &call.request(deadline, progress), &addr, deadline, patience, progress).await,
         };
         let error = match result {
             // The node replied at the deadline it was given. A retry would only hide its reason.
@@ -203,7 +206,7 @@ async fn until_final(
             Err(error) if has_left(&error) || call.is_unknown_to_node(&error) => {
                 gone.insert(addr.clone());
                 let all = cluster.addrs.iter().all(|addr| gone.contains(addr));
-                if all && !(has_left(&error) && cluster.replaced(&addr, &call.request()).await) {
+                if all && !(has_left(&error) && cluster.replaced(&addr, &call.request(deadline, progress)).await) {
                     return Err(error);
                 }
                 error
@@ -253,7 +256,7 @@ async fn until_final(
             continue;
         }
         // The cluster may still be running even if all of the configured addresses are unreachable.
-        let request = call.request();
+        let request = call.request(deadline, progress);
         tokio::select! {
             biased;
             true = cluster.replaced(&addr, &request), if unreachable => {}

@@ -79,16 +79,17 @@ impl Direct {
         if !in_time || self.calls.contains_key(&new.token) {
             return Some(new);
         }
+        let deadline = new.timeout.and_then(|timeout| new.accepted.checked_add(timeout));
         let slot = match &new.request {
             Request::ProposeInSession(_, data) => match asking.session.free_slot(new.token) {
-                Some(slot) => Some((Request::ProposeInSession(slot.now(), data.clone()), slot)),
+                Some(slot) => Some((Request::ProposeInSession(slot.now(false, deadline), data.clone()), slot)),
                 None => return Some(new),
             },
             Request::Propose(_) => None,
             _ => return Some(new),
         };
         let request = slot.as_ref().map_or(&new.request, |(request, _)| request);
-        let left = new.timeout.and_then(|timeout| new.accepted.checked_add(timeout)).map(for_the_node);
+        let left = deadline.map(for_the_node);
         let Some(number) = route.connection.submit(new.token, request, left) else { return Some(new) };
         let Unfinished { token, request, timeout, accepted, .. } = new;
         let slot = slot.map(|(_, slot)| slot);

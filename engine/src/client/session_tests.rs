@@ -35,7 +35,7 @@ impl Ledger {
                 self.results.remove(session);
                 Ok(Reply::Done)
             }
-            Request::ProposeInSession(InSession { session, sequence, first_open }, _) => {
+            Request::ProposeInSession(InSession { session, sequence, first_open, .. }, _) => {
                 assert!(*sequence >= *first_open && *sequence < first_open + WINDOW, "{request:?}");
                 assert!(*sequence > 0);
                 let Some(results) = self.results.get_mut(session) else { return Err(expired()) };

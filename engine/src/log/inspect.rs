@@ -150,7 +150,9 @@ fn entry_json(entry: &Entry) -> Json {
         None => entry.entry_type.to_string(),
     };
     let ours = if entry_type == Some(EntryType::EntryNormal) { Context::of(entry) } else { None };
-    let place = ours.filter(|context| context.kind == EntryKind::CommandInSession).and_then(|_| in_session(entry));
+    let place = ours
+        .filter(|context| matches!(context.kind, EntryKind::CommandInSession | EntryKind::Rejection))
+        .and_then(|_| in_session(entry));
     let kind = match (entry_type, ours.map(|context| context.kind)) {
         (Some(EntryType::EntryConfChange | EntryType::EntryConfChangeV2), _) => "membership",
         (_, Some(EntryKind::Command | EntryKind::CommandInSession)) => "command",
@@ -161,6 +163,8 @@ fn entry_json(entry: &Entry) -> Json {
         (_, Some(EntryKind::CloseSession)) => "close_session",
         (_, Some(EntryKind::SetVersion)) => "set_version",
         (_, Some(EntryKind::SetFormat)) => "set_format",
+        (_, Some(EntryKind::Rejection)) => "rejection",
+        (_, Some(EntryKind::SetQuota)) => "set_quota",
         (_, Some(EntryKind::RollCall)) => "roll_call",
         // These two kinds are only sent to the leader and never reach a log.
         (_, Some(EntryKind::ChangeMembers)) => "change_members",
@@ -229,7 +233,7 @@ mod tests {
             assert_eq!(json["proposer"], json!({"node_id": 3, "start": "ffffffffffffffff", "sequence": 9}));
         }
         let mut noted = context(EntryKind::CommandInSession);
-        note_session(&mut noted, InSession { session: 255, sequence: 7, first_open: 6 });
+        note_session(&mut noted, InSession { session: 255, sequence: 7, first_open: 6, attempt: Default::default() });
         let json = shown(0, b"x", noted.to_vec());
         assert_eq!(json["kind"], "command");
         assert_eq!(json["session"], json!({"number": "00000000000000ff", "sequence": 7, "first_open": 6}));

@@ -29,6 +29,7 @@ impl Answers for FakeNode {
             MachineAnswer::Restored { id } => Said::Restored(id),
             MachineAnswer::Failed { id, index, error } => Said::Failed(id, index, error.code),
             MachineAnswer::Snapshot { id, result } => Said::SnapshotDone(id, result),
+            other => panic!("{other:?}"),
         };
         self.told.send(said).unwrap();
         Ok(())

@@ -43,6 +43,7 @@ impl NodeShared {
             versions: None,
             format: None,
             languages: None,
+            quota: None,
         };
         NodeShared {
             status: Mutex::new(status),

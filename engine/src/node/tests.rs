@@ -125,6 +125,7 @@ fn serve(node: &Node, request: MachineRequest) {
             let _ = node.snapshot_done(id, Ok(()));
             return;
         }
+        MachineRequest::Prepare(_) => unreachable!("the prepare step is off"),
         MachineRequest::Restore { id, .. } => MachineAnswer::Restored { id },
     };
     let _ = node.answer(answer);

@@ -164,7 +164,7 @@ impl Source {
     }
 }
 
-/// Converts an entry for the new log. Commands, sessions, state machine versions and library formats are kept. The
+/// Converts an entry for the new log. Commands, sessions, versions, library formats and quotas are kept. The
 /// omitted command, and the old cluster's records about its members, are replaced by empty entries.
 fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
     if is_too_new(&entry) {
@@ -172,8 +172,9 @@ fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
             format!("the entry at index {} is of a newer version of raftify; recover with that version", entry.index);
         return Err(Error::not_done(ErrorCode::FormatTooNew, what).with_index(entry.index));
     }
-    let counts = Context::of(&entry)
-        .is_some_and(|c| c.kind.is_of_machine() || matches!(c.kind, EntryKind::SetVersion | EntryKind::SetFormat));
+    let counts = Context::of(&entry).is_some_and(|c| {
+        c.kind.is_of_machine() || matches!(c.kind, EntryKind::SetVersion | EntryKind::SetFormat | EntryKind::SetQuota)
+    });
     Ok(match counts && left_out != Some(entry.index) {
         true => entry,
         false => Entry { index: entry.index, term: entry.term, ..Entry::default() },

@@ -147,6 +147,9 @@ impl BatchBuilder<'_> {
                 self.sessions.close(index, session);
                 SessionDecision::Closed
             }
+            EntryKind::Rejection => {
+                SessionDecision::Passed(self.sessions.reject(index, term, in_session(entry)?, &entry.data))
+            }
             _ => {
                 // Every node skips a command whose session fields are malformed.
                 let place = in_session(entry)?;

@@ -15,7 +15,7 @@ use crate::{Context, Core, CoreOptions, EntryKind, Origin, SnapshotFile};
 use raft::eraftpb::{Message, MessageType};
 
 fn place(session: u64, sequence: u64, first_open: u64) -> InSession {
-    InSession { session, sequence, first_open }
+    InSession { session, sequence, first_open, attempt: Default::default() }
 }
 
 /// Everything that the node says until it waits for something. What it writes is synced at once.
@@ -270,6 +270,7 @@ fn heard(core: &mut Core) -> (bool, Vec<u64>) {
                     core.machine_answer(MachineAnswer::Applied { id: batch.id, outcomes: Vec::new() });
                 }
                 MachineRequest::Snapshot { .. } => {}
+                MachineRequest::Prepare(_) => panic!("the prepare step is off"),
             }
         }
     }

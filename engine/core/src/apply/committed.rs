@@ -128,6 +128,7 @@ impl Core {
             Some(EntryKind::RollCall) => self.apply_roll_call(entry),
             Some(EntryKind::SetVersion) => self.apply_version(entry, request),
             Some(EntryKind::SetFormat) => self.apply_format(entry),
+            Some(EntryKind::SetQuota) => self.apply_quota(entry, request),
             Some(EntryKind::OpenSession) if !self.cluster.sessions => {
                 let mut cluster = (*self.cluster).clone();
                 cluster.sessions = true;

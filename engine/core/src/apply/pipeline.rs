@@ -210,7 +210,7 @@ impl ApplyPipeline {
         self.outstanding.iter().any(|o| matches!(o, Outstanding::Restore { meta, .. } if meta.index < limit))
     }
 
-    fn restoring(&self) -> bool {
+    pub fn restoring(&self) -> bool {
         self.replaced || self.outstanding.iter().any(|o| matches!(o, Outstanding::Restore { .. }))
     }
 }
@@ -224,6 +224,7 @@ impl Core {
         while !self.pipeline.restoring()
             && (self.pipeline.outstanding.len() as u64) < self.config.machine_batches
             && self.pipeline.next_index <= self.applicable()
+            && !self.prepare.is_partly_committed(self.core_applied)
         {
             delays = self.may_delay_apply(self.pipeline.next_index);
             if delays || !self.queue_batch() {
@@ -291,7 +292,8 @@ impl Core {
         let mut batch = BatchBuilder {
             proposer: (self.id, self.start),
             max_entries: self.config.machine_batch_entries,
-            max_bytes: self.config.machine_batch_bytes,
+            // Rewriting may have made a prepared batch larger, and it should still arrive in one piece.
+            max_bytes: if self.prepare.has_accepted_from(low) { u64::MAX } else { self.config.machine_batch_bytes },
             verify_results_after: self.cluster.verify_results_after,
             sessions: &mut self.sessions,
             own_session: self.requests.own.session,
@@ -408,6 +410,9 @@ impl Core {
                 }
                 _ => self.machine_out_of_turn(id),
             },
+            MachineAnswer::Prepared { id, verdicts } => self.prepared(id, verdicts),
+            MachineAnswer::Wake => self.prepare.wake(),
+            MachineAnswer::StateSize(bytes) => self.state_size_reported(bytes),
             MachineAnswer::Snapshot { id, result } => {
                 if let Err(reason) = result {
                     self.snapshot_failed(id, reason);
@@ -560,6 +565,7 @@ fn not_applied_reply(index: u64, verdict: SessionVerdict) -> Result<Reply, Error
             let text = "it was applied when it was sent before, and what it returned then is not kept any more";
             Error::new(ErrorCode::ResultLost, Committed::Yes, text).with_index(index).lasting()
         }
+        SessionVerdict::Again(EarlierApply::Rejected(rejection)) => rejection.error().with_index(index),
         SessionVerdict::Expired => {
             let text = "the cluster does not know this session (any more): it was closed, or others were used since; the client's next command opens another";
             Error::not_done(ErrorCode::SessionExpired, text).with_index(index).lasting()

@@ -70,6 +70,8 @@ impl SessionNotes {
                 let behind = place.sequence.checked_sub(place.first_open).and_then(|behind| behind.try_into().ok());
                 (place.session, place.sequence, behind.filter(|behind| *behind < CLOSES))
             }),
+            // The table needs this entry's data, so the core must read the log from here on.
+            Some(Context { kind: EntryKind::Rejection, .. }) => Some((0, 0, None)),
             // The core must read this entry itself, and will stop there.
             None if is_too_new_context(context) => Some((0, 0, None)),
             _ => None,
@@ -99,6 +101,7 @@ impl SessionNotes {
                     session,
                     sequence,
                     first_open: sequence.saturating_sub(behind.into()),
+                    attempt: Default::default(),
                 }),
             };
             (self.index_of(note), entry)
@@ -138,7 +141,7 @@ mod tests {
             4 => (context(EntryKind::CommandInSession, 7), vec![1]),
             _ => {
                 let mut context = context(EntryKind::CommandInSession, 7);
-                note_session(&mut context, InSession { session, sequence, first_open });
+                note_session(&mut context, InSession { session, sequence, first_open, attempt: Default::default() });
                 (context, vec![1])
             }
         };

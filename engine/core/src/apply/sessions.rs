@@ -31,6 +31,7 @@ use prost::Message;
 use super::session_notes::{SessionEntry, SessionNotes};
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_context::Origin;
+use crate::prepare::rejection::Rejection;
 use crate::types::machine::Outcome;
 use crate::types::protobuf_fields::walk;
 use crate::types::request::{InSession, SESSION_WINDOW};
@@ -73,6 +74,17 @@ pub(crate) enum EarlierApply {
     Lost {
         index: u64,
     },
+    /// The command was never applied, because a rejection entry came first (S27, prepare step).
+    Rejected(Rejection),
+}
+
+/// The verdict that a command would get if it were the next entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Forecast {
+    Applied,
+    /// It would be skipped, at any later index too.
+    Skipped,
+    BeyondWindow,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -80,6 +92,7 @@ enum KnownResult {
     Pending,
     Known(Result<Bytes, String>),
     Lost,
+    Rejected(Rejection),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -90,10 +103,16 @@ struct AppliedCommand {
 }
 
 impl AppliedCommand {
+    /// Whether there is a result or a message that can be evicted.
+    fn is_cached(&self) -> bool {
+        matches!(self.result, KnownResult::Known(_)) || self.bytes() > 0
+    }
+
     fn bytes(&self) -> usize {
         match &self.result {
             KnownResult::Known(Ok(bytes)) => bytes.len(),
             KnownResult::Known(Err(text)) => text.len(),
+            KnownResult::Rejected(rejection) => rejection.message_len(),
             KnownResult::Pending | KnownResult::Lost => 0,
         }
     }
@@ -232,8 +251,40 @@ impl Sessions {
         verdict
     }
 
+    /// Handles the rejection entry at `index`, and returns the outcome of its command. The error in `data` becomes that
+    /// outcome, unless the table already has one.
+    pub fn reject(&mut self, index: u64, term: u64, place: InSession, data: &[u8]) -> SessionVerdict {
+        if index <= self.at {
+            return SessionVerdict::Past;
+        }
+        self.at = index;
+        match self.judge(index, term, place) {
+            SessionVerdict::Apply => {
+                let rejection = Rejection::decode(data);
+                self.record(index, (place.session, place.sequence), KnownResult::Rejected(rejection.clone()));
+                SessionVerdict::Again(EarlierApply::Rejected(rejection))
+            }
+            verdict => verdict,
+        }
+    }
+
+    pub fn forecast(&self, place: InSession) -> Forecast {
+        let Some(session) = self.open.get(&place.session) else { return Forecast::Skipped };
+        match place.sequence.checked_sub(session.first_open.max(place.first_open)) {
+            None => Forecast::Skipped,
+            Some(_) if session.done.contains_key(&place.sequence) => Forecast::Skipped,
+            Some(above) if above >= SESSION_WINDOW => Forecast::BeyondWindow,
+            Some(_) => Forecast::Applied,
+        }
+    }
+
+    /// The number of further commands that the table can take without evicting a session.
+    pub fn room(&self) -> u64 {
+        COMMANDS.saturating_sub(self.commands) as u64
+    }
+
     fn judge(&mut self, index: u64, term: u64, place: InSession) -> SessionVerdict {
-        let InSession { session: id, sequence, first_open } = place;
+        let InSession { session: id, sequence, first_open, .. } = place;
         let Some(session) = self.open.get_mut(&id) else { return SessionVerdict::Expired };
         self.used.remove(&session.used);
         session.used = index;
@@ -253,6 +304,7 @@ impl Sessions {
                 KnownResult::Pending => EarlierApply::Pending { index },
                 KnownResult::Known(result) => EarlierApply::Known { index, term, result },
                 KnownResult::Lost => EarlierApply::Lost { index },
+                KnownResult::Rejected(rejection) => EarlierApply::Rejected(rejection),
             });
         }
         if above >= SESSION_WINDOW {
@@ -288,13 +340,15 @@ impl Sessions {
     /// Caches the outcome of the command applied at `index`. `None` means that a durable state machine
     /// applied it before this start.
     pub fn record_result(&mut self, index: u64, name: CommandName, outcome: Option<&Outcome>) {
+        let result = outcome.map_or(KnownResult::Lost, |outcome| KnownResult::Known(outcome.clone().map(Bytes::from)));
+        self.record(index, name, result);
+    }
+
+    fn record(&mut self, index: u64, name: CommandName, result: KnownResult) {
         let of = self.open.get_mut(&name.0).and_then(|session| session.done.get_mut(&name.1));
         let Some(done) = of.filter(|done| done.index == index && done.result == KnownResult::Pending) else { return };
-        done.result = match outcome {
-            Some(outcome) => KnownResult::Known(outcome.clone().map(Bytes::from)),
-            None => KnownResult::Lost,
-        };
-        if outcome.is_some() {
+        done.result = result;
+        if done.is_cached() {
             self.result_bytes = self.result_bytes.saturating_add(done.bytes());
             self.results.insert(index, name);
         }
@@ -303,7 +357,10 @@ impl Sessions {
             let oldest = self.open.get_mut(&session).and_then(|session| session.done.get_mut(&sequence));
             if let Some(done) = oldest {
                 self.result_bytes = self.result_bytes.saturating_sub(done.bytes());
-                done.result = KnownResult::Lost;
+                done.result = match &done.result {
+                    KnownResult::Rejected(rejection) => KnownResult::Rejected(rejection.without_message()),
+                    _ => KnownResult::Lost,
+                };
             }
         }
     }
@@ -369,10 +426,11 @@ impl Sessions {
             let result = match result {
                 Some(DoneResult::Returned(bytes)) => KnownResult::Known(Ok(bytes)),
                 Some(DoneResult::Raised(text)) => KnownResult::Known(Err(text)),
+                Some(DoneResult::Rejected(data)) => KnownResult::Rejected(Rejection::decode(&data)),
                 None => KnownResult::Lost,
             };
             let done = AppliedCommand { index, term, result };
-            if matches!(done.result, KnownResult::Known(_)) {
+            if done.is_cached() {
                 self.result_bytes = self.result_bytes.saturating_add(done.bytes());
                 none_before(self.results.insert(index, (record.id, sequence)))?;
             }
@@ -420,7 +478,7 @@ struct DoneRecord {
     #[prost(uint64, tag = "3")]
     term: u64,
     /// The result, or `None` if it is not kept.
-    #[prost(oneof = "DoneResult", tags = "4, 5")]
+    #[prost(oneof = "DoneResult", tags = "4, 5, 11")]
     result: Option<DoneResult>,
 }
 
@@ -430,6 +488,8 @@ enum DoneResult {
     Returned(Bytes),
     #[prost(string, tag = "5")]
     Raised(String),
+    #[prost(bytes = "bytes", tag = "11")]
+    Rejected(Bytes),
 }
 
 impl DoneRecord {
@@ -437,6 +497,7 @@ impl DoneRecord {
         let result = match &done.result {
             KnownResult::Known(Ok(bytes)) => Some(DoneResult::Returned(bytes.clone())),
             KnownResult::Known(Err(text)) => Some(DoneResult::Raised(text.clone())),
+            KnownResult::Rejected(rejection) => Some(DoneResult::Rejected(rejection.encode())),
             KnownResult::Pending | KnownResult::Lost => None,
         };
         DoneRecord { sequence, index: done.index, term: done.term, result }

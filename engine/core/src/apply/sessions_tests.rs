@@ -5,7 +5,7 @@ use super::*;
 const TERM: u64 = 3;
 
 fn place(session: u64, sequence: u64, first_open: u64) -> InSession {
-    InSession { session, sequence, first_open }
+    InSession { session, sequence, first_open, attempt: Default::default() }
 }
 
 /// Returns a table whose entry at index 10 has opened session 10, and the next index.

@@ -48,6 +48,11 @@ pub enum EntryKind {
     /// Activates a library format (S24, library format). Data:
     /// [`crate::types::machine_version::MachineVersion`].
     SetFormat,
+    /// Stands in for a session command that the prepare step did not log (S27, prepare step). Data: its error, which
+    /// counts unless the session table already has an outcome.
+    Rejection,
+    /// Sets the state quota (S28, state quota). Data: u64, the bytes.
+    SetQuota,
     /// A roll call: the members' latest starts, as recorded by the leader (S21 older copies). Data:
     /// [`crate::types::roll_call::RollCall`].
     RollCall,
@@ -67,6 +72,8 @@ impl EntryKind {
             EntryKind::CloseSession => 8,
             EntryKind::SetVersion => 9,
             EntryKind::SetFormat => 10,
+            EntryKind::Rejection => 16,
+            EntryKind::SetQuota => 17,
             EntryKind::RollCall => 128,
         }
     }
@@ -84,6 +91,8 @@ impl EntryKind {
             8 => EntryKind::CloseSession,
             9 => EntryKind::SetVersion,
             10 => EntryKind::SetFormat,
+            16 => EntryKind::Rejection,
+            17 => EntryKind::SetQuota,
             128 => EntryKind::RollCall,
             _ => return None,
         })
@@ -94,7 +103,11 @@ impl EntryKind {
     pub fn is_of_machine(self) -> bool {
         matches!(
             self,
-            EntryKind::Command | EntryKind::CommandInSession | EntryKind::OpenSession | EntryKind::CloseSession
+            EntryKind::Command
+                | EntryKind::CommandInSession
+                | EntryKind::OpenSession
+                | EntryKind::CloseSession
+                | EntryKind::Rejection
         )
     }
 }
@@ -200,7 +213,12 @@ pub fn in_session(entry: &Entry) -> Option<InSession> {
 /// Like [`in_session`], but for the context of an entry.
 pub(crate) fn place_in_session(context: &[u8]) -> Option<InSession> {
     let mut words = context.get(LENGTH..)?.chunks_exact(8).map(|w| w.try_into().map(u64::from_le_bytes).unwrap_or(0));
-    Some(InSession { session: words.next()?, sequence: words.next()?, first_open: words.next()? })
+    Some(InSession {
+        session: words.next()?,
+        sequence: words.next()?,
+        first_open: words.next()?,
+        attempt: Default::default(),
+    })
 }
 
 /// Whether the entry is a configuration change, in either of raft's forms.
@@ -241,7 +259,7 @@ mod tests {
     fn a_place_in_a_session_lies_behind_the_context_and_is_whole_or_none() {
         let origin = Origin { node: 3, start: 4, sequence: 5 };
         let context = Context { kind: EntryKind::CommandInSession, time_us: 17, origin };
-        let place = InSession { session: u64::MAX, sequence: 8, first_open: 7 };
+        let place = InSession { session: u64::MAX, sequence: 8, first_open: 7, attempt: Default::default() };
         let mut noted = context.encode();
         note_session(&mut noted, place);
         assert_eq!(Context::decode(&noted), Some(context));

@@ -59,6 +59,8 @@ impl Core {
             versions: self.told_versions(),
             language: self.config.language.clone(),
             format: self.config.format,
+            state_quota: self.config.state_quota,
+            enforce_state_quota: self.config.enforce_state_quota && self.config.state_quota > 0,
         }
     }
 

@@ -10,6 +10,7 @@ use crate::clock::Micros;
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_context::EntryKind;
 use crate::machine_versions;
+use crate::prepare::quota::AnnouncedQuota;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::config::language_name;
 use crate::types::machine_version::MachineVersion;
@@ -40,6 +41,7 @@ pub(crate) struct PeerInfo {
     pub format: u32,
     /// The language runtime of the peer's state machine; empty if not announced.
     pub language: String,
+    pub quota: AnnouncedQuota,
     pub at: Micros,
     pub connected: bool,
     /// The start number of the process that our own stream leads to; `None` until that process has
@@ -174,6 +176,7 @@ impl Core {
             versions: machine_versions::kept(hello),
             format: hello.format.max(1),
             language: language_name(&hello.language),
+            quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },
             at: self.now,
             connected: before.is_some_and(|s| s.connected),
             listener: before.and_then(|s| s.listener),

@@ -124,7 +124,7 @@ fn a_change_of_members_is_heard_of_by_all_at_once() {
 #[test]
 fn whoever_proposed_it_hears_of_its_commit_at_once() {
     let mut leader = Leader::elected();
-    let proposals = vec![ForwardedProposal { sequence: 1, data: "x".into(), kind: 0, place: None }];
+    let proposals = vec![ForwardedProposal { sequence: 1, data: "x".into(), ..Default::default() }];
     leader.core.receive_forward(3, Forward { term: 3, start: 5, number: 1, proposals, to_start: 7 });
     assert_eq!(leader.sent(), [(2, 1, 10), (3, 1, 10)]);
     leader.acknowledge(2, 11);

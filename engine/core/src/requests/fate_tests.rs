@@ -186,7 +186,7 @@ fn s15_an_entry_answers_the_request_of_its_own_node_and_start_alone() {
 /// The entry at the index arrives before the leader's answer does, and it is another node's.
 #[test]
 fn s15_an_answer_that_comes_after_the_entry_is_judged_by_what_stands_there() {
-    let in_session = InSession { session: 1, sequence: 1, first_open: 1 };
+    let in_session = InSession { session: 1, sequence: 1, first_open: 1, attempt: Default::default() };
     let propose = || Request::Propose("x".into());
     for (story, request, first_index, term, expected) in [
         ("another leader's", propose(), 10, 4, (ErrorCode::LeadershipLost, Committed::No)),

@@ -6,6 +6,7 @@
 //!                        ├─ refused: leads no longer, or not now ─► Unsent again, with the next tick
 //!   Unsent ─► Forwarded ─┼─ refused for a reason ─────────────────► certainly not done
 //!                        ├─ taken at (index, term) ───────────────► Appended; if the core has applied it already, the entry there decides
+//!                        ├─ held by the prepare step ─────────────► one of these, or a result, for each request
 //!                        ├─ no answer: lost with its stream ──────► outcome unknown, after a patience
 //!                        └─ the leader lost meanwhile ────────────► outcome unknown, after a grace (`Core::tick_requests`)
 //! ```
@@ -25,10 +26,12 @@ use crate::clock::Micros;
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_context::{note_session, EntryKind};
 use crate::membership::change::{AwaitedGoals, Change};
+use crate::prepare::quota::quota_of;
 use crate::types::cluster::NodeId;
 use crate::types::entry::{Entries, Entry};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
+use crate::types::prepare::PrepareMode;
 use crate::types::request::InSession;
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedPlace, ForwardedProposal};
 use crate::{Core, Outbound, PeerMessage};
@@ -55,7 +58,7 @@ pub(crate) struct SentForward {
 
 impl Requests {
     /// Whether the request is on its way to the leader of this term.
-    fn is_forwarded(&self, request: u64, term: u64) -> bool {
+    pub(crate) fn is_forwarded(&self, request: u64, term: u64) -> bool {
         self.pending.get(request).is_some_and(|pending| pending.state == RequestState::Forwarded { term })
     }
 }
@@ -86,7 +89,9 @@ impl Core {
                 }
                 self.requests.unsent.pop_front();
                 pending.state = RequestState::Forwarded { term };
+                let time_left = pending.time_left(self.now).filter(|_| self.config.prepare != PrepareMode::Never);
                 proposals.push(ForwardedProposal {
+                    timeout_ms: time_left.map_or(0, |left| u32::try_from(left / 1000).map_or(0, |ms| ms.max(1))),
                     sequence: request,
                     data,
                     kind: kind.to_number(),
@@ -122,26 +127,35 @@ impl Core {
     /// forwards get extra time.
     pub(crate) fn give_up_forwards(&mut self) {
         let patience = u64::try_from(self.config.election_timeout().as_micros()).unwrap_or(u64::MAX).saturating_mul(5);
-        while let Some(oldest) = self.requests.forwards.first_entry() {
-            let SentForward { at, bytes, .. } = *oldest.get();
-            let on_its_way = bytes.saturating_mul(PATIENCE_PER_BYTE);
-            let until = at.saturating_add(patience).saturating_add(on_its_way);
-            if until > self.now || known_bugs::on(Bug::ForwardsWithoutEnd) {
-                return;
+        let now = self.now;
+        let is_overdue = |SentForward { at, bytes, .. }: &SentForward| {
+            let until = at.saturating_add(patience).saturating_add(bytes.saturating_mul(PATIENCE_PER_BYTE));
+            until <= now && !known_bugs::on(Bug::ForwardsWithoutEnd)
+        };
+        while let Some(oldest) = self.requests.forwards.first_entry().filter(|oldest| is_overdue(oldest.get())) {
+            let forward = oldest.remove();
+            self.give_up_forward(forward);
+        }
+        for (number, mut forward) in std::mem::take(&mut self.requests.held_forwards) {
+            forward.requests.retain(|request| self.requests.is_forwarded(*request, forward.term));
+            if is_overdue(&forward) {
+                self.give_up_forward(forward);
+            } else if !forward.requests.is_empty() {
+                self.requests.held_forwards.insert(number, forward);
             }
-            let SentForward { term, requests, .. } = oldest.remove();
-            for request in requests {
-                if known_bugs::on(Bug::SendsForwardsAgain) {
-                    self.try_again(request, term);
-                    continue;
-                }
-                if self.requests.is_forwarded(request, term) {
-                    let error = Error::unknown(
-                        ErrorCode::ConnectionFailed,
-                        "it was sent to the leader, who has not answered: the outcome is unknown",
-                    );
-                    self.complete(request, Err(error.with_leader(self.leader_hint())));
-                }
+        }
+    }
+
+    fn give_up_forward(&mut self, SentForward { term, requests, .. }: SentForward) {
+        for request in requests {
+            if known_bugs::on(Bug::SendsForwardsAgain) {
+                self.try_again(request, term);
+            } else if self.requests.is_forwarded(request, term) {
+                let error = Error::unknown(
+                    ErrorCode::ConnectionFailed,
+                    "it was sent to the leader, who has not answered: the outcome is unknown",
+                );
+                self.complete(request, Err(error.with_leader(self.leader_hint())));
             }
         }
     }
@@ -190,7 +204,14 @@ impl Core {
             self.answer_forward(from, answer);
             return;
         }
-        match self.append_forwarded(from, forward) {
+        let outcome = match self.holds_forward(&forward) {
+            true => match self.hold_forward(from, forward) {
+                Ok(true) => return,
+                refused => refused.map(|_| None),
+            },
+            false => self.append_forwarded(from, forward),
+        };
+        match outcome {
             Ok(Some((first_index, term))) => {
                 answer.taken = true;
                 answer.first_index = first_index;
@@ -208,8 +229,18 @@ impl Core {
         self.answer_forward(from, answer);
     }
 
-    fn answer_forward(&mut self, to: NodeId, answer: ForwardAnswer) {
+    pub(crate) fn answer_forward(&mut self, to: NodeId, answer: ForwardAnswer) {
         self.out.messages.push(Outbound { to, body: PeerMessage::ForwardAnswer(answer) });
+    }
+
+    pub(crate) fn check_forwarded_size(&self, size: u64) -> Result<()> {
+        if size > self.config.max_proposal_size {
+            return Err(Error::not_done(
+                ErrorCode::ProposalTooLarge,
+                format!("{size} bytes are above the leader's max_proposal_size ({})", self.config.max_proposal_size),
+            ));
+        }
+        Ok(())
     }
 
     fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {
@@ -221,16 +252,7 @@ impl Core {
         let behind = self.raw.raft.raft_log.committed.saturating_sub(self.pipeline.applied());
         for proposal in forward.proposals {
             bytes = bytes.saturating_add(proposal.data.len() as u64);
-            let size = proposal.data.len() as u64;
-            if size > self.config.max_proposal_size {
-                return Err(Error::not_done(
-                    ErrorCode::ProposalTooLarge,
-                    format!(
-                        "{size} bytes are above the leader's max_proposal_size ({})",
-                        self.config.max_proposal_size
-                    ),
-                ));
-            }
+            self.check_forwarded_size(proposal.data.len() as u64)?;
             if bytes > self.config.max_uncommitted_size || behind > self.config.max_unapplied_entries {
                 return Err(Error::not_done(
                     ErrorCode::Overloaded,
@@ -271,6 +293,13 @@ impl Core {
                         Proposed::Later => None,
                     });
                 }
+                Some(EntryKind::SetQuota) => {
+                    let bytes = quota_of(&proposal.data);
+                    return Ok(match self.propose_quota(bytes, from, forward.start, proposal.sequence)? {
+                        Proposed::At(index, term) => Some((index, term)),
+                        Proposed::Already | Proposed::Later => None,
+                    });
+                }
                 Some(EntryKind::TransferLeader) => {
                     let to = proposal.data.as_ref().try_into().map(u64::from_le_bytes).unwrap_or(0);
                     self.transfer_leadership(to)?;
@@ -300,26 +329,25 @@ impl Core {
             return;
         }
         let was_oldest = self.requests.forwards.keys().next() == Some(&answer.number);
-        let SentForward { term, requests, .. } = self.requests.forwards.remove(&answer.number).unwrap_or_default();
+        let sent = self.requests.forwards.remove(&answer.number);
         if let Some(mut next) = self.requests.forwards.first_entry().filter(|_| was_oldest) {
             // It was queued behind the forward that was just answered, so restart its timeout.
             next.get_mut().at = self.now;
         }
+        if answer.held {
+            self.requests.held_forwards.extend(sent.map(|sent| (answer.number, sent)));
+            let Some(held) = self.requests.held_forwards.get_mut(&answer.number) else { return };
+            held.at = self.now;
+            let term = held.term;
+            if let Some(request) = answer.sequence {
+                self.held_request_answered(request, term, answer);
+            }
+            return;
+        }
+        let SentForward { term, requests, .. } = sent.unwrap_or_default();
         if !answer.taken {
-            // A leader on a newer release may send an error code that this release does not know.
-            let code = ErrorCode::from_i32(answer.code).or((answer.code != 0).then_some(ErrorCode::Internal));
             for request in requests {
-                match code {
-                    // The request has since been sent to a later leader.
-                    Some(_) if !self.requests.is_forwarded(request, term) => {}
-                    Some(code) => {
-                        let error = Error::not_done(code, answer.message.clone()).with_leader(self.leader_hint());
-                        let mut error = if answer.lasting { error.lasting() } else { error };
-                        error.field = Some(answer.field.clone()).filter(|field| !field.is_empty());
-                        self.complete(request, Err(error));
-                    }
-                    None => self.try_again(request, term),
-                }
+                self.forward_rejected(request, term, &answer);
             }
             return;
         }
@@ -334,7 +362,23 @@ impl Core {
         }
     }
 
-    fn forward_appended_at(&mut self, request: u64, index: u64, term: u64, already_at: u64) {
+    /// Fails or retries a request that the leader of `term` did not log.
+    pub(crate) fn forward_rejected(&mut self, request: u64, term: u64, answer: &ForwardAnswer) {
+        // A leader on a newer release may send an error code that this release does not know.
+        match ErrorCode::from_i32(answer.code).or((answer.code != 0).then_some(ErrorCode::Internal)) {
+            // The request has since been sent to a later leader.
+            Some(_) if !self.requests.is_forwarded(request, term) => {}
+            Some(code) => {
+                let mut error = Error::not_done(code, answer.message.clone()).with_leader(self.leader_hint());
+                error.lasting = answer.lasting;
+                error.field = Some(answer.field.clone()).filter(|field| !field.is_empty());
+                self.complete(request, Err(error));
+            }
+            None => self.try_again(request, term),
+        }
+    }
+
+    pub(crate) fn forward_appended_at(&mut self, request: u64, index: u64, term: u64, already_at: u64) {
         let Some(pending) = self.requests.pending.get_mut(request) else { return };
         if let Operation::Change(change) = &pending.operation {
             let since = if index == 0 { already_at } else { u64::MAX };

@@ -76,6 +76,8 @@ pub(crate) struct Requests {
     pub appended: BTreeMap<u64, u64>,
     /// Forwards without an answer, by number.
     pub forwards: BTreeMap<u64, SentForward>,
+    /// Forwards that the leader's prepare step holds, by number. Each of their requests gets its own answer.
+    pub held_forwards: BTreeMap<u64, SentForward>,
     pub next_forward: u64,
     /// The newest forward accepted from each start of another node: (node, start, number). Oldest
     /// start first.
@@ -164,6 +166,7 @@ impl Core {
                 self.accept_within_limits(allowed, token, operation, timeout);
             }
             Request::SetVersion(number) => self.accept(token, Operation::SetVersion(number), timeout),
+            Request::SetQuota(bytes) => self.accept(token, Operation::SetQuota(bytes), timeout),
             Request::ChangeMembers(changes) => self.accept(token, Operation::Change(Change::of(&changes)), timeout),
             Request::Leave => {
                 // A join in progress continues until this node is a member, because only a member can leave.
@@ -388,7 +391,14 @@ impl Core {
             Operation::Once(_) => self.requests.own.wait(request),
             _ => self.requests.unsent.push_back(request),
         }
-        self.requests.pending.add(Pending { token, operation, state: RequestState::Unsent, bytes });
+        let caller_timeout = match &operation {
+            Operation::InSession(place, _) => {
+                Some(Micros::from(place.attempt.caller_timeout_ms).saturating_mul(1000)).filter(|timeout| *timeout > 0)
+            }
+            _ => timeout,
+        };
+        let caller_deadline = caller_timeout.map_or(Micros::MAX, |timeout| self.now.saturating_add(timeout));
+        self.requests.pending.add(Pending { token, operation, state: RequestState::Unsent, bytes, caller_deadline });
         self.check_goals();
     }
 
@@ -466,6 +476,7 @@ impl Core {
     }
 
     pub(crate) fn end_requests(&mut self, error: &Error) {
+        self.return_held();
         let all: Vec<u64> = self.requests.pending.iter().map(|(request, _)| request).collect();
         for request in all {
             let committed = self.requests.pending.get(request).map_or(Committed::No, fate);

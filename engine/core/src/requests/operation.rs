@@ -9,7 +9,7 @@ use crate::membership::change::Change;
 use crate::types::cluster::NodeId;
 use crate::types::error::Committed;
 use crate::types::machine_version::MachineVersion;
-use crate::types::request::InSession;
+use crate::types::request::{Attempt, InSession};
 
 /// The operation of a request. Its payload is kept until it can no longer need to be resent.
 #[derive(Debug)]
@@ -25,6 +25,7 @@ pub(crate) enum Operation {
     Transfer(NodeId),
     /// Sets the version of the state machine.
     SetVersion(u32),
+    SetQuota(u64),
     Read,
     /// A linearizable query.
     Query(Bytes),
@@ -50,7 +51,10 @@ impl ProposalPayload {
     /// Whether the proposal needs its own batch and message, because the leader must first decide how to
     /// handle it.
     pub fn goes_alone(&self) -> bool {
-        matches!(self.kind, EntryKind::ChangeMembers | EntryKind::TransferLeader | EntryKind::SetVersion)
+        matches!(
+            self.kind,
+            EntryKind::ChangeMembers | EntryKind::TransferLeader | EntryKind::SetVersion | EntryKind::SetQuota
+        )
     }
 }
 
@@ -94,7 +98,8 @@ impl Operation {
                 (EntryKind::CommandInSession, take_data(data))
             }
             Operation::Once(command) => {
-                place = Some(own.place(command.name?));
+                let attempt = Attempt { retry: command.earlier != Committed::No, ..Attempt::default() };
+                place = Some(InSession { attempt, ..own.place(command.name?) });
                 (EntryKind::CommandInSession, command.data.clone())
             }
             Operation::OpenSession => (EntryKind::OpenSession, Bytes::new()),
@@ -108,6 +113,7 @@ impl Operation {
                 let version = MachineVersion { number: *number, ..MachineVersion::FIRST };
                 (EntryKind::SetVersion, prost::Message::encode_to_vec(&version).into())
             }
+            Operation::SetQuota(bytes) => (EntryKind::SetQuota, Bytes::copy_from_slice(&bytes.to_le_bytes())),
             Operation::Read
             | Operation::Query(_)
             | Operation::Watch(_)

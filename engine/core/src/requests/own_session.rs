@@ -95,7 +95,7 @@ impl OwnSession {
     /// Returns the session fields to send with this command now.
     pub fn place(&self, (session, sequence): CommandName) -> InSession {
         let first_open = if self.session == Some(session) { self.first_open } else { 0 };
-        InSession { session, sequence, first_open }
+        InSession { session, sequence, first_open, attempt: Default::default() }
     }
 
     /// Queues a new command.
@@ -268,7 +268,7 @@ impl Core {
         let Some(Pending { operation: Operation::Once(command), .. }) = pending.get_mut(request) else {
             return Some(error);
         };
-        let all = command.earlier.and(error.committed);
+        let all = error.committed_after(command.earlier);
         let again = match error.code {
             ErrorCode::LeadershipLost | ErrorCode::ConnectionFailed => true,
             ErrorCode::ResultLost => !error.lasting,

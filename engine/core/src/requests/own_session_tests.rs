@@ -321,7 +321,7 @@ fn the_outcome_of_a_command_is_kept_on_every_node_but_its_own() {
     let session = crate::apply::sessions::number(10, Context::of(&open).unwrap().origin);
     let origin = Origin { node: 3, start: 5, sequence: 2 };
     let mut context = Context { kind: EntryKind::CommandInSession, time_us: 0, origin }.encode();
-    note_session(&mut context, InSession { session, sequence: 1, first_open: 1 });
+    note_session(&mut context, InSession { session, sequence: 1, first_open: 1, attempt: Default::default() });
     other.core.submit(9, Request::Read, None);
     other.append(3, vec![open, Entry { data: "x".into(), context, ..Entry::default() }]);
     let kept = other.batches.iter().flat_map(|batch| &batch.entries).filter(|entry| entry.index == 11);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::operation::Operation;
+use crate::clock::Micros;
 use crate::types::request::Token;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +24,15 @@ pub(crate) struct Pending {
     pub operation: Operation,
     pub state: RequestState,
     pub bytes: u64,
+    /// When the caller gives up, or `Micros::MAX`. A client's attempt may time out before that.
+    pub caller_deadline: Micros,
+}
+
+impl Pending {
+    /// The time until the caller's deadline, if it has one.
+    pub fn time_left(&self, now: Micros) -> Option<Micros> {
+        (self.caller_deadline < Micros::MAX).then(|| self.caller_deadline.saturating_sub(now))
+    }
 }
 
 /// How many slots the row of [`PendingRequests`] may have beyond twice the number of its pending requests.
@@ -136,7 +146,13 @@ mod tests {
     use super::*;
 
     fn request(token: Token) -> Pending {
-        Pending { token, operation: Operation::Read, state: RequestState::Unsent, bytes: 0 }
+        Pending {
+            token,
+            operation: Operation::Read,
+            state: RequestState::Unsent,
+            bytes: 0,
+            caller_deadline: Micros::MAX,
+        }
     }
 
     proptest! {

@@ -132,12 +132,15 @@ impl Core {
 
     pub(crate) fn context(&mut self, kind: EntryKind, node: NodeId, start: u64, sequence: u64) -> EntryContext {
         // Log time advances immediately, because the next entry may be created before raft appends this one.
-        let newest = self.log_time.next(self.wall_us, self.now);
+        let newest = self.prepare.frozen_time().unwrap_or_else(|| self.log_time.next(self.wall_us, self.now));
         let time_us = if known_bugs::on(Bug::ClockGoesBack) { self.wall_us } else { newest };
         Context { kind, time_us, origin: Origin { node, start, sequence } }.encode()
     }
 
     fn append_unsent(&mut self) {
+        if self.holds_commands(self.requests.unsent.len() as u64, self.requests.bytes) {
+            self.hold_unsent();
+        }
         let mut entries = Vec::with_capacity(self.requests.unsent.len());
         let mut requests = Vec::with_capacity(self.requests.unsent.len());
         let mut others = Vec::new();
@@ -223,6 +226,7 @@ impl Core {
         for (entry, index) in entries.iter_mut().zip(last.saturating_add(1)..) {
             (entry.index, entry.term) = (index, term);
         }
+        self.note_own_entries(&entries);
         self.payloads.add(entries);
         self.requests.uncommitted_bytes = self.requests.uncommitted_bytes.saturating_add(bytes);
         Some((last.saturating_add(1), term))
@@ -259,6 +263,11 @@ impl Core {
                 Ok(Proposed::At(index, term)) => self.mark_appended(request, index, term),
                 Ok(Proposed::Already) => self.await_machine(request, self.core_applied),
                 Ok(Proposed::Later) => self.requests.later.push(request),
+                Err(error) => self.complete(request, Err(error)),
+            },
+            Operation::SetQuota(bytes) => match self.propose_quota(*bytes, self.id, self.start, request) {
+                Ok(Proposed::At(index, term)) => self.mark_appended(request, index, term),
+                Ok(Proposed::Already | Proposed::Later) => self.requests.later.push(request),
                 Err(error) => self.complete(request, Err(error)),
             },
             Operation::Transfer(to) => {

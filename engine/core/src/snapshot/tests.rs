@@ -402,6 +402,7 @@ fn settle(core: &mut Core) -> Actions {
                 }
                 MachineRequest::Restore { id, .. } => core.machine_answer(MachineAnswer::Restored { id: *id }),
                 MachineRequest::Snapshot { .. } => {}
+                MachineRequest::Prepare(_) => panic!("the prepare step is off"),
             }
         }
         for fetch in fetches {

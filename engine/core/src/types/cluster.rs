@@ -141,6 +141,9 @@ pub struct ClusterState {
     /// The index that the log of a recovered cluster still has to jump to, or 0 (S23, rebuilt clusters).
     #[prost(uint64, tag = "30")]
     pub resume_index: u64,
+    /// The state quota in bytes that an entry has set, or 0 if the members' settings apply (S28, state quota).
+    #[prost(uint64, tag = "36")]
+    pub state_quota: u64,
 }
 
 impl ClusterState {

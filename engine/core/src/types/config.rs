@@ -7,6 +7,8 @@ use std::time::Duration;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, Result};
 use crate::types::machine_version::{self, MachineVersion};
+use crate::types::prepare::PrepareMode;
+use crate::PREPARE_FORMAT;
 
 /// The default of `max_proposal_size`: payloads of up to 16 MiB are accepted.
 pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
@@ -144,6 +146,12 @@ pub struct Config {
     pub machine_paused: bool,
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
     pub reserved_prefix: Vec<u8>,
+    /// When the leader's state machine judges commands before they are logged (S27, prepare step).
+    pub prepare: PrepareMode,
+    /// The size of state, in bytes, that this member can hold; 0 means no limit (S28, state quota).
+    pub state_quota: u64,
+    /// Whether commands are rejected at `state_quota`. Otherwise it is only reported.
+    pub enforce_state_quota: bool,
     /// Whether the application's state machine answers queries.
     pub answers_queries: bool,
     /// The state machine's language runtime, including the version that its results may depend on, such as
@@ -237,6 +245,9 @@ impl Default for Config {
             activate_format: true,
             machine_paused: false,
             reserved_prefix: Vec::new(),
+            prepare: PrepareMode::Never,
+            state_quota: 0,
+            enforce_state_quota: true,
             answers_queries: false,
             language: String::new(),
             machine_batches: 3,
@@ -259,6 +270,15 @@ fn number(name: &str, value: &str) -> Result<u64> {
 fn format_number(name: &str, value: &str) -> Result<u32> {
     let number = value.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| Error::config(name, format!("{value:?} is not a library format; use an integer from 1")))
+}
+
+fn prepare_mode(name: &str, value: &str) -> Result<PrepareMode> {
+    match value {
+        "never" => Ok(PrepareMode::Never),
+        "quota" => Ok(PrepareMode::Quota),
+        "always" => Ok(PrepareMode::Always),
+        _ => Err(Error::config(name, format!("{value:?} must be \"never\", \"quota\" or \"always\""))),
+    }
 }
 
 fn hex(name: &str, value: &str) -> Result<Vec<u8>> {
@@ -374,6 +394,9 @@ impl Config {
             "activate_format" => self.activate_format = boolean(name, value)?,
             "machine_paused" => self.machine_paused = boolean(name, value)?,
             "reserved_prefix" => self.reserved_prefix = hex(name, value)?,
+            "prepare" => self.prepare = prepare_mode(name, value)?,
+            "state_quota" => self.state_quota = number(name, value)?,
+            "enforce_state_quota" => self.enforce_state_quota = boolean(name, value)?,
             "answers_queries" => self.answers_queries = boolean(name, value)?,
             "language" => self.language = language(name, value)?,
             "accept_older_copy" => self.accept_older_copy = boolean(name, value)?,
@@ -414,6 +437,9 @@ impl Config {
         }
         if self.tick_interval < Duration::from_millis(1) || self.tick_interval > Duration::from_secs(60) {
             return refuse("tick_interval", format!("{:?} is outside 1 ms to 60 s", self.tick_interval));
+        }
+        if self.prepare != PrepareMode::Never && self.format < PREPARE_FORMAT {
+            return refuse("prepare", format!("it needs library format {PREPARE_FORMAT}; set \"format\" as well"));
         }
         if self.heartbeat_tick == 0 {
             return refuse("heartbeat_tick", "0 means never; use 1 or more".into());

@@ -48,11 +48,13 @@ pub enum ErrorCode {
     /// Members were restored from older copies of their directories, and a majority continued without entries
     /// that this node knows to be committed (S21, older copies).
     HistoryLost = -30,
+    /// The state has reached its quota, and the command does not free space (S28, state quota).
+    QuotaExceeded = -36,
 }
 
 impl ErrorCode {
     /// All codes, for tables and for turning a number back into a code.
-    pub const ALL: [ErrorCode; 30] = [
+    pub const ALL: [ErrorCode; 31] = [
         Self::InvalidConfig,
         Self::InvalidArgument,
         Self::NotLeader,
@@ -83,6 +85,7 @@ impl ErrorCode {
         Self::MachineFailed,
         Self::SessionExpired,
         Self::HistoryLost,
+        Self::QuotaExceeded,
     ];
 
     pub fn from_i32(code: i32) -> Option<Self> {
@@ -122,6 +125,7 @@ impl ErrorCode {
             Self::MachineFailed => "MachineFailed",
             Self::SessionExpired => "SessionExpired",
             Self::HistoryLost => "HistoryLost",
+            Self::QuotaExceeded => "QuotaExceeded",
         }
     }
 }
@@ -241,6 +245,20 @@ impl Error {
     pub fn with_index(mut self, index: u64) -> Self {
         self.index = Some(index);
         self
+    }
+
+    /// Combines this error's outcome with that of earlier attempts at the same session command. A rejection that is
+    /// in the log holds for all of them (S27, prepare step).
+    pub fn committed_after(&self, earlier: Committed) -> Committed {
+        use ErrorCode::{ApplyFailed, ProposalTooLarge, QuotaExceeded, ResultLost, Timeout};
+        let is_logged_rejection = self.committed == Committed::No
+            && self.index.is_some()
+            && matches!(self.code, ApplyFailed | ProposalTooLarge | QuotaExceeded | ResultLost | Timeout);
+        if is_logged_rejection {
+            Committed::No
+        } else {
+            earlier.and(self.committed)
+        }
     }
 
     /// Whether a retry is safe and useful: the command is definitely not committed, and the cause may be

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::types::entry::Entry;
 use crate::types::error::Error;
+use crate::types::prepare::{PrepareBatch, PrepareVerdict};
 use crate::types::request::Token;
 
 /// A command of an [`ApplyBatch`]. [`ApplyBatch::command`] returns its bytes.
@@ -111,6 +112,8 @@ impl ApplyBatch {
 #[derive(Clone, Debug)]
 pub enum MachineRequest {
     Apply(ApplyBatch),
+    /// Judges commands on the leader before they are logged (S27, prepare step).
+    Prepare(PrepareBatch),
     /// Captures the state at exactly `index`.
     Snapshot {
         id: u64,
@@ -131,6 +134,7 @@ impl MachineRequest {
     pub fn id(&self) -> u64 {
         match self {
             MachineRequest::Apply(batch) => batch.id,
+            MachineRequest::Prepare(batch) => batch.id,
             MachineRequest::Snapshot { id, .. } | MachineRequest::Restore { id, .. } => *id,
         }
     }
@@ -170,6 +174,15 @@ pub enum MachineAnswer {
         id: u64,
         outcomes: Vec<(u64, Outcome)>,
     },
+    /// One verdict for each command of a [`PrepareBatch`], in order.
+    Prepared {
+        id: u64,
+        verdicts: Vec<PrepareVerdict>,
+    },
+    /// Asks for the commands that got [`PrepareVerdict::Wait`] to be offered again. It answers no request.
+    Wake,
+    /// The size of the state in bytes. It answers no request, and precedes the answer to the one that changed the size.
+    StateSize(u64),
     /// The state was captured. The shell writes its bytes to a file, or has written them already.
     Snapshot {
         id: u64,

@@ -15,6 +15,7 @@ pub mod machine_version;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(unsafe_code, clippy::panic, clippy::unwrap_used)]
 pub mod memory;
+pub mod prepare;
 pub mod protobuf_fields;
 pub mod raft_message;
 pub mod request;

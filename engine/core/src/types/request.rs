@@ -52,6 +52,16 @@ pub struct InSession {
     /// The lowest sequence number that the client is still waiting for. Commands below it are no longer
     /// applied, and their results are discarded.
     pub first_open: u64,
+    pub attempt: Attempt,
+}
+
+/// What the prepare step needs to know about one attempt at a session command (S27, prepare step). It is not logged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attempt {
+    /// Whether an earlier attempt may have reached a leader, or may still reach one.
+    pub retry: bool,
+    /// The milliseconds left until the caller's deadline, or 0 if it has none. The attempt itself may time out sooner.
+    pub caller_timeout_ms: u32,
 }
 
 /// A read-only request to the state machine. It is not written to the log.
@@ -105,6 +115,8 @@ pub enum Request {
     /// Activates this state machine version. The reply comes once this node's state machine has switched to
     /// it (S22, versions).
     SetVersion(u32),
+    /// Sets the cluster's state quota, in bytes. 0 returns to the members' own settings (S28, state quota).
+    SetQuota(u64),
     /// Permanently removes this node from the cluster.
     Leave,
     /// Transfers leadership to this node, or with `None` to the most up-to-date one.

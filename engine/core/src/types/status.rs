@@ -63,6 +63,9 @@ pub struct Status {
     /// A description of the members' language runtimes. `None` unless this node knows of more than one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub languages: Option<String>,
+    /// The size of the state and its quota. `None` if the state machine reports no size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<QuotaStatus>,
 }
 
 /// The versions of the state machine, as a node knows them (S22, versions).
@@ -89,6 +92,17 @@ pub struct FormatStatus {
     pub supported: BTreeMap<NodeId, u32>,
     /// The members that block a newer format, because they lack it or are not connected.
     pub waiting_for: Vec<NodeId>,
+}
+
+/// The state quota, as a node knows it (S28, state quota).
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct QuotaStatus {
+    /// The size of this node's state, in bytes.
+    pub size: u64,
+    /// The cluster's quota in bytes, if it has one.
+    pub limit: Option<u64>,
+    /// Whether the leader rejects commands at the limit.
+    pub enforced: bool,
 }
 
 /// An event that an application may want to react to.

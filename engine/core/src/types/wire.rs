@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::types::cluster::Member;
 use crate::types::machine_version::MachineVersion;
-use crate::types::request::InSession;
+use crate::types::request::{Attempt, InSession};
 use crate::types::roll_call::History;
 
 /// The version of the protocol. It is raised only when an older node could no longer follow.
@@ -75,6 +75,12 @@ pub struct Hello {
     /// unknown, or from a release that does not send it.
     #[prost(string, tag = "21")]
     pub cluster_id: String,
+    /// The size of state, in bytes, that the sender can hold; 0 if it sets no limit (S28, state quota).
+    #[prost(uint64, tag = "27")]
+    pub state_quota: u64,
+    /// Whether the sender wants that quota enforced, and not only reported.
+    #[prost(bool, tag = "28")]
+    pub enforce_state_quota: bool,
 }
 
 /// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,
@@ -187,6 +193,9 @@ pub struct ForwardedProposal {
     /// The command's position in its client session, if it belongs to one.
     #[prost(message, optional, tag = "4")]
     pub place: Option<ForwardedPlace>,
+    /// The milliseconds left until the caller's deadline; 0 if it has none, or if the prepare step is not in use.
+    #[prost(uint32, tag = "10")]
+    pub timeout_ms: u32,
 }
 
 /// An [`InSession`] on the wire.
@@ -198,17 +207,20 @@ pub struct ForwardedPlace {
     pub sequence: u64,
     #[prost(uint64, tag = "3")]
     pub first_open: u64,
+    /// Whether an earlier attempt may have reached a leader, or may still reach one.
+    #[prost(bool, tag = "9")]
+    pub retry: bool,
 }
 
 impl From<InSession> for ForwardedPlace {
-    fn from(InSession { session, sequence, first_open }: InSession) -> Self {
-        ForwardedPlace { session, sequence, first_open }
+    fn from(InSession { session, sequence, first_open, attempt }: InSession) -> Self {
+        ForwardedPlace { session, sequence, first_open, retry: attempt.retry }
     }
 }
 
 impl From<ForwardedPlace> for InSession {
-    fn from(ForwardedPlace { session, sequence, first_open }: ForwardedPlace) -> Self {
-        InSession { session, sequence, first_open }
+    fn from(ForwardedPlace { session, sequence, first_open, retry }: ForwardedPlace) -> Self {
+        InSession { session, sequence, first_open, attempt: Attempt { retry, ..Attempt::default() } }
     }
 }
 
@@ -242,6 +254,15 @@ pub struct ForwardAnswer {
     /// The argument that caused the rejection; empty if there is none.
     #[prost(string, tag = "10")]
     pub field: String,
+    /// Whether the forward is in the prepare step, where each proposal gets its own answer (S27, prepare step).
+    #[prost(bool, tag = "16")]
+    pub held: bool,
+    /// The proposal of a held forward that this answer is about. If absent, the leader is still working on the forward.
+    #[prost(uint64, optional, tag = "17")]
+    pub sequence: Option<u64>,
+    /// The result of that proposal if it was answered without an entry, from the state at `already_at`.
+    #[prost(bytes = "bytes", optional, tag = "18")]
+    pub result: Option<Bytes>,
 }
 
 /// The results of commands on a follower, which its leader compares with its own (S17, divergence).

@@ -150,7 +150,8 @@ fn the_entries_of_sessions_are_noted_while_the_log_is_checked() {
         let origin = Origin { node: 1, start: 2, sequence: index };
         let kind = if index.is_multiple_of(7) { EntryKind::OpenSession } else { EntryKind::CommandInSession };
         let mut context = Context { kind, time_us: 0, origin }.encode();
-        let place = InSession { session: index % 3, sequence: index, first_open: index / 2 };
+        let place =
+            InSession { session: index % 3, sequence: index, first_open: index / 2, attempt: Default::default() };
         note_session(&mut context, place);
         Entry { context, ..entry(index, term, 300) }
     };

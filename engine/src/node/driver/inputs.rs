@@ -129,6 +129,7 @@ impl Driver {
             | Request::Leave
             | Request::TransferLeader(_)
             | Request::SetVersion(_)
+            | Request::SetQuota(_)
             | Request::StepDown => self.options.config.conf_change_request_timeout,
             Request::Snapshot => Duration::from_secs(600),
             _ => self.options.config.request_timeout,

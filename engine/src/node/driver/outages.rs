@@ -201,6 +201,7 @@ mod tests {
             versions: None,
             format: None,
             languages: None,
+            quota: None,
         }
     }
 

@@ -46,6 +46,10 @@ pub(super) fn by_lane(messages: Vec<Outbound>) -> BTreeMap<(NodeId, Lane), Vec<O
                 (Lane::Bulk, Outgoing::raft(&head, entries))
             }
             PeerMessage::Forward(forward) => (Lane::Bulk, ItemBody::Forward(forward).into()),
+            // These can be large or many.
+            PeerMessage::ForwardAnswer(answer) if answer.sequence.is_some() => {
+                (Lane::Bulk, ItemBody::ForwardAnswer(answer).into())
+            }
             PeerMessage::ForwardAnswer(answer) => (Lane::Control, ItemBody::ForwardAnswer(answer).into()),
             PeerMessage::DigestReport(report) => (Lane::Control, ItemBody::DigestReport(report).into()),
             PeerMessage::DigestAnswer(answer) => (Lane::Control, ItemBody::DigestAnswer(answer).into()),

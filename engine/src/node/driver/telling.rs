@@ -157,6 +157,7 @@ impl Driver {
         let founded = cluster != self.told_cluster;
         let format = self.core.cluster().format();
         let upgraded = format.number > status.format.as_ref().map_or(1, |published| published.active);
+        status.quota = self.core.quota_status();
         if self.status_due || founded || upgraded || now.duration_since(self.status_at) > Duration::from_millis(200) {
             (self.status_due, self.told_cluster) = (false, cluster);
             self.status_at = now;

@@ -84,6 +84,7 @@ mod tests {
                             data: data.into(),
                             kind,
                             place: None,
+                            timeout_ms: kind / 2,
                         })
                         .collect(),
                     to_start: n[3],
@@ -102,6 +103,9 @@ mod tests {
                     message,
                     already_at: n[0] ^ n[3],
                     lasting: n[1] % 2 == 0,
+                    held: !taken,
+                    sequence: taken.then_some(n[2]),
+                    result: taken.then(|| n[3].to_le_bytes().to_vec().into()),
                 })
             });
         let marks =

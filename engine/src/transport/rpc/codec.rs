@@ -12,7 +12,9 @@ use crate::cluster::ClusterState;
 use crate::core::types::machine_version::{MachineVersion, MAX_KNOWN};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::protobuf_fields::{walk, Malformed};
-use crate::request::{InSession, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket, Timeout, MAX_CHANGES};
+use crate::request::{
+    Attempt, InSession, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket, Timeout, MAX_CHANGES,
+};
 
 /// Largest answer to a call, in bytes. If `apply` returned more, the client is told that the result
 /// was lost.
@@ -26,7 +28,7 @@ pub(in crate::transport) struct CallWire {
     /// Time that the node may take, in milliseconds. `None` means no deadline.
     #[prost(uint64, optional, tag = "1")]
     timeout_ms: Option<u64>,
-    #[prost(oneof = "RequestWire", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25")]
+    #[prost(oneof = "RequestWire", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 31")]
     request: Option<RequestWire>,
 }
 
@@ -66,6 +68,9 @@ enum RequestWire {
     SetVersion(u32),
     #[prost(message, tag = "25")]
     Query(QueryWire),
+    /// The state quota to set, in bytes. 0 returns to the members' own settings.
+    #[prost(uint64, tag = "31")]
+    SetQuota(u64),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -91,6 +96,12 @@ struct InSessionWire {
     first_open: u64,
     #[prost(bytes = "vec", tag = "4")]
     data: Vec<u8>,
+    /// Whether an earlier attempt may have reached a leader, or may still reach one.
+    #[prost(bool, tag = "10")]
+    retry: bool,
+    /// The milliseconds left until the caller's deadline, or 0 if it has none. Older clients do not send it.
+    #[prost(uint32, optional, tag = "11")]
+    caller_timeout_ms: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -245,6 +256,9 @@ pub struct ErrorWire {
     path: Option<String>,
     #[prost(bool, tag = "9")]
     lasting: bool,
+    /// The real code, if `code` is a more general one that older clients know. Otherwise 0.
+    #[prost(int32, tag = "15")]
+    exact_code: i32,
 }
 
 /// Encodes a request with the node's timeout. `None` means no timeout.
@@ -294,7 +308,7 @@ pub fn decode_call(bytes: &[u8]) -> Result<(Request, Timeout)> {
             "this node does not know the request; it may be of an older version",
         )
     })?;
-    Ok((request_from_wire(request)?, timeout))
+    Ok((request_from_wire(request, call.timeout_ms)?, timeout))
 }
 
 pub fn encode_answer(answer: &Result<Reply>) -> Vec<u8> {
@@ -344,10 +358,18 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Result<Reply>> {
 fn request_to_wire(request: &Request) -> RequestWire {
     match request {
         Request::Propose(data) => RequestWire::Propose(data.to_vec()),
-        Request::ProposeInSession(InSession { session, sequence, first_open }, data) => {
+        Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data) => {
             let data = data.to_vec();
             let (session, sequence, first_open) = (*session, *sequence, *first_open);
-            RequestWire::ProposeInSession(InSessionWire { session, sequence, first_open, data })
+            let (retry, caller_timeout_ms) = (attempt.retry, Some(attempt.caller_timeout_ms));
+            RequestWire::ProposeInSession(InSessionWire {
+                session,
+                sequence,
+                first_open,
+                data,
+                retry,
+                caller_timeout_ms,
+            })
         }
         Request::OpenSession => RequestWire::OpenSession(()),
         Request::CloseSession(session) => RequestWire::CloseSession(*session),
@@ -365,6 +387,7 @@ fn request_to_wire(request: &Request) -> RequestWire {
             format: *format,
         }),
         Request::SetVersion(number) => RequestWire::SetVersion(*number),
+        Request::SetQuota(bytes) => RequestWire::SetQuota(*bytes),
         Request::ChangeMembers(changes) => {
             RequestWire::ChangeMembers(ChangesWire { changes: changes.iter().map(change_to_wire).collect() })
         }
@@ -377,11 +400,32 @@ fn request_to_wire(request: &Request) -> RequestWire {
     }
 }
 
-fn request_from_wire(request: RequestWire) -> Result<Request> {
+/// Infers the caller's timeout from the call of an older client, which sends only that of its attempt. The two are the
+/// same unless the attempt was cut to the client's retry interval. The caller's timeout is then unknown.
+fn older_callers_timeout_ms(attempt_ms: Option<u64>, command_bytes: usize) -> u32 {
+    const FIRST_INTERVAL_MS: u64 = 1500;
+    const MAX_SHORTFALL_MS: u64 = 150;
+    let first = FIRST_INTERVAL_MS.saturating_add(command_bytes as u64 / 1000);
+    let is_interval =
+        |ms: &u64| (0..16).any(|doublings| first.saturating_mul(1 << doublings).abs_diff(*ms) <= MAX_SHORTFALL_MS);
+    attempt_ms.filter(|ms| !is_interval(ms)).and_then(|ms| u32::try_from(ms).ok()).unwrap_or(0)
+}
+
+fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Request> {
     Ok(match request {
         RequestWire::Propose(data) => Request::Propose(data.into()),
-        RequestWire::ProposeInSession(InSessionWire { session, sequence, first_open, data }) => {
-            Request::ProposeInSession(InSession { session, sequence, first_open }, data.into())
+        RequestWire::ProposeInSession(InSessionWire {
+            session,
+            sequence,
+            first_open,
+            data,
+            retry,
+            caller_timeout_ms,
+        }) => {
+            let caller_timeout_ms =
+                caller_timeout_ms.unwrap_or_else(|| older_callers_timeout_ms(timeout_ms, data.len()));
+            let attempt = Attempt { retry, caller_timeout_ms };
+            Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data.into())
         }
         RequestWire::OpenSession(()) => Request::OpenSession,
         RequestWire::CloseSession(session) => Request::CloseSession(session),
@@ -394,6 +438,7 @@ fn request_from_wire(request: RequestWire) -> Result<Request> {
             Request::Join { id, addr, directory, learner, versions, format }
         }
         RequestWire::SetVersion(number) => Request::SetVersion(number),
+        RequestWire::SetQuota(bytes) => Request::SetQuota(bytes),
         RequestWire::ChangeMembers(ChangesWire { changes }) => {
             Request::ChangeMembers(changes.into_iter().map(change_from_wire).collect::<Result<_>>()?)
         }
@@ -494,8 +539,13 @@ pub(in crate::transport) fn error_to_wire(error: &Error) -> ErrorWire {
         Some((id, addr)) => (*id, Some(addr.clone())),
         None => (0, None),
     };
+    let (code, exact_code) = match error.code {
+        ErrorCode::QuotaExceeded => (ErrorCode::Overloaded as i32, error.code as i32),
+        code => (code as i32, 0),
+    };
     ErrorWire {
-        code: error.code as i32,
+        code,
+        exact_code,
         message: error.message.clone(),
         committed: match error.committed {
             Committed::Unknown => 0,
@@ -517,7 +567,7 @@ pub(in crate::transport) fn error_from_wire(wire: ErrorWire) -> Error {
         2 => Committed::No,
         _ => Committed::Unknown,
     };
-    let mut error = match ErrorCode::from_i32(wire.code) {
+    let mut error = match ErrorCode::from_i32(wire.exact_code).or(ErrorCode::from_i32(wire.code)) {
         Some(code) => Error::new(code, committed, wire.message),
         None => Error::new(
             ErrorCode::Internal,
@@ -553,9 +603,12 @@ mod tests {
     fn any_request() -> impl Strategy<Value = Request> {
         prop_oneof![
             any::<Vec<u8>>().prop_map(|data| Request::Propose(data.into())),
-            (any::<[u64; 3]>(), any::<Vec<u8>>()).prop_map(|([session, sequence, first_open], data)| {
-                Request::ProposeInSession(InSession { session, sequence, first_open }, data.into())
-            }),
+            (any::<[u64; 3]>(), any::<(bool, u32)>(), any::<Vec<u8>>()).prop_map(
+                |([session, sequence, first_open], (retry, caller_timeout_ms), data)| {
+                    let attempt = Attempt { retry, caller_timeout_ms };
+                    Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data.into())
+                }
+            ),
             Just(Request::OpenSession),
             any::<u64>().prop_map(Request::CloseSession),
             Just(Request::Read),
@@ -568,6 +621,7 @@ mod tests {
                     Request::Join { id, addr, directory, learner, versions: versions.collect(), format: id as u32 }
                 }),
             any::<u32>().prop_map(Request::SetVersion),
+            any::<u64>().prop_map(Request::SetQuota),
             prop::collection::vec(any_change(), 0..5).prop_map(Request::ChangeMembers),
             Just(Request::Leave),
             prop::option::of(1..u64::MAX).prop_map(Request::TransferLeader),

@@ -95,7 +95,9 @@ impl Answers for Answered {
             | MachineAnswer::AppliedAndTold { id, .. }
             | MachineAnswer::Snapshot { id, .. }
             | MachineAnswer::Restored { id }
+            | MachineAnswer::Prepared { id, .. }
             | MachineAnswer::Failed { id, .. } => self.note(id),
+            MachineAnswer::Wake | MachineAnswer::StateSize(_) => Ok(()),
         }
     }
 
@@ -131,6 +133,8 @@ pub fn the_node_ends_while_the_machine_works() {
         restore: Some(restore),
         destroy: Some(destroy),
         query: None,
+        state_size: None,
+        frees_space: None,
     };
     // SAFETY: the struct is whole.
     let (machine, taken) = unsafe { Machine::take(&functions) };

@@ -1,0 +1,114 @@
+//! The prepare step and the state quota for a state machine in pull form: the answers to PREPARE, and the state size.
+
+use raftify_engine::machine::MachineAnswer;
+use raftify_engine::prepare::PrepareVerdict;
+use raftify_engine::Result;
+
+use crate::error::{raftify_status, ErrorObject};
+use crate::node::NodeHandle;
+use crate::open_requests::Kind;
+use crate::pointer::{call, invalid, slice};
+
+/// Log the command unchanged.
+pub const RAFTIFY_VERDICT_LOG: u32 = 0;
+/// Log `data` instead of the command. It may exceed max_proposal_size by 4096 bytes. If it is larger, the
+/// caller gets RAFTIFY_ERR_PROPOSAL_TOO_LARGE, and the rest of the batch is discarded and offered again.
+pub const RAFTIFY_VERDICT_REWRITE: u32 = 1;
+/// Return `data` as the result, without logging the command. A delayed copy of the command must be harmless.
+pub const RAFTIFY_VERDICT_REPLY: u32 = 2;
+/// Fail the command with RAFTIFY_ERR_APPLY_FAILED, as not committed. `data` is the UTF-8 error message.
+pub const RAFTIFY_VERDICT_REJECT: u32 = 3;
+/// Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space.
+pub const RAFTIFY_VERDICT_FULL: u32 = 4;
+/// Keep the command on the leader until raftify_prepare_wake, or until its deadline.
+pub const RAFTIFY_VERDICT_WAIT: u32 = 5;
+
+fn unpack(mut rest: &[u8]) -> Result<Vec<PrepareVerdict>> {
+    let truncated = || invalid("verdicts must not end within a verdict; check each length");
+    let mut verdicts = Vec::new();
+    while !rest.is_empty() {
+        let (kind, after) = rest.split_first_chunk().ok_or_else(truncated)?;
+        let (len, after) = after.split_first_chunk().ok_or_else(truncated)?;
+        let len = usize::try_from(u32::from_le_bytes(*len)).unwrap_or(usize::MAX);
+        let (data, after) = after.split_at_checked(len).ok_or_else(truncated)?;
+        rest = after;
+        verdicts.push(match u32::from_le_bytes(*kind) {
+            RAFTIFY_VERDICT_LOG => PrepareVerdict::Log,
+            RAFTIFY_VERDICT_REWRITE => PrepareVerdict::Rewrite(data.to_vec().into()),
+            RAFTIFY_VERDICT_REPLY => PrepareVerdict::Reply(data.to_vec().into()),
+            RAFTIFY_VERDICT_REJECT => PrepareVerdict::Reject(String::from_utf8_lossy(data).into_owned()),
+            RAFTIFY_VERDICT_FULL => PrepareVerdict::Full,
+            RAFTIFY_VERDICT_WAIT => PrepareVerdict::Wait,
+            other => return Err(invalid(format!("verdict {other} is unknown; use one of RAFTIFY_VERDICT_*"))),
+        });
+    }
+    Ok(verdicts)
+}
+
+/// Answers PREPARE with one verdict for each command, in order. Any other number of verdicts stops the node.
+///
+/// request: the record's token.
+/// verdicts, len: a sequence of { uint32 verdict; uint32 len; uint8 data[len] }, little-endian, without
+///   padding; copied. `verdict` is one of RAFTIFY_VERDICT_*.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
+///   FORKED. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_prepare_done(
+    node: *mut NodeHandle,
+    request: u64,
+    verdicts: *const u8,
+    len: usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(node, error, |node| {
+            let verdicts = unpack(slice(verdicts, len, "verdicts")?)?;
+            node.open().answered(request, &[Kind::Prepare])?;
+            node.node().answer(MachineAnswer::Prepared { id: request, verdicts })
+        })
+    }
+}
+
+/// Has the commands that got RAFTIFY_VERDICT_WAIT offered again, ahead of newer ones. This includes those
+/// of a PREPARE that is still open.
+///
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_prepare_wake(node: *mut NodeHandle, error: *mut *mut ErrorObject) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { call(node, error, |node| node.node().answer(MachineAnswer::Wake)) }
+}
+
+/// Reports the size of the state, for the state quota and the status. Call it once after the start, and
+/// before you answer each APPLY or RESTORE that has changed the size. In the push form, set the `state_size`
+/// callback of raftify_machine instead.
+///
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_report_state_size(
+    node: *mut NodeHandle,
+    bytes: u64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { call(node, error, |node| node.node().answer(MachineAnswer::StateSize(bytes))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncated_or_unknown_verdicts_are_rejected() {
+        let packed = [&[2, 0, 0, 0, 2, 0, 0, 0][..], b"ok", &[5, 0, 0, 0, 0, 0, 0, 0]].concat();
+        assert_eq!(unpack(&packed).unwrap(), [PrepareVerdict::Reply("ok".into()), PrepareVerdict::Wait]);
+        for cut in (1..packed.len()).filter(|cut| *cut != 10) {
+            assert!(unpack(&packed[..cut]).is_err(), "cut at {cut}");
+        }
+        assert!(unpack(&[6, 0, 0, 0, 0, 0, 0, 0]).is_err());
+    }
+}

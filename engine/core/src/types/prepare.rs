@@ -1,0 +1,58 @@
+//! The prepare step's interface to the state machine (S27, prepare step).
+
+use bytes::Bytes;
+
+use crate::clock::Micros;
+
+/// When the leader asks its state machine about commands before it logs them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PrepareMode {
+    #[default]
+    Never,
+    /// Only while the state has reached its quota (S28, state quota).
+    Quota,
+    Always,
+}
+
+/// The number of bytes by which a rewritten command may exceed `max_proposal_size`.
+pub const REWRITE_SLACK_BYTES: u64 = 4096;
+
+/// A command that is not in the log yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proposal {
+    pub data: Bytes,
+    /// The time left for the verdict. `None` if the caller has no deadline.
+    pub timeout: Option<Micros>,
+}
+
+/// Commands for the leader's state machine to judge. A batch without commands tells it to discard everything that
+/// earlier batches have left uncommitted.
+#[derive(Clone, Debug, Default)]
+pub struct PrepareBatch {
+    pub id: u64,
+    pub proposals: Vec<Proposal>,
+    /// The time, version and format with which the accepted commands will be applied.
+    pub time_us: u64,
+    pub version: u32,
+    pub format: u32,
+    /// Whether the state has reached an enforced quota.
+    pub full: bool,
+    /// The number of older commands that got [`PrepareVerdict::Wait`], and are not in this batch.
+    pub waiting: u64,
+}
+
+/// The state machine's decision on one command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PrepareVerdict {
+    Log,
+    /// Logs these bytes instead.
+    Rewrite(Bytes),
+    /// Returns this result without logging the command.
+    Reply(Bytes),
+    /// Fails the command with this text without logging it.
+    Reject(String),
+    /// Rejects the command because the state has reached its quota.
+    Full,
+    /// Holds the command until [`MachineAnswer::Wake`](super::machine::MachineAnswer::Wake).
+    Wait,
+}

@@ -1,0 +1,102 @@
+"""Serves the prepare step (S27): passes a batch of unlogged commands to the store, and packs its verdicts."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import struct
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from .._errors import Refused
+from .._ffi.library import lib
+from .._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
+from .._model.store import StoreMethods
+from .._model.store_requests import PrepareRequest
+from .replies import text_of
+
+#: The layouts of a PREPARE record: time_us, waiting, format, full; then timeout_us and len before each command.
+_HEADER: Final = struct.Struct("<QQII")
+_COMMAND: Final = struct.Struct("<QI")
+_NO_TIMEOUT: Final = (1 << 64) - 1
+#: The header of a verdict for `raftify_prepare_done`: verdict, len.
+_VERDICT: Final = struct.Struct("<II")
+_LOG: Final = _VERDICT.pack(lib.RAFTIFY_VERDICT_LOG, 0)
+_HOLDS: Final = {WAIT: _VERDICT.pack(lib.RAFTIFY_VERDICT_WAIT, 0), FULL: _VERDICT.pack(lib.RAFTIFY_VERDICT_FULL, 0)}
+
+
+class Preparer:
+    """Calls the methods of one store that belong to the prepare step. Used on the applier's task only."""
+
+    def __init__(self, node_id: int, methods: StoreMethods, wake: Callable[[], None], log: logging.Logger) -> None:
+        self._node_id = node_id
+        self._methods = methods
+        self._wake = wake
+        self._log = log
+        #: Whether the store may hold uncommitted work.
+        self._dirty = False
+        self._logged_failure = False
+
+    async def serve(self, request: PrepareRequest) -> bytes:
+        """Returns the packed verdicts. An exception means that the store has failed."""
+        if not request.commands:
+            await self.discard()
+            return b""
+        time_us, waiting, format, full = _HEADER.unpack_from(request.data)
+        proposals = _proposals_of(request)
+        verdicts: Sequence[Verdict]
+        if self._methods.prepare is None:
+            verdicts = [command if not full or self._frees_space(command) else FULL for command, _ in proposals]
+        else:
+            self._dirty = True
+            version = request.version or 1
+            batch = PrepareBatch(proposals, time_us / 1e6, version, format, bool(full), waiting, self._wake)
+            result = self._methods.prepare(batch)
+            verdicts = await result if inspect.isawaitable(result) else result
+        return b"".join([_pack(verdict, command) for verdict, (command, _) in zip(verdicts, proposals, strict=True)])
+
+    async def discard(self) -> None:
+        """Has the store drop its uncommitted work, if it may have any."""
+        dirty, self._dirty = self._dirty, False
+        if dirty and self._methods.discard is not None and inspect.isawaitable(result := self._methods.discard()):
+            await result
+
+    def _frees_space(self, command: bytes) -> bool:
+        frees_space, reserved = self._methods.frees_space, self._methods.reserved_prefix
+        if reserved and command.startswith(reserved):
+            return True
+        try:
+            return frees_space is not None and bool(frees_space(command))
+        except Exception as error:
+            # A malformed command from a client must neither stop the leader nor flood its log.
+            if not self._logged_failure:
+                self._logged_failure = True
+                self._log.warning(
+                    "node %d: frees_space raised %s; commands for which it raises are rejected above the state quota",
+                    self._node_id, text_of(error), exc_info=error, extra={"node_id": self._node_id, "term": None},
+                )  # fmt: skip
+            return False
+
+
+def _proposals_of(request: PrepareRequest) -> list[Proposal]:
+    data, received, at = request.data, request.received, _HEADER.size
+    proposals = []
+    for _ in range(request.commands):
+        timeout_us, size = _COMMAND.unpack_from(data, at)
+        at += _COMMAND.size + size
+        deadline = None if timeout_us == _NO_TIMEOUT else received + timeout_us / 1e6
+        proposals.append(Proposal(data[at - size : at], deadline))
+    return proposals
+
+
+def _pack(verdict: Verdict, command: bytes) -> bytes:
+    if verdict is command:
+        return _LOG
+    if isinstance(verdict, bytes):
+        return _VERDICT.pack(lib.RAFTIFY_VERDICT_REWRITE, len(verdict)) + verdict
+    if isinstance(verdict, Reply):
+        return _VERDICT.pack(lib.RAFTIFY_VERDICT_REPLY, len(verdict.result)) + verdict.result
+    if isinstance(verdict, Exception):
+        text = (verdict.to_text() if isinstance(verdict, Refused) else text_of(verdict)).encode("utf-8", "replace")
+        return _VERDICT.pack(lib.RAFTIFY_VERDICT_REJECT, len(text)) + text
+    return _HOLDS[verdict]
