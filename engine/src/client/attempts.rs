@@ -189,7 +189,9 @@ async fn until_final(
     let mut gone: HashSet<String> = HashSet::new();
     loop {
         let first = first.take();
-        let addr = first.as_ref().map_or_else(|| cluster.pick_for(&call.request()), |first| first.route.addr.clone());
+        let addr = first
+            .as_ref()
+            .map_or_else(|| cluster.pick_for(&call.request(deadline, progress)), |first| first.route.addr.clone());
         let result = match first {
             Some(first) => go_on(cluster, &call.request(deadline, progress), first, patience, progress).await,
             None => attempt(cluster, &call.request(deadline, progress), &addr, deadline, patience, progress).await,
@@ -216,7 +218,7 @@ async fn until_final(
         progress.attempt_failed(&error);
         let unreachable = error.code == ErrorCode::ConnectionFailed;
         let moved = match (error.code, &error.leader) {
-            (ErrorCode::Timeout, _) if cluster.is_bypassed(&addr, &call.request()) => true,
+            (ErrorCode::Timeout, _) if cluster.is_bypassed(&addr, &call.request(deadline, progress)) => true,
             // The shortcut pointed to a former leader. Other requests already go to a different node.
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, _) if cluster.pick() != addr => {
                 cluster.shortcut.leave(&addr);
