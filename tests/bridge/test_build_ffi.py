@@ -64,8 +64,8 @@ def test_a_header_that_is_not_understood_is_refused(header: str) -> None:
 @pytest.mark.skipif(not HEADER.exists(), reason="installed, without the source tree")
 def test_our_own_header_has_every_function_the_package_calls() -> None:
     text = declarations(HEADER.read_text())
-    package = Path(library.__file__).parent
-    called = {name for file in package.glob("*.py") for name in re.findall(r"\blib\.(raftify_\w+)", file.read_text())}
+    package = Path(library.__file__).parents[1]
+    called = {name for file in package.rglob("*.py") for name in re.findall(r"\blib\.(raftify_\w+)", file.read_text())}
     assert len(called) > 20
     assert {name for name in called if name not in text} == set()
 
