@@ -63,7 +63,7 @@ def one_node(report: Report, shape: str, entries: int, quick: bool) -> None:
 
 async def slowest_client_call(addrs: list[str], entries: int) -> float:
     """Each node takes a snapshot while a client that is connected to it sends commands and queries."""
-    async with RaftServiceClient.connect(addrs) as client:
+    async with RaftServiceClient.connect(*addrs) as client:
         for first in range(0, entries, ENTRIES_PER_COMMAND):
             await client.within(60).call(Shapes.fill, "mutable dataclasses", first)
     slowest = 0.0

@@ -132,8 +132,9 @@ class Reading:
             raise self._foreign()
 
     def _pop(self, size: int) -> bytes:
+        """Removes a row from the buffer, and returns its contents. A long row is copied only once."""
         with memoryview(self._data) as view:
-            data = bytes(view[:size])
+            data = bytes(view[5:size])
         del self._data[:size]
         return data
 
@@ -143,17 +144,17 @@ class Reading:
             f"{self.interface.cls.__name__}; use a separate directory, or run the store that wrote the state"
         )
 
-    def _row(self, row: bytes) -> None:
+    def _row(self, contents: bytes) -> None:
         if self.head is None:
-            self.head = self._checked_head(row)
+            self.head = self._checked_head(row(contents))
             self._filling = Filling(self._moment, self.interface)
             return
         if self._ended:
             raise ValueError("unexpected data after the end of the state")
-        if row == _END_MARKER:
+        if contents == _END_MARKER[5:]:
             self._ended = True
             return
-        name, raw = msgpack.decode(row[5:], type=tuple[str, msgspec.Raw])
+        name, raw = msgpack.decode(contents, type=tuple[str, msgspec.Raw])
         field = self.interface.fields.get(name)
         if field is None:
             raise ValueError(f"the state contains the field {name}, which its header does not list")
