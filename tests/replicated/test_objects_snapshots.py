@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
-from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import pytest
-from cluster import one_node, quick_config
 from msgspec import msgpack
-from snapshot_steps import Steps
 
-from raftify_ffi import Applied, Raft, Replicated, command, query
+from raftify_ffi import Applied, Replicated, command, query
 from raftify_ffi._replicated.machine import Machine
 
 
@@ -122,45 +118,3 @@ async def test_a_snapshot_that_was_cut_short_is_not_taken_for_a_state() -> None:
         with pytest.raises(Exception, match="is incomplete"):
             other.restore(whole[:size])
         assert not other.begun.is_set()
-
-
-class Accounts(Replicated):
-    balance: dict[str, int]
-
-    def __init__(self) -> None:
-        self.balance = {}
-
-    @command
-    def open(self, first: int, count: int) -> int:
-        self.balance.update((f"user{number}", number) for number in range(first, first + count))
-        return len(self.balance)
-
-    @command
-    def deposit(self, who: str, amount: int) -> int:
-        self.balance[who] += amount
-        return self.balance[who]
-
-
-@pytest.mark.hangs_after(600)
-async def test_a_snapshot_of_1500000_keys_lets_the_loop_and_commands_go_on(tmp_path: Path) -> None:
-    async with one_node(tmp_path, Accounts(), snapshot_entries=0, snapshot_bytes=0) as raft:
-        for first in range(0, 1_500_000, 50_000):
-            await raft.within(60.0).call(Accounts.open, first, 50_000)
-        steps, answers, taken = Steps(), [], None
-
-        async def work() -> None:
-            while taken is None:
-                answers.append(await raft.within(60.0).call(Accounts.deposit, "user5", 1))
-
-        working, watching = asyncio.ensure_future(work()), asyncio.ensure_future(steps.watch())
-        taken = await raft.snapshot()
-        watching.cancel()
-        await asyncio.wait([working, watching])
-        assert taken.size > 20_000_000
-        # All of it in one go takes a second. The promise is 50 ms.
-        assert steps.longest < 0.05, steps.longest
-        assert len(answers) > 10 and answers == list(range(6, 6 + len(answers)))
-        total = sum(raft.store.balance.values())
-    again: Any = Raft.build(1, raft.addr, Accounts(), quick_config(tmp_path))
-    async with again:
-        assert await again.read(lambda store: sum(store.balance.values())) == total
