@@ -58,6 +58,10 @@ _SQLITE_FAULT_MESSAGES: Final = (
 )
 
 
+class LocalFault(Exception):
+    """Raised by the library's own stores for a failure that is never the outcome of a command."""
+
+
 def is_of_this_node(error: BaseException) -> bool:
     """Returns whether the exception is a local fault rather than the command's outcome."""
     return _is_of_this_node(error, itself=True)
@@ -90,6 +94,8 @@ def _says_the_system(error: BaseException) -> bool:
 def _no_command_does_that(error: BaseException) -> bool:
     if isinstance(error, asyncio.TimeoutError) and isinstance(_came_from(error), asyncio.CancelledError):
         return True  # an asyncio timeout, which depends on this node's clock
+    if isinstance(error, LocalFault):
+        return True
     if isinstance(error, (FormatTooNew, WrongDirectory)):
         return True  # a `Replicated` store found a log from a newer release or another application
     if isinstance(error, OSError):

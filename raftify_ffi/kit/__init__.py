@@ -40,7 +40,7 @@ from ._queues.state import Queues
 from ._queues.timer_handles import Timers
 from ._sets import BlockingSet, Set, Sets
 from ._shared import SharedState
-from ._sqlite import BlockingDatabase, Database, Rows, SqliteStore
+from ._sqlite import BlockingDatabase, BlockingSqlTransaction, Database, Rows, SqliteStore, SqlTransaction
 
 __all__ = [
     "Barrier",
@@ -58,6 +58,7 @@ __all__ = [
     "BlockingReadWriteLock",
     "BlockingSet",
     "BlockingShared",
+    "BlockingSqlTransaction",
     "BlockingTimers",
     "BlockingTransaction",
     "Counter",
@@ -85,6 +86,7 @@ __all__ = [
     "Sets",
     "Shared",
     "SharedState",
+    "SqlTransaction",
     "SqliteStore",
     "Timers",
     "Transaction",

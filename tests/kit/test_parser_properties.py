@@ -24,8 +24,7 @@ from raftify_ffi.kit._common.values import seconds_of, time_of
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import next_time
 from raftify_ffi.kit._queues.state import Queues
-from raftify_ffi.kit._sqlite import calls
-from raftify_ffi.kit._sqlite import statements as _statements
+from raftify_ffi.kit._sqlite import calls, syntax
 from raftify_ffi.kit._sqlite.scripts import statements_of
 
 repeatable = settings(
@@ -140,7 +139,7 @@ def test_long_sql_does_not_hang_a_parser(start: str, repeated: str) -> None:
     """In quadratic time each of these would run for longer than a test may."""
     sql = start + repeated * 300_000 + "x"
     assert statements_of(sql) == [sql]
-    assert not _statements._has_one_row.__wrapped__(sql)
+    assert syntax.is_write(sql) is not sql.startswith("SELECT")
     assert calls._may_share.__wrapped__(sql) is sql.startswith(("INSERT", "UPDATE"))
 
 

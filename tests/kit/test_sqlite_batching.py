@@ -12,14 +12,13 @@ import pytest
 from cluster import one_node
 from msgspec import msgpack
 from sqlite_clusters import rows_of, stores
-from sqlite_store import Alone, applied, opened
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite import calls as _calls
 from raftify_ffi.kit._sqlite.database import Database
-from raftify_ffi.kit._sqlite.format import SHARED, joined, read_command, write_command, write_statement
+from raftify_ffi.kit._sqlite.format import joined, read_command, write_command
 from raftify_ffi.testing import RaftClusters
 
 
@@ -121,34 +120,6 @@ async def test_a_command_never_notices_those_of_other_callers(
         await db.transaction(tables)
         await together(*map(db.execute, commands), *map(db.execute, commands))
         assert await db.query(f"SELECT * FROM {'log' if len(tables) > 1 else 't'}") == rows
-
-
-async def test_nodes_that_run_the_first_statement_and_those_that_know_it_answer_the_same(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    command = joined([(write_statement(f"INSERT INTO t VALUES ({number})", []), 1) for number in range(3)])
-    assert read_command(command)[0] == [SHARED, []] and len(read_command(command)) == 4
-
-    async def answer_of(db: Alone) -> bytes | str:
-        db.index += 1
-        outcome = db.methods.apply_all([(command, applied(db.index))])
-        try:
-            return outcome(command)
-        except Refused as error:
-            return error.to_text()
-
-    for tables in ("CREATE TABLE t (v)", "CREATE TABLE t (v REFERENCES t DEFERRABLE INITIALLY DEFERRED)"):
-        found = []
-        for knows in (True, False):
-            async with opened(tmp_path / f"{len(tables)}-{knows}.db") as db:
-                await db.run(tables)
-                commands = db.store._opened.commands
-                commands.content_replaced()
-                commands._may_share = commands._may_share and knows
-                found.append((await answer_of(db), db.rows()))
-        assert found[0] == found[1]
-        assert isinstance(found[0][0], bytes) is ("DEFERRABLE" not in tables)
-        assert len([line for line in found[0][1] if "INSERT" in line]) == (0 if "DEFERRABLE" in tables else 3)
 
 
 async def test_threads_insert_at_once(tmp_path: Path) -> None:

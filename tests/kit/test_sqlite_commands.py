@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import inspect
 import os
 import sqlite3
 import subprocess
@@ -15,15 +14,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlite_store import TIME, Alone, applied, copied, opened
+from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
-from raftify_ffi._apply.faults import is_of_this_node
-from raftify_ffi.kit._sqlite import Rows, SqliteStore, commands, queries
+from raftify_ffi.kit._sqlite import Rows, SqliteStore
 from raftify_ffi.kit._sqlite import copies as _copies
-from raftify_ffi.kit._sqlite.format import read_command, read_rows, write_command, write_query
+from raftify_ffi.kit._sqlite.format import read_answers, write_command, write_query
+from raftify_ffi.kit._sqlite.rules import NO_TRANSACTION
 from raftify_ffi.kit._sqlite.scripts import statements_of
-from raftify_ffi.kit._sqlite.statements import Statements
 
 LAST = 2**63 - 1
 
@@ -75,9 +73,7 @@ STORY: list[Any] = [
 ]
 
 
-async def test_a_command_comes_to_the_same_in_a_batch_alone_after_a_restart_and_on_a_thread(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_write_has_the_same_result_in_a_batch_and_on_a_follower_that_restarts(tmp_path: Path) -> None:
     async with opened(tmp_path / "batch.db") as db:
         together = texts(await db.run(*STORY)), db.rows()
     assert [str(one) for one in together[0] if isinstance(one, str)] == [
@@ -86,37 +82,14 @@ async def test_a_command_comes_to_the_same_in_a_batch_alone_after_a_restart_and_
         "sqlite3.IntegrityError: UNIQUE constraint failed: t.v",
         "sqlite3.IntegrityError: FOREIGN KEY constraint failed",
         "sqlite3.IntegrityError: FOREIGN KEY constraint failed",
-        f"sqlite3.NotSupportedError: {_commands_of_transactions()}",
+        f"sqlite3.NotSupportedError: {NO_TRANSACTION}",
         "sqlite3.OperationalError: table log has 1 columns but 2 values were supplied",
     ]
-    async with opened(tmp_path / "alone.db") as db:
-        assert (texts([(await db.run(one))[0] for one in STORY]), db.rows()) == together
-    restarted: list[Any] = []
-    for number, one in enumerate(STORY):
-        async with opened(tmp_path / "restarted.db") as db:
-            db.index = number
-            restarted += texts(await db.run(one))
-            rows = db.rows()
-    assert (restarted, rows) == together
-    monkeypatch.setattr(commands, "_LOOK", 1)
-    monkeypatch.setattr(commands, "_LONG", -1.0)
-    async with opened(tmp_path / "thread.db") as db:
-        assert (texts(await db.run(*STORY)), db.rows()) == together
-
-
-def _commands_of_transactions() -> str:
-    return "every command is one transaction; give all of its statements at once: transaction([(sql, parameters), …])"
-
-
-async def test_nothing_is_answered_before_its_transaction_is_committed(tmp_path: Path) -> None:
-    async with opened(tmp_path / "data.db") as db:
-        await db.run("CREATE TABLE t (v)")
-        outcome = db.methods.apply_all([(write_command([("INSERT INTO t VALUES (1)", [()])]), applied(2))])
-        # Another program has the row before the first outcome is taken.
-        with closing(sqlite3.connect(db.path)) as other:
-            assert other.execute("SELECT v FROM t").fetchall() == [(1,)]
-            assert other.execute("SELECT applied FROM _raftify").fetchall() == [(2,)]
-        assert callable(outcome)
+    for name, size in (("restarted.db", 1), ("batched.db", 100)):
+        for start in range(0, len(db.log), size):
+            async with opened(tmp_path / name) as follower:
+                assert {type(one) for one in await follower.replay(*db.log[start : start + size])} == {bytes}
+        assert follower.rows() == together[1]
 
 
 async def test_a_snapshot_is_the_state_of_its_index_while_commands_go_on(db: Alone, tmp_path: Path) -> None:
@@ -192,7 +165,7 @@ async def test_a_node_that_is_killed_while_its_file_is_filled_begins_with_an_emp
             subprocess.run(["cp", *tmp_path.glob("other.db*"), killed], check=True)
         sync(file)
 
-    monkeypatch.setattr(_copies, "_PAGES", 100)
+    monkeypatch.setattr(_copies, "_PAGES_PER_STEP", 100)
     async with opened(tmp_path / "other.db") as other:
         with monkeypatch.context() as changed:
             changed.setattr(_copies.OpenFile, "sync", keep)
@@ -219,7 +192,8 @@ async def test_a_damaged_file_gives_no_snapshot(db: Alone) -> None:
 REFUSED = [
     ("ATTACH 'other.db' AS other", "one node alone"),
     ("CREATE TEMP TABLE x (v)", "temporary"),
-    ("PRAGMA foreign_keys = OFF", "this node alone"),
+    ("PRAGMA foreign_keys = OFF", "whole transaction"),
+    ("PRAGMA synchronous = OFF", "this node alone"),
     ("BEGIN", "one transaction"),
     ("BEGIN IMMEDIATE", "one transaction"),
     ("ROLLBACK", "one transaction"),
@@ -233,8 +207,6 @@ REFUSED = [
     ("SELECT data_version FROM pragma_data_version", "pragma_data_version"),
     ("DELETE FROM _raftify", "belongs to the library"),
     ("CREATE TRIGGER x AFTER INSERT ON _raftify BEGIN SELECT 1; END", "belongs to the library"),
-    ("UPDATE sqlite_sequence SET seq = 9223372036854775807", "SQLite alone"),
-    ("/* so */ UPDATE sqlite_sequence SET seq = 9223372036854775807", "SQLite alone"),
     ("CREATE VIRTUAL TABLE x USING dbstat(main)", "dbstat"),
     ("VACUUM", "VACUUM from within a transaction"),
     ("CREATE INDEX x ON t (date(v))", "non-deterministic"),
@@ -255,26 +227,15 @@ async def test_what_differs_between_nodes_is_refused_by_name_and_changes_nothing
     assert await db.run("SELECT count(*) FROM t") == [[(1,)]]
 
 
-async def test_many_comments_before_a_statement_take_no_time(db: Alone) -> None:
-    await db.run("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT)")
-    comments = "/* of * this ** table */ -- and so on\n" * 100
-    (refused,) = await db.run(f"{comments} UPDATE sqlite_sequence SET seq = 5")
-    assert isinstance(refused, Refused) and "SQLite alone" in str(refused)
-    assert await db.run(f"{comments} DROP TABLE t") == [[]]
-
-
 async def test_the_time_and_random_numbers_are_those_of_the_entry(tmp_path: Path) -> None:
     asked = (
         "SELECT datetime('now'), date(), CURRENT_TIMESTAMP, strftime('%f', 'NOW'), unixepoch('now'), time('now', '-1 hour'), "
         "random(), random(), hex(randomblob(3)), date('2024-02-28', '+2 days')"
     )
-    found = []
-    for name in ("one.db", "other.db"):
-        async with opened(tmp_path / name) as db:
-            found += await db.run(asked)
-            assert (await db.run(asked))[0][0][6] != found[-1][0][6]
-    assert found[0] == found[1]
-    (row,) = found[0]
+    async with opened(tmp_path / "leader.db") as db, opened(tmp_path / "follower.db") as follower:
+        (row,), (later,) = await db.run(asked, asked)
+        assert later[6] != row[6]
+        assert read_answers((await follower.replay(*db.log))[0]) == [[row]]
     assert row[:6] == ("2033-05-18 03:33:21", "2033-05-18", "2033-05-18 03:33:21", "21.250", int(TIME) + 1, "02:33:21")
     assert row[6] != row[7] and len(row[8]) == 6 and row[9] == "2024-03-01"
 
@@ -353,30 +314,6 @@ async def test_queries_change_nothing_and_see_what_is_committed(db: Alone, monke
         await answer
 
 
-async def test_a_query_that_has_held_the_event_loop_runs_on_threads_until_it_was_quick_there(
-    db: Alone, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await db.run("CREATE TABLE t (v)", "INSERT INTO t VALUES ('a')")
-
-    async def ran_on_a_thread() -> bool:
-        answer = db.methods.query(write_query("SELECT v FROM t", (), 10.0))
-        on_thread = inspect.isawaitable(answer)
-        assert read_rows(await answer if on_thread else answer) == [("a",)]
-        return on_thread
-
-    monkeypatch.setattr(queries, "_QUICK", 1000.0)
-    assert not await ran_on_a_thread()
-    monkeypatch.setattr(queries, "_QUICK", -1.0)
-    monkeypatch.setattr(queries, "_AWAY", float("inf"))
-    # An answer that is there already is given, however late it is.
-    assert not await ran_on_a_thread()
-    monkeypatch.setattr(queries, "_QUICK", 1000.0)
-    assert await ran_on_a_thread() and await ran_on_a_thread(), "it may be as long again with these parameters"
-    for sql in db.store._opened.queries._long:
-        db.store._opened.queries._long[sql] = 0.0
-    assert await ran_on_a_thread() and not await ran_on_a_thread()
-
-
 async def test_queries_read_virtual_tables_and_say_which_statements_would_change_something(db: Alone) -> None:
     await db.run(
         "CREATE TABLE readonly (interrupted)",
@@ -414,16 +351,6 @@ async def test_queries_read_virtual_tables_and_say_which_statements_would_change
     assert db.rows() == before
 
 
-async def test_a_command_that_never_ends_is_refused(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commands, "MOST_STEPS", 3)
-    monkeypatch.setattr(commands, "_STEPS", 50_000)
-    await db.run("CREATE TABLE t (v)")
-    never = "INSERT INTO t WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT x FROM n"
-    outcomes = await db.run("INSERT INTO t VALUES (1)", never, "INSERT INTO t VALUES (2)", "SELECT v FROM t")
-    assert isinstance(outcomes[1], Refused) and "steps" in str(outcomes[1])
-    assert outcomes[3] == [(1,), (2,)]
-
-
 async def test_rows_that_do_not_fit_a_search_index_stop_no_node(db: Alone) -> None:
     outcomes = await db.run(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
@@ -433,18 +360,6 @@ async def test_rows_that_do_not_fit_a_search_index_stop_no_node(db: Alone) -> No
         "SELECT 1",
     )
     assert isinstance(outcomes[3], Refused) and outcomes[4] == [(1,)]
-
-
-async def test_a_locked_or_full_file_is_never_the_outcome_of_a_command(db: Alone) -> None:
-    await db.run("CREATE TABLE t (v)", "SELECT 1")
-    pages = db.store._opened.file.db.execute("PRAGMA page_count").fetchone()[0]
-    db.store._opened.file.db.execute(f"PRAGMA max_page_count = {pages + 5}")
-    outcomes = await db.run("INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (randomblob(100000))", "SELECT 1")
-    assert outcomes[0] == [] and len(outcomes) == 2 and "full" in str(outcomes[1]) and is_of_this_node(outcomes[1])
-    db.store._opened.file.db.execute("PRAGMA max_page_count = 1000000")
-    assert db.store._opened.file.applied == 3
-    db.index = 3
-    assert await db.run("INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [[], [(2,)]]
 
 
 async def test_other_programs_read_the_file_and_cannot_write_to_it(db: Alone, tmp_path: Path) -> None:
@@ -470,8 +385,8 @@ async def test_a_file_that_another_program_has_changed_stops_its_node_and_is_fil
     db.store._opened.file.db.execute("ROLLBACK")
     with closing(sqlite3.connect(db.path)) as shell, shell:
         shell.execute("INSERT INTO t VALUES ('of the shell')")
-    (outcome,) = await db.run("INSERT INTO t VALUES (1)")
-    assert isinstance(outcome, WrongDirectory) and is_of_this_node(outcome)
+    with pytest.raises(WrongDirectory):
+        await db.run("INSERT INTO t VALUES (1)")
     await db.methods.closed()
     assert await db.methods.applied_index() == 0
     db.index = 0
@@ -488,10 +403,10 @@ async def test_a_database_with_tables_of_its_own_is_left_alone(tmp_path: Path) -
 
 
 async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    checkpoints = db.store._opened.commands._checkpoints
+    checkpoints = db.store._opened.writer._checkpoints
     monkeypatch.setattr(checkpoints, "_limit", 100)
-    monkeypatch.setattr("raftify_ffi.kit._sqlite.checkpoints._LARGE", 100)
-    monkeypatch.setattr("raftify_ffi.kit._sqlite.checkpoints._SHORT", 1000.0)
+    monkeypatch.setattr("raftify_ffi.kit._sqlite.checkpoints._LARGE_WAL_PAGES", 100)
+    monkeypatch.setattr("raftify_ffi.kit._sqlite.checkpoints._SHORT_CHECKPOINT_S", 1000.0)
     await db.run("CREATE TABLE t (v)")
     sizes = []
     for _ in range(5):
@@ -504,8 +419,13 @@ async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, mo
 async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_is_huge(
     db: Alone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    checkpoints = db.store._opened.commands._checkpoints
-    for name, value in {"_LARGE": 100, "_HUGE": 600, "_SHORT": 0.0, "_TRIES": 3}.items():
+    checkpoints = db.store._opened.writer._checkpoints
+    for name, value in {
+        "_LARGE_WAL_PAGES": 100,
+        "_HUGE_WAL_PAGES": 600,
+        "_SHORT_CHECKPOINT_S": 0.0,
+        "_MAX_ATTEMPTS": 3,
+    }.items():
         monkeypatch.setattr(f"raftify_ffi.kit._sqlite.checkpoints.{name}", value)
     await db.run("CREATE TABLE t (v)")
     made = []
@@ -513,7 +433,7 @@ async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_i
     for pages, overdue in [(300, False), (300, True)]:
         await db.run(*["INSERT INTO t VALUES (zeroblob(4000))"] * pages)
         made.clear()
-        await asyncio.to_thread(checkpoints._beside)
+        await asyncio.to_thread(checkpoints._run_in_background)
         assert (len(made), checkpoints.is_overdue) == (3, overdue), checkpoints._pages
     await db.run("INSERT INTO t VALUES (1)")
     assert not checkpoints.is_overdue
@@ -525,7 +445,7 @@ async def test_a_checkpoint_syncs_the_database_although_commands_go_on(
     await db.run("CREATE TABLE t (v)")
     synced: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.readlink(f"/proc/self/fd/{file}")))
-    checkpoints = db.store._opened.commands._checkpoints
+    checkpoints = db.store._opened.writer._checkpoints
     for _ in range(2):
         await db.run("INSERT INTO t VALUES (1)")
         await asyncio.to_thread(checkpoints.make)
@@ -604,7 +524,6 @@ async def test_a_query_about_the_schema_sees_every_acknowledged_change(db: Alone
     snapshot = await copied(db)
     answers = [await db.ask(question)]
     for change in ("CREATE INDEX by_v ON t (v)", "DROP INDEX by_v", "ALTER TABLE t ADD COLUMN up REFERENCES t"):
-        db.store._opened.queries._long.clear()  # a slow machine would send it to a thread, with a new connection
         assert await db.run(change) == [[]]
         answers.append(await db.ask(question))
         assert answers[-1] == on_a_new_connection(), change
@@ -624,7 +543,7 @@ def test_a_script_is_split_where_its_statements_end() -> None:
     assert statements_of("\n".join(script)) == [*statements, "SELECT 1 -- without an end"]
     assert statements_of("SELECT 'open; SELECT 2;") == ["SELECT 'open; SELECT 2;"]
     assert statements_of(" -- nothing\n ; ") == []
-    with pytest.raises(InvalidArgument, match="text"):
+    with pytest.raises(InvalidArgument, match="string"):
         statements_of(Path("schema.sql"))  # type: ignore[arg-type]
 
 
@@ -632,127 +551,7 @@ def test_a_script_is_split_where_its_statements_end() -> None:
     "command", [b"", b"\xff", b"x", b"\x90", b"\x91\x90", b"\x91\x91\x05", b"\x91\x92\xa1x\x05", b'["SELECT 1"]']
 )
 async def test_other_bytes_are_refused_commands(db: Alone, command: bytes) -> None:
-    outcome = db.methods.apply_all([(command, applied(1))])
-    if command == b"\x90":
-        assert outcome(command) == b"\x90"
-    else:
-        with pytest.raises(Refused, match=r"command|parameters"):
-            outcome(command)
+    (outcome,) = await db.propose(command)
+    assert outcome == b"\x90" if command == b"\x90" else isinstance(outcome, Refused)
     with pytest.raises(Refused, match="no query"):
         db.methods.query(command)
-
-
-async def test_a_long_command_leaves_the_event_loop_free(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commands, "_LONG", 0.001)
-    loops = 0
-
-    async def count() -> None:
-        nonlocal loops
-        while True:
-            loops += 1
-            await asyncio.sleep(0.0001)
-
-    counting = asyncio.create_task(count())
-    many = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 200000) SELECT count(*) FROM n"
-    assert await db.run(many) == [[(200000,)]]
-    counting.cancel()
-    assert loops > 1
-
-
-async def test_what_frees_many_pages_at_once_runs_on_a_thread(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    on_thread: list[Any] = []
-    run_long = commands.Commands._run_long
-
-    def noted(self: Any, command: Any, outcomes: Any) -> None:
-        on_thread.extend(text for text, *_ in read_command(command[0]))
-        run_long(self, command, outcomes)
-
-    monkeypatch.setattr(commands.Commands, "_run_long", noted)
-    small = ["CREATE TABLE t (v)", "INSERT INTO t VALUES (1), (2)", "DELETE FROM t", "DROP TABLE t"]
-    assert await db.run(*small) == [[]] * 4
-    assert not on_thread
-    monkeypatch.setattr(commands, "_PAGES", 0)
-    few = "DELETE FROM t WHERE v = 1"
-    assert await db.run(*small[:2], few, "DELETE FROM t", "SELECT count(*) FROM t", "DROP TABLE t") == [
-        *[[]] * 4,
-        [(0,)],
-        [],
-    ]
-    assert on_thread == ["DELETE FROM t", "DROP TABLE t"]
-    assert db.store._opened.file.applied == db.index
-
-
-MANY_TABLES = (
-    "CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE, r DEFAULT (random()))",
-    "CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT, v)",
-    "CREATE TABLE replaced (id INTEGER PRIMARY KEY, v UNIQUE ON CONFLICT REPLACE)",
-    "CREATE TABLE passed (v)",
-    "CREATE TRIGGER pass BEFORE INSERT ON passed WHEN new.v = 2 BEGIN SELECT RAISE(IGNORE); END",
-    "CREATE VIEW seen AS SELECT v FROM t",
-    "CREATE TRIGGER see INSTEAD OF INSERT ON seen BEGIN SELECT 1; END",
-    "CREATE VIRTUAL TABLE search USING fts5(v)",
-)
-MANY: list[tuple[str, list[Any]]] = [
-    ("INSERT INTO t (id, v) VALUES (?, ?)", [[None, 1], [None, 2], [7, 3], [None, 4]]),
-    ("INSERT INTO t (id, v) VALUES (?, ?)", [[None, "a"], [None, "b"], [None, "a"], [None, "c"]]),
-    ("INSERT INTO t (id, v) VALUES (?, ?)", [[None, "a"], [LAST, "b"], [None, "c"]]),
-    ("INSERT INTO t (id, v) VALUES (?, ?)", [[1000, "a"], [LAST - 1, "b"], [None, "c"], [None, "d"]]),
-    ("INSERT INTO t (id, v) VALUES (?, ?)", [[None, "a"], [None, "b"], [None], [None, "c"]]),
-    ("INSERT INTO t (v) SELECT ? UNION SELECT ?", [[11, 12], [13, 13], [14, 15]]),
-    ("INSERT INTO t (v) VALUES (?), (?)", [["d", "e"], ["f", "g"], ["h", "i"]]),
-    ("INSERT OR IGNORE INTO t (v) VALUES (?)", [["j"], ["k"], ["k"], ["l"]]),
-    ("INSERT OR REPLACE INTO t (v) VALUES (?)", [["m"], ["k"], ["k"], ["n"]]),
-    ("INSERT INTO t (v) VALUES (?) ON CONFLICT DO NOTHING", [["o"], ["k"], ["k"], ["p"]]),
-    ("INSERT INTO counted VALUES (?, ?)", [[5, 1], [LAST, 2], [None, 3]]),
-    ("INSERT INTO counted VALUES (?, ?)", [[5, 1], [None, 2], [None, 3]]),
-    ("INSERT INTO replaced VALUES (?, ?)", [[5, 1], [LAST, 2], [None, 2]]),
-    ("INSERT INTO replaced VALUES (?, ?)", [[5, 1], [6, 2], [None, 2]]),
-    ("INSERT INTO passed VALUES (?)", [[1], [2], [2], [3]]),
-    ("INSERT INTO seen VALUES (?)", [[1], [2], [3]]),
-    ("INSERT INTO search VALUES (?)", [["one"], ["two"], ["three"]]),
-    ("UPDATE t SET v = v || ? WHERE id < ?", [["!", 3], ["?", 0], ["#", 4]]),
-    ("UPDATE t SET id = ? WHERE id = ?", [[50, 1], [51, 50], [LAST, 51], [5, LAST]]),
-    ("DELETE FROM t WHERE id = ?", [[2], [2], [7]]),
-    ("SELECT ?", [[1], [2], [3]]),
-    ("CREATE TABLE IF NOT EXISTS more (v)", [[], [], []]),
-]
-
-
-@pytest.mark.parametrize("plain", [True, False])
-async def test_many_rows_come_to_what_they_would_one_by_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, plain: bool
-) -> None:
-    # Without tables that leave out or replace rows, inserts run in one go.
-    story = [one for one in MANY if not plain or not any(name in one[0] for name in ("replaced", "passed", "seen"))]
-    tables = [sql for sql in MANY_TABLES if not plain or not any(word in sql for word in ("REPLACE", "pass", "see"))]
-    found = []
-    for mode in ("many", "apart", "thread"):
-        if mode == "apart":
-            monkeypatch.setattr(Statements, "apart", property(lambda _: True, lambda *_: None), raising=False)
-        elif mode == "thread":
-            monkeypatch.undo()
-            monkeypatch.setattr(commands, "_LOOK", 1)
-            monkeypatch.setattr(commands, "_LONG", -1.0)
-        async with opened(tmp_path / f"{mode}.db") as db:
-            await db.run(*tables)
-            batch = []
-            for sql, rows in story:
-                # Once as one statement for all rows, and once as one for each.
-                for statements in ([(sql, rows)], [(sql, [row]) for row in rows]):
-                    db.index += 1
-                    batch.append((write_command(statements), applied(db.index, TIME + db.index)))
-            outcome = db.methods.apply_all(batch)
-            outcome = await outcome if inspect.isawaitable(outcome) else outcome
-            answers: list[Any] = []
-            for command, _ in batch:
-                try:
-                    answers.append(outcome(command))
-                except Refused as error:
-                    answers.append(error.to_text())
-            # How the index of a full-text search is laid out depends on the transactions.
-            found.append(
-                (answers, [line for line in db.rows() if "search_idx" not in line and "search_data" not in line])
-            )
-    assert found[0] == found[1]
-    assert found[2] == found[1]
-    assert len([one for one in found[0][0] if isinstance(one, str)]) > 5

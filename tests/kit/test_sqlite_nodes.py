@@ -7,7 +7,6 @@ import json
 import sqlite3
 import sys
 import textwrap
-import threading
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -30,7 +29,6 @@ from raftify_ffi import (
     connect_blocking,
 )
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import commands
 from raftify_ffi.testing import RaftClusters
 
 # It is reached only if something is wrong: a busy machine takes a minute to start a program.
@@ -159,32 +157,6 @@ async def test_a_node_killed_in_the_middle_of_writes_has_each_of_them_once(tmp_p
         numbers = [number for (number,) in db.execute("SELECT number FROM heard ORDER BY number")]
         assert db.execute("PRAGMA quick_check").fetchall() == [("ok",)]
     assert len(numbers) == len(set(numbers)) and acknowledged <= set(numbers)
-
-
-async def test_stale_queries_are_answered_while_a_command_takes_long(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    begun, may_end = asyncio.Event(), threading.Event()
-    loop, run_long = asyncio.get_running_loop(), commands.Commands._run_long
-
-    def slowly(self: Any, *arguments: Any) -> None:
-        loop.call_soon_threadsafe(begun.set)
-        may_end.wait(PATIENCE)
-        run_long(self, *arguments)
-
-    monkeypatch.setattr(commands.Commands, "_run_long", slowly)
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
-        db = SqliteStore.on(raft)
-        await db.execute("CREATE TABLE t (v)")
-        monkeypatch.setattr(commands, "_LONG", -1.0)
-        monkeypatch.setattr(commands, "_LOOK", 1)
-        raft.store._opened.commands._db.set_progress_handler(raft.store._opened.commands._look_at_clock, 1)
-        inserting = asyncio.create_task(db.execute("INSERT INTO t VALUES (1)"))
-        await begun.wait()
-        assert await db.query("SELECT count(*) FROM t", level="stale") == [(0,)]
-        may_end.set()
-        await inserting
-        assert await db.query("SELECT count(*) FROM t") == [(1,)]
 
 
 async def test_the_command_line_runs_sql(tmp_path: Path) -> None:

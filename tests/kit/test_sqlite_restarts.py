@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import sqlite3
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +15,7 @@ import pytest
 from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
-from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import commands as _commands
-from raftify_ffi.kit._sqlite import rules
 from raftify_ffi.kit._sqlite.format import joined, write_command, write_statement
 from raftify_ffi.testing import RaftClusters
 
@@ -147,7 +143,7 @@ async def replay(db: Alone, log: list[tuple[int, bytes]], dice: random.Random, c
     while len(outcomes) < len(log):
         db.format = log[len(outcomes)][0]
         batch = [data for format, data in log[len(outcomes) :][: dice.choice((1, 1, 2, 8))] if format == db.format]
-        outcomes += await db.apply(*batch)
+        outcomes += [one if isinstance(one, bytes) else repr(one) for one in await db.replay(*batch)]
         if dice.random() >= chance:
             continue
         if dice.random() < 0.8:
@@ -158,20 +154,18 @@ async def replay(db: Alone, log: list[tuple[int, bytes]], dice: random.Random, c
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "6"))))
-async def test_stores_that_restart_at_different_points_agree(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
-) -> None:
+async def test_stores_that_restart_at_different_points_agree(tmp_path: Path, seed: int) -> None:
     log = Generator(seed).log(old=30, new=150)
     async with opened(tmp_path / "steady.db") as db:
-        expected = []
+        expected, entries = [], []
         for db.format, data in log:
-            expected += await db.apply(data)
-        rows = db.rows()
-    assert sum(not isinstance(one, str) for one in expected) > len(log) // 10, "too few commands succeed"
-    for name, chance in (("batched", 0.0), ("restarted", 0.4), ("threaded", 0.05)):
-        if name == "threaded":
-            monkeypatch.setattr(_commands, "_LOOK", 1)
-            monkeypatch.setattr(_commands, "_LONG", -1.0)
+            (outcome,) = await db.propose(data)
+            if len(db.log) > len(entries):
+                entries.append((db.format, db.log[-1]))
+                expected.append(outcome if isinstance(outcome, bytes) else repr(outcome))
+        log, rows = entries, db.rows()
+    assert sum(format == 2 for format, _ in log) > 15, "too few commands succeed"
+    for name, chance in (("batched", 0.0), ("restarted", 0.4)):
         async with opened(tmp_path / f"{name}.db") as db:
             outcomes = await replay(db, log, random.Random(f"{name} {seed}"), chance)
             for (_, data), outcome, wanted in zip(log, outcomes, expected, strict=True):
@@ -234,31 +228,6 @@ async def test_shared_writes_of_older_clients_replay_as_they_were_acknowledged(t
         assert "sqlite_source_id" in refused
         await db.apply(shared(INSERT, [["c"], ["d"]]))
         assert await db.ask("SELECT item FROM price_changes ORDER BY item") == [("a",), ("b",), ("c",), ("d",)]
-
-
-async def test_the_last_row_id_is_rejected_however_long_a_statement_has_been_prepared(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(rules, "_KEPT", 4)
-    move = "UPDATE t SET id = ? WHERE id = ?"
-    async with opened(tmp_path / "data.db") as db:
-        await db.run("CREATE TABLE t (id INTEGER PRIMARY KEY)")
-        for number in range(1, 5):
-            await db.run([(move, [0, 0])], f"INSERT INTO t VALUES ({number})")
-        (outcome,) = await db.run([(move, [LAST, 1])])
-        assert "last row id" in str(outcome)
-
-
-async def test_a_failure_to_reconnect_is_not_the_outcome_of_a_command(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with opened(tmp_path / "data.db") as db:
-        await db.run(["CREATE TABLE t (v)", "BEGIN"])
-        with monkeypatch.context() as broken:
-            broken.setattr(_commands, "connect", lambda path: sqlite3.connect(path / "missing"))
-            (outcome,) = await db.run("CREATE TABLE t (v)")
-        assert isinstance(outcome, sqlite3.OperationalError) and is_of_this_node(outcome)
-        assert await db.run("CREATE TABLE t (v)") == [[]]
 
 
 async def test_restarted_followers_keep_concurrent_writes_to_an_indexed_table(

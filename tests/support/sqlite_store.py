@@ -11,6 +11,7 @@ from typing import Any
 
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
 from raftify_ffi.kit._sqlite import SqliteStore
 from raftify_ffi.kit._sqlite.format import read_answers, read_rows, write_command, write_query
@@ -23,6 +24,10 @@ def applied(index: int, time: float = TIME, format: int = 2) -> Applied:
     return placed(2, False, format)(index, 1, time)
 
 
+async def _result(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
 class Alone:
     """The store of a node, called as a node calls it."""
 
@@ -31,48 +36,61 @@ class Alone:
         self.store = SqliteStore(path, **options)
         self.methods = self.store.__raftify_methods__()
         self.index = 0
+        self.log: list[bytes] = []
         #: The library format in which commands are applied.
         self.format = 2
 
-    async def run(self, *commands: Any) -> list[Any]:
-        """Applies commands in one batch. Each is SQL, or a list of SQL or (SQL, parameters). Returns the rows of the last
-        statement of each, or its exception."""
-        batch = []
-        for command in commands:
-            self.index += 1
-            statements = [
-                (one, [()]) if isinstance(one, str) else (one[0], [one[1]])
-                for one in ([command] if isinstance(command, str) else command)
-            ]
-            batch.append((write_command(statements), applied(self.index, TIME + self.index, self.format)))
-        outcome = self.methods.apply_all(batch)
-        outcome = await outcome if inspect.isawaitable(outcome) else outcome
+    async def prepare(self, *commands: bytes, deadline: float | None = None) -> list[Any]:
+        """Returns the leader's verdicts."""
+        proposals = [Proposal(command, deadline) for command in commands]
+        batch = PrepareBatch(proposals, TIME + self.index + 1, 2, 2, False, 0, lambda: None)
+        return list(await _result(self.methods.prepare(batch)))
+
+    async def replay(self, *entries: bytes) -> list[Any]:
+        """Applies log entries in one batch. Returns the result or exception of each, up to the first local fault."""
+        batch = [(entry, applied(at, TIME + at, self.format)) for at, entry in enumerate(entries, self.index + 1)]
+        self.index += len(batch)
+        self.log += entries
+        outcome = await _result(self.methods.apply_all(batch))
         found: list[Any] = []
-        for command, _ in batch:
+        for entry in entries:
             try:
-                found.append(list(read_answers(outcome(command))[-1]))
+                found.append(outcome(entry))
             except Exception as error:
                 found.append(error)
                 if is_of_this_node(error):
                     break
         return found
 
-    async def apply(self, *commands: bytes) -> list[Any]:
-        """Applies encoded commands in one batch. Returns the decoded answer of each, or the text of its refusal."""
-        batch = [
-            (command, applied(index, TIME + index, self.format))
-            for index, command in enumerate(commands, start=self.index + 1)
-        ]
-        self.index += len(batch)
-        outcome = self.methods.apply_all(batch)
-        outcome = await outcome if inspect.isawaitable(outcome) else outcome
-        found: list[Any] = []
-        for command in commands:
-            try:
-                found.append([(rows.columns, list(rows), rows.rowcount) for rows in read_answers(outcome(command))])
-            except Refused as error:
-                found.append(f"{error.code}: {error}")
+    async def propose(self, *commands: bytes) -> list[Any]:
+        """Takes commands through a leader's steps. Returns the result or exception of each."""
+        if self.format == 1:
+            return await self.replay(*commands)
+        found: list[Any] = [WAIT] * len(commands)
+        while waiting := [at for at, one in enumerate(found) if one is WAIT]:
+            verdicts = dict(zip(waiting, await self.prepare(*(commands[at] for at in waiting)), strict=True))
+            assert any(one is not WAIT for one in verdicts.values()), "the write lock is held"
+            if logged := {at: one for at, one in verdicts.items() if isinstance(one, bytes)}:
+                verdicts.update(zip(logged, await self.replay(*logged.values())))
+            for at, one in verdicts.items():
+                found[at] = one.result if isinstance(one, Reply) else one
         return found
+
+    async def run(self, *commands: Any) -> list[Any]:
+        """Proposes commands together. Each is SQL, or a list of SQL or (SQL, parameters). Returns the rows of the last
+        statement of each, or its exception."""
+        lists = ([command] if isinstance(command, str) else command for command in commands)
+        encoded = [write_command((s, [()]) if isinstance(s, str) else (s[0], [s[1]]) for s in one) for one in lists]
+        return [list(read_answers(one)[-1]) if isinstance(one, bytes) else one for one in await self.propose(*encoded)]
+
+    async def apply(self, *commands: bytes) -> list[Any]:
+        """Proposes encoded commands together. Returns the decoded answer of each, or the text of its refusal."""
+        return [
+            f"{one.code}: {one}"
+            if isinstance(one, Refused)
+            else [(rows.columns, list(rows), rows.rowcount) for rows in read_answers(one)]
+            for one in await self.propose(*commands)
+        ]
 
     async def restart(self) -> None:
         self.methods.reached(self.index)

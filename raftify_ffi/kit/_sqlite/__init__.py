@@ -1,14 +1,14 @@
 """`SqliteStore`: a replicated SQLite database.
 
-- `store.py`: the store that a node uses. `database.py`: the handles that applications use.
-- `scripts.py`: splits an SQL script into statements.
-- `calls.py`: batches concurrent writes into one command.
-- `format.py`: the encoding of commands, queries and replies. It is stored in logs, and must never change.
-- `commands.py`: runs commands, many per transaction. `statements.py`: runs the statements of one command. `rules.py`:
-  what statements may do. `functions.py`: deterministic SQL functions. `row_ids.py`: rejects the largest row id.
-- `file.py`: the file and its write connection. `checkpoints.py`: checkpoints its write-ahead log. `syncs.py`: syncs it
-  incrementally.
-- `copies.py`: snapshots. `queries.py`: queries.
+- Callers: `database.py` and `transactions.py` are the handles, `calls.py` batches concurrent writes, and `scripts.py`
+  splits scripts.
+- `format.py`: the encoding of commands, entries, queries and replies. It is stored in logs, and must never change.
+- `store.py`: the store that a node uses. `leader.py` runs a write before it is logged, within `limits.py`, and checks
+  it with `controls.py` and `commit_check.py`. `writer.py` applies entries, and `format1.py` those of library format 1.
+- `statements.py` runs statements. `syntax.py` classifies them, `rules.py` restricts them, `functions.py` makes them
+  deterministic, and `plans.py` decides whether they need a thread.
+- `file.py`: the file. `checkpoints.py` and `syncs.py`: its write-ahead log and syncs. `copies.py`: snapshots.
+- `queries.py`: queries. `watches.py`: which watched queries a write affects.
 """
 
 from __future__ import annotations
@@ -16,5 +16,6 @@ from __future__ import annotations
 from .database import BlockingDatabase, Database
 from .format import Rows
 from .store import SqliteStore
+from .transactions import BlockingSqlTransaction, SqlTransaction
 
-__all__ = ["BlockingDatabase", "Database", "Rows", "SqliteStore"]
+__all__ = ["BlockingDatabase", "BlockingSqlTransaction", "Database", "Rows", "SqlTransaction", "SqliteStore"]

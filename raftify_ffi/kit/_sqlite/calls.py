@@ -24,7 +24,7 @@ from ..._client.client import RaftServiceClient
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout, milliseconds, seconds
 from .._common.batcher import ByName
-from .format import Rows, joined, read_answers
+from .format import Rows, joined, read_answers, with_header
 
 if TYPE_CHECKING:
     from ..._node.raft import Raft
@@ -36,8 +36,8 @@ _CHANGES: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORE
 _NOTICES: Final = re.compile(r"\bRETURNING\b|(?:last_insert_rowid|changes)[^\w(]*\(\W*\)|--|/\*", re.IGNORECASE)
 
 #: The minimum and maximum number of commands that are sent unbatched after a batch fails.
-_FEW: Final = 64
-_MANY: Final = 8192
+_MIN_UNBATCHED: Final = 64
+_MAX_UNBATCHED: Final = 8192
 
 
 class _Sent(msgspec.Struct):
@@ -59,35 +59,38 @@ class SqlCalls:
         self._shared: ByName[int, _Sent, Sequence[Rows]] = ByName(self._send, abandoned)
         #: How many more commands are sent unbatched, and how many will be after the next failure. When many commands
         #: fail, batching them first is wasted work.
-        self._apart = 0
-        self._after_failure = _FEW
+        self._unbatched = 0
+        self._after_failure = _MIN_UNBATCHED
 
     def run(
         self, cluster: Cluster, texts: Sequence[str], command: bytes, timeout: Timeout
     ) -> Coroutine[Any, Any, Sequence[Rows]]:
         """Runs a command whose statements have these SQL texts, and returns the result of each."""
-        if self._apart or not texts or not all(map(_may_share, texts)):
-            self._apart = max(0, self._apart - 1)
-            return _run_alone(cluster, command, timeout)
+        if self._unbatched or not texts or not all(map(_may_share, texts)):
+            self._unbatched = max(0, self._unbatched - 1)
+            return _run_alone(cluster, command, len(texts), timeout)
         together = self._shared.of(milliseconds(timeout))
         return together.ask(_Sent(cluster, command, len(texts), timeout), len(command))
 
     async def _send(self, _: int, commands: list[_Sent]) -> Sequence[Sequence[Rows]]:
         cluster, timeout = commands[0].cluster, commands[0].timeout
         if len(commands) == 1:
-            return [await _run_alone(cluster, commands[0].data, timeout)]
+            return [await _run_alone(cluster, commands[0].data, commands[0].count, timeout)]
         begun = time.monotonic()
         try:
             answer = await cluster._propose_once(joined([(one.data, one.count) for one in commands]), timeout)
-        except Refused:
-            self._apart = self._after_failure
-            self._after_failure = min(2 * self._after_failure, _MANY)
+        except Refused as error:
+            if str(error).startswith("database is locked"):
+                error.retryable = True  # so that every caller gets it
+                raise
+            self._unbatched = self._after_failure
+            self._after_failure = min(2 * self._after_failure, _MAX_UNBATCHED)
             limit = seconds(timeout, default_timeout(cluster))
             if limit is not None:
                 for one in commands:
                     one.timeout = max(0.0, begun + limit - time.monotonic())
             raise
-        self._after_failure = max(self._after_failure // 2, _FEW)
+        self._after_failure = max(self._after_failure // 2, _MIN_UNBATCHED)
         rows = read_answers(answer)[1:]
         if len(rows) == len(commands):
             return list(zip(rows))
@@ -95,8 +98,13 @@ class SqlCalls:
         return [list(islice(left, one.count)) for one in commands]
 
 
-async def _run_alone(cluster: Cluster, command: bytes, timeout: Timeout) -> list[Rows]:
-    return read_answers(await cluster._propose_once(command, timeout))
+async def _run_alone(cluster: Cluster, command: bytes, count: int, timeout: Timeout) -> list[Rows]:
+    try:
+        return read_answers(await cluster._propose_once(with_header(command, count), timeout))[1:]
+    except Refused as error:
+        if isinstance(error.data, dict) and "statement" in error.data:
+            error.data["statement"] -= 1  # the header
+        raise
 
 
 #: The `SqlCalls` of each node or client. They hold no reference to it.

@@ -13,6 +13,7 @@ import contextlib
 import sqlite3
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -21,15 +22,15 @@ from .file import connect
 from .syncs import OpenFile
 
 #: The seconds between two checkpoints.
-_PACE: Final = 1.0
+_INTERVAL_S: Final = 1.0
 #: The WAL size in pages (64 MB) above which commands wait for it to be emptied.
-_LARGE: Final = 16384
+_LARGE_WAL_PAGES: Final = 16384
 #: The WAL size in pages (256 MB) above which commands wait however long it takes, because the disk is too busy for a
 #: short checkpoint.
-_HUGE: Final = 65536
+_HUGE_WAL_PAGES: Final = 65536
 #: The target duration in seconds of a blocking checkpoint, and the maximum number of checkpoints leading up to it.
-_SHORT: Final = 0.1
-_TRIES: Final = 8
+_SHORT_CHECKPOINT_S: Final = 0.1
+_MAX_ATTEMPTS: Final = 8
 
 
 class Checkpoints:
@@ -37,44 +38,44 @@ class Checkpoints:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._not_before = time.monotonic() + _PACE
-        self._going_on = False
+        self._not_before = time.monotonic() + _INTERVAL_S
+        self._running = False
         #: Held while a checkpoint runs.
         self._in_use = threading.Lock()
         self._closed = False
         #: The number of pages in the write-ahead log at the last checkpoint.
         self._pages = 0
-        self._limit = _LARGE
+        self._limit = _LARGE_WAL_PAGES
         self._database = OpenFile(path)
         #: The seconds that the last checkpoint took.
         self._took = 0.0
 
     def written(self) -> None:
         """Starts a checkpoint in the background, if one is due."""
-        if self._going_on or time.monotonic() < self._not_before:
+        if self._running or time.monotonic() < self._not_before:
             return
-        self._going_on = True
+        self._running = True
         try:
-            start_daemon(self._beside, "raftify-sqlite")
+            start_daemon(self._run_in_background, "raftify-sqlite")
         except RuntimeError:
-            self._going_on = False  # the process is exiting, or has too many threads
+            self._running = False  # the process is exiting, or has too many threads
 
-    def _beside(self) -> None:
+    def _run_in_background(self) -> None:
         try:
-            for _ in range(_TRIES):
+            for _ in range(_MAX_ATTEMPTS):
                 self.make()
-                if self._pages <= self._limit or self._took < _SHORT:
+                if self._pages <= self._limit or self._took < _SHORT_CHECKPOINT_S:
                     break
         finally:
-            self._not_before = time.monotonic() + _PACE
-            self._going_on = False
+            self._not_before = time.monotonic() + _INTERVAL_S
+            self._running = False
 
     @property
     def is_overdue(self) -> bool:
-        """Whether commands must wait for `begin_anew`, so that the write-ahead log can be reset."""
-        if self._going_on or self._pages <= self._limit:
+        """Whether commands must wait for `empty_log`, so that the write-ahead log can be reset."""
+        if self._running or self._pages <= self._limit:
             return False
-        return self._took < _SHORT or self._pages > _HUGE
+        return self._took < _SHORT_CHECKPOINT_S or self._pages > _HUGE_WAL_PAGES
 
     def make(self) -> None:
         """Checkpoints the pages of all commands so far. Blocks on disk I/O."""
@@ -83,21 +84,33 @@ class Checkpoints:
                 return
             begun = time.monotonic()
             # The next command reports a full or failing disk.
-            with contextlib.suppress(sqlite3.Error), contextlib.closing(connect(self._path)) as db:
+            with (
+                contextlib.suppress(sqlite3.Error),
+                contextlib.closing(connect(self._path)) as db,
+                contextlib.closing(connect(self._path)) as reader,
+            ):
+                # Before SQLite 3.51.3, a checkpoint can corrupt the database if a write resets the log as it starts.
+                # A reader either prevents that reset, or, if the log is already empty, prevents the checkpoint.
+                reader.executescript("BEGIN; PRAGMA schema_version")
                 _, self._pages, moved = db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
                 # Another process's long read transaction can prevent pages from being moved.
-                self._limit = _LARGE if moved == self._pages else 2 * self._pages
+                self._limit = _LARGE_WAL_PAGES if moved == self._pages else 2 * self._pages
                 # SQLite syncs the database only when a checkpoint reaches the end of the log. Under load that is the
                 # blocking checkpoint, which would then have to sync every page.
                 self._database.sync()
             self._took = time.monotonic() - begun
 
-    def begin_anew(self) -> None:
+    def empty_log(self) -> None:
         """Checkpoints all pages while no command is running. The next transaction then resets the write-ahead log,
         unless another process is reading."""
         self.make()
-        if self._limit == _LARGE:
+        if self._limit == _LARGE_WAL_PAGES:
             self._pages = 0
+
+    def exclusively(self, work: Callable[[], None]) -> None:
+        """Runs work while no checkpoint does."""
+        with self._in_use:
+            work()
 
     def close(self) -> None:
         """Waits for a running checkpoint to finish, and prevents further ones."""

@@ -17,27 +17,27 @@ from pathlib import Path
 from typing import IO, Final
 
 from ..._util.threads import in_thread
-from .file import DatabaseFile, connect, create_private, remove
+from .file import DatabaseFile, connect, create_private, page_damage, remove
 from .rules import PLACE
 from .syncs import OpenFile, synced_meanwhile
 
 #: The number of pages copied at a time (16 MB), and the size of a snapshot chunk.
-_PAGES: Final = 4096
-_PIECE: Final = 4 << 20
+_PAGES_PER_STEP: Final = 4096
+_CHUNK_BYTES: Final = 4 << 20
 
 
-def _place_for(path: Path, what: str) -> Path:
+def _temporary_path(path: Path, what: str) -> Path:
     """Returns the path of a temporary file next to the database."""
     return path.with_name(f"{path.name}-{what}")
 
 
 def remove_copies(path: Path) -> None:
     """Removes temporary files left by a killed process."""
-    for what in ("snapshot", "restore"):
-        remove(_place_for(path, what))
+    for what in ("snapshot", "restore", "check"):
+        remove(_temporary_path(path, what))
 
 
-class GivenUp(Exception):
+class SnapshotCancelled(Exception):
     """The snapshot was cancelled."""
 
 
@@ -45,11 +45,11 @@ class Copy(AsyncIterator[bytes]):
     """Yields the chunks of a snapshot of the state at the time this object was created."""
 
     def __init__(self, path: Path) -> None:
-        self._copy = _place_for(path, "snapshot")
+        self._copy = _temporary_path(path, "snapshot")
         self._file: IO[bytes] | None = None
         #: Held while a thread works on the copy.
         self._in_use = threading.Lock()
-        self._given_up = False
+        self._cancelled = False
         self._source = connect(path)
         try:
             self._source.execute("BEGIN")
@@ -70,12 +70,12 @@ class Copy(AsyncIterator[bytes]):
 
     def _next(self) -> bytes:
         with self._in_use:
-            if self._given_up:
-                raise GivenUp
+            if self._cancelled:
+                raise SnapshotCancelled
             if self._file is None:
                 self._make()
                 self._file = open(self._copy, "rb")  # noqa: SIM115  (aclose() closes it)
-            return self._file.read(_PIECE)
+            return self._file.read(_CHUNK_BYTES)
 
     def _make(self) -> None:
         remove(self._copy)
@@ -87,8 +87,8 @@ class Copy(AsyncIterator[bytes]):
 
             def progress(*_: int) -> None:
                 nonlocal begun
-                if self._given_up:
-                    raise GivenUp
+                if self._cancelled:
+                    raise SnapshotCancelled
                 # Sync incrementally, and leave the disk time for the Raft log in between. Otherwise the log's next
                 # write would wait until all the pages are written.
                 os.fsync(written.fileno())
@@ -96,13 +96,13 @@ class Copy(AsyncIterator[bytes]):
                 begun = time.monotonic()
 
             try:
-                self._source.backup(copy, pages=_PAGES, progress=progress)
+                self._source.backup(copy, pages=_PAGES_PER_STEP, progress=progress)
             finally:
                 self._source.close()
-            check_whole(copy)
+            check_intact(copy)
 
     async def aclose(self) -> None:
-        self._given_up = True
+        self._cancelled = True
         await in_thread(self._close)
 
     def _close(self) -> None:
@@ -113,19 +113,17 @@ class Copy(AsyncIterator[bytes]):
             remove(self._copy)
 
 
-def check_whole(db: sqlite3.Connection) -> None:
+def check_intact(db: sqlite3.Connection) -> None:
     """Raises if a copy is corrupt. Otherwise a corrupt snapshot would replace the logged commands."""
-    # Constraints may use functions that only the command connection defines.
     db.execute("PRAGMA ignore_check_constraints = ON")
-    found = [text for (text,) in db.execute("PRAGMA quick_check(1)") if "inverted index" not in text]
-    if found not in ([], ["ok"]):
-        raise sqlite3.DatabaseError(f"database disk image is malformed: {found[0]}")
+    if found := page_damage(db):
+        raise sqlite3.DatabaseError(f"database disk image is malformed: {found}")
 
 
 def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
     """Replaces the contents of the file with a snapshot. It uses one transaction, because other processes may have the
     file open. Blocks on disk I/O."""
-    copy = _place_for(file.path, "restore")
+    copy = _temporary_path(file.path, "restore")
     remove(copy)
     try:
         create_private(copy)
@@ -144,7 +142,7 @@ def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
                 # which is harmless while it is empty. The pragma fails if another process has started reading.
                 with contextlib.suppress(sqlite3.OperationalError):
                     file.db.execute("PRAGMA journal_mode = DELETE").fetchone()
-            source.backup(file.db, pages=_PAGES, progress=progress)
+            source.backup(file.db, pages=_PAGES_PER_STEP, progress=progress)
             file.db.execute("PRAGMA journal_mode = WAL").fetchone()
             with synced_meanwhile(file.path):
                 file.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()

@@ -16,7 +16,8 @@ from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._model.watch import Plain
 from .calls import calls_of, default_timeout
 from .format import Parameters, Rows, read_rows, write_command, write_query, write_statement
-from .scripts import statements_of
+from .scripts import located_statements, naming_lines
+from .transactions import BlockingSqlTransaction, SqlTransaction
 
 if TYPE_CHECKING:
     from ..._node.raft import Raft
@@ -26,7 +27,7 @@ Level = Literal["linearizable", "stale"]
 Statement = str | tuple[str, Parameters]
 
 #: The deadline of a watched query, in seconds.
-_WATCHED: Final = 30.0
+_WATCH_TIMEOUT_S: Final = 30.0
 
 
 class Database:
@@ -41,7 +42,7 @@ class Database:
         self._calls = calls_of(cluster)
 
     async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement on every node, in its own transaction. Returns its rows and its `rowcount`.
+        """Runs a statement on every node, in its own transaction. Returns its rows, `rowcount` and `lastrowid`.
 
         If the leader is lost, the statement is retried, and still applied at most once.
         """
@@ -64,7 +65,20 @@ class Database:
 
     async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
         """Runs a SQL script, such as a schema file, in one transaction."""
-        return await self.transaction(statements_of(script), timeout=timeout)
+        statements = located_statements(script)
+        with naming_lines(statements):
+            return await self.transaction([sql for _, sql in statements], timeout=timeout)
+
+    def begin(self, *, foreign_keys: bool = True, timeout: Timeout = DEFAULT) -> SqlTransaction:
+        """Begins an interactive transaction: `async with db.begin() as tx:`.
+
+        It holds the write lock until it ends, so other writers wait in order. Queries do not wait.
+
+        Args:
+            foreign_keys: Whether foreign keys are enforced. Turn them off to rebuild a table.
+            timeout: The deadline for getting the write lock, and for the commit.
+        """
+        return SqlTransaction(self._cluster, foreign_keys, timeout)
 
     async def query(
         self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
@@ -108,7 +122,7 @@ class Database:
 
         It behaves like `Raft.watch`: `async for rows in db.watch("SELECT …"):`.
         """
-        return self._cluster._watch(RowsOf(write_query(sql, parameters, _WATCHED)))
+        return self._cluster._watch(RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S)))
 
 
 class RowsOf(Plain):
@@ -160,6 +174,10 @@ class BlockingDatabase:
         """Runs a SQL script, such as a schema file, in one transaction."""
         return self._run("executescript()", lambda db: db.executescript(script, timeout=timeout))  # type: ignore[no-any-return]
 
+    def begin(self, *, foreign_keys: bool = True, timeout: Timeout = DEFAULT) -> BlockingSqlTransaction:
+        """Begins an interactive transaction: `with db.begin() as tx:`."""
+        return BlockingSqlTransaction(self._client, foreign_keys, timeout)
+
     def query(
         self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
     ) -> Rows:
@@ -168,5 +186,5 @@ class BlockingDatabase:
 
     def watch(self, sql: str, parameters: Parameters = ()) -> Iterator[Rows]:
         """Returns an iterator that yields a query's current rows, and new ones whenever they change."""
-        question = RowsOf(write_query(sql, parameters, _WATCHED))
+        question = RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S))
         return BlockingWatch(self._client._run, lambda client: client._watch(question))

@@ -17,11 +17,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from ..._apply.faults import is_of_this_node
 from ..._errors import DirectoryInUse, StorageError, WrongDirectory
 from .rules import PLACE
 
 #: How many seconds to wait for a locked file at startup, when a killed process may not have exited yet.
-_PATIENCE: Final = 10.0
+_OPEN_TIMEOUT_S: Final = 10.0
 
 #: Pins the settings that commands depend on, regardless of the defaults of this SQLite build.
 _SETTINGS: Final = (
@@ -34,14 +35,47 @@ _SETTINGS: Final = (
     "PRAGMA wal_autocheckpoint = 0",
     "PRAGMA journal_size_limit = 67108864",
 )
-_BUSY_TIMEOUT: Final = "PRAGMA busy_timeout = 1000"
+BUSY_TIMEOUT_PRAGMA: Final = "PRAGMA busy_timeout = 1000"
 
-_PLACE: Final = f"REPLACE INTO {PLACE} VALUES (0, ?, ?, ?)"
+_PAGE_BYTES: Final = 4096
+#: SQLite's result codes for a corrupt file, and for an inconsistent virtual table.
+_CORRUPT, _CORRUPT_VTAB = 11, 267
+
+_RECORD_INDEX: Final = f"REPLACE INTO {PLACE} VALUES (0, ?, ?, ?)"
 
 
-def connect(path: Path, timeout: float = _PATIENCE) -> sqlite3.Connection:
+def connect(path: Path, timeout: float = _OPEN_TIMEOUT_S) -> sqlite3.Connection:
     """Opens a connection that never begins or commits a transaction implicitly."""
-    return sqlite3.connect(path, timeout=timeout, isolation_level=None, check_same_thread=False)
+    db = sqlite3.connect(path, timeout=timeout, isolation_level=None, check_same_thread=False, cached_statements=512)
+    # On macOS, a plain fsync leaves the data in the drive's cache.
+    db.executescript("PRAGMA fullfsync = ON; PRAGMA checkpoint_fullfsync = ON")
+    return db
+
+
+def says_damaged(error: Exception) -> bool:
+    """Returns whether SQLite has reported corruption."""
+    code = getattr(error, "sqlite_errorcode", None)
+    return code & 0xFF == _CORRUPT if code is not None else str(error).startswith("database disk image is malformed")
+
+
+def is_local_damage(db: sqlite3.Connection, error: Exception) -> bool:
+    """Returns whether reported corruption is real. SQLite also reports it if a full-text index does not match its
+    rows."""
+    return getattr(error, "sqlite_errorcode", None) != _CORRUPT_VTAB and bool(page_damage(db))
+
+
+def page_damage(db: sqlite3.Connection) -> str:
+    """Describes damage to the pages of a database, or returns an empty string. SQLite checks those first. It then
+    evaluates generated columns and defaults, where valid SQL can cause errors."""
+    try:
+        (found,) = db.execute("PRAGMA main.quick_check(1)").fetchall()[0]
+    except sqlite3.DatabaseError as error:
+        if says_damaged(error):
+            return "" if getattr(error, "sqlite_errorcode", None) == _CORRUPT_VTAB else str(error)
+        if is_of_this_node(error):
+            raise
+        return ""
+    return found if found.startswith(("*** in database", "database disk image")) else ""
 
 
 def create_private(path: Path) -> None:
@@ -65,15 +99,13 @@ class DatabaseFile:
         self.version = max(versions)
         self._versions = versions
         #: SQLite's `data_version`, which changes when another connection writes to the file.
-        self._content = 0
+        self._data_version = 0
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             create_private(path)
             self.db = connect(path)
         except (OSError, sqlite3.Error) as error:
-            raise StorageError(
-                f"{path}: {error}; give a file in a directory that can be written", path=str(path)
-            ) from None
+            raise StorageError(f"{path}: {error}; choose a file in a writable directory", path=str(path)) from None
         try:
             self._open(sqlite)
         except BaseException:
@@ -91,23 +123,23 @@ class DatabaseFile:
             db.execute("BEGIN IMMEDIATE")
             self._find_place(sqlite)
             db.execute("COMMIT")
-            db.execute(_BUSY_TIMEOUT)
-            self._content = self._content_number()
+            db.execute(BUSY_TIMEOUT_PRAGMA)
+            self._data_version = self._read_data_version()
             self.begin()
         except sqlite3.OperationalError as error:
             if "locked" not in str(error):
                 raise StorageError(f"{path}: {error}", path=str(path)) from error
             raise DirectoryInUse(
-                f"{path}: another program writes to this file; each node needs one of its own, and other programs may read it",
+                f"{path}: another program writes to this file; give each node its own file, which others may only read",
                 path=str(path),
             ) from None
         except sqlite3.DatabaseError as error:
             raise StorageError(
-                f"{path}: {error}; move the file away and start the node again: it fills a new one", path=str(path)
+                f"{path}: {error}; move the file away and restart the node, which rebuilds it", path=str(path)
             ) from error
         if mode != "wal":
             raise StorageError(
-                f"{path}: SQLite cannot keep a write-ahead log here (it says {mode}); give a file on a disk of this machine",
+                f"{path}: SQLite cannot keep a write-ahead log here (journal_mode is {mode}); choose a file on a local disk",
                 path=str(path),
             )
 
@@ -118,8 +150,8 @@ class DatabaseFile:
         if PLACE not in tables:
             if tables:
                 raise WrongDirectory(
-                    f"{self.path} has tables of its own ({tables[0]}), and the other nodes would not have them; give a new file, and put the "
-                    "rows into it by execute(…)",
+                    f"{self.path} already has tables ({tables[0]}) that the other nodes would not have; start with a "
+                    "new file, and import this one",
                     path=str(self.path),
                 )
             db.execute(f"CREATE TABLE {PLACE} (id INTEGER PRIMARY KEY, applied INTEGER, version INTEGER, sqlite TEXT)")
@@ -132,8 +164,8 @@ class DatabaseFile:
         self.applied, self.version, written = row
         if self._versions.get(self.version) != written:
             raise WrongDirectory(
-                f"{self.path} was written by SQLite {written}, and this program has SQLite {sqlite}. Other results could differ between "
-                f'nodes, so say it on all of them: SqliteStore(…, versions=["{written}", "{sqlite}"]), the oldest first',
+                f"{self.path} was written by SQLite {written}, and this program has SQLite {sqlite}. To upgrade SQLite, "
+                f'list both versions on every node: SqliteStore(…, versions=["{written}", "{sqlite}"]), the oldest first',
                 path=str(self.path),
             )
 
@@ -147,21 +179,46 @@ class DatabaseFile:
             new.backup(db)
         db.execute("BEGIN IMMEDIATE")
 
-    def switch_to(self, db: sqlite3.Connection) -> None:
-        """Replaces the connection with a new one to the same file. The open transaction must have changed
-        nothing."""
-        for setting in (_BUSY_TIMEOUT, *_SETTINGS):
-            db.execute(setting).fetchall()
-        # Read while the old connection holds the write lock, so that no write by another program goes unnoticed.
-        self.begin()
-        (content,) = db.execute("PRAGMA data_version").fetchone()
-        self.db.execute("ROLLBACK")  # close() keeps the lock for as long as a cursor is referenced
+    def reconnect(self) -> None:
+        """Replaces the connection with a new one. The open transaction must have changed nothing."""
+        with contextlib.ExitStack() as on_failure:
+            db = on_failure.enter_context(contextlib.closing(connect(self.path)))
+            for setting in (BUSY_TIMEOUT_PRAGMA, *_SETTINGS):
+                db.execute(setting).fetchall()
+            # Read while the old connection holds the write lock, so that no write by another program goes unnoticed.
+            self.begin()
+            (data_version,) = db.execute("PRAGMA data_version").fetchone()
+            self.db.execute("ROLLBACK")  # close() keeps the lock for as long as a cursor is referenced
+            on_failure.pop_all()
         self.db.close()
-        self.db, self._content = db, content
+        self.db, self._data_version = db, data_version
+        self.begin()
+
+    def set_foreign_keys(self, enforced: bool) -> None:
+        """SQLite changes this only between transactions. The open one must have changed nothing."""
+        if self.db.in_transaction:
+            self.db.execute("ROLLBACK")
+        self.db.execute(f"PRAGMA foreign_keys = {enforced:d}")
+        self.begin()
+
+    def truncate_log(self) -> None:
+        """Frees the disk space of the write-ahead log, unless someone is reading. Blocks on disk I/O."""
+        if self.db.in_transaction:
+            self.db.execute("ROLLBACK")
+        self.db.execute("PRAGMA busy_timeout = 0")
+        with contextlib.suppress(sqlite3.Error):
+            self.db.execute("PRAGMA main.wal_checkpoint(TRUNCATE)").fetchall()
+        self.db.execute(BUSY_TIMEOUT_PRAGMA)
+        self._keep_write_lock()
+
+    def used_bytes(self) -> int:
+        """Returns the size of the pages that are in use."""
+        ((pages,),), ((free,),) = self.db.execute("PRAGMA page_count"), self.db.execute("PRAGMA freelist_count")
+        return int(pages - free) * _PAGE_BYTES
 
     # ---- transactions ------------------------------------------------------------------------------------------------
 
-    def _content_number(self) -> int:
+    def _read_data_version(self) -> int:
         return int(self.db.execute("PRAGMA data_version").fetchone()[0])
 
     def begin(self) -> None:
@@ -169,33 +226,33 @@ class DatabaseFile:
         if self.db.in_transaction:
             return
         self.db.execute("BEGIN IMMEDIATE")
-        if self._content_number() != self._content:
+        if self._read_data_version() != self._data_version:
             self.db.execute(f"DELETE FROM {PLACE}")
             self.db.execute("COMMIT")
             raise WrongDirectory(
-                f"{self.path}: another program has written to this file, so it may differ from those of the other nodes; start the node again, "
-                "and it fills the file anew",
+                f"{self.path}: another program has written to this file, so it may differ from those of the other nodes; restart the node, "
+                "which rebuilds the file",
                 path=str(self.path),
             )
 
     def place(self, index: int, version: int) -> None:
         """Records the applied index in the open transaction. This also resets the connection's last row id to 0 and its
         number of changes to 1, so it runs before every command that can read them."""
-        self.db.execute(_PLACE, (index, version, self._versions[version]))
+        self.db.execute(_RECORD_INDEX, (index, version, self._versions[version]))
 
     def commit(self, index: int, version: int) -> None:
         """Commits the open transaction, in which everything up to this index was applied."""
         self.place(index, version)
         self.db.execute("COMMIT")
         self.applied, self.version = index, version
-        self._go_on()
+        self._keep_write_lock()
 
     def roll_back(self) -> None:
         if self.db.in_transaction:
             self.db.execute("ROLLBACK")
-        self._go_on()
+        self._keep_write_lock()
 
-    def _go_on(self) -> None:
+    def _keep_write_lock(self) -> None:
         # If this fails, the next command reports the error.
         with contextlib.suppress(sqlite3.Error, WrongDirectory):
             self.begin()
@@ -206,7 +263,7 @@ class DatabaseFile:
         if self.db.in_transaction:
             self.db.execute("ROLLBACK")
         yield
-        self._content = self._content_number()
+        self._data_version = self._read_data_version()
         self.begin()
 
     def read_place(self) -> None:

@@ -8,13 +8,18 @@ must stay readable forever.
     answer    [columns, rows]
 
 Parameters are an array, or a map if they are named. A command that batches several callers consists of `SHARED`
-followed by all their statements.
+followed by all their statements. Any other command starts with `HEADER`, which never runs. In library format 2, the
+answers to both have `lastrowid` as a fourth item. Older clients send neither, and get three items.
+
+In format 2, the log holds an `Entry` in place of the command, and interactive transactions send a `Request`. Both
+start with a byte that MessagePack never uses.
 """
 
 from __future__ import annotations
 
+import enum
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -28,8 +33,8 @@ Value = None | int | float | str | bytes
 Parameters = Sequence[Value] | Mapping[str, Value]
 
 _TYPES: Final = frozenset((type(None), int, float, str, bytes))
-_LEAST: Final = -(1 << 63)
-_MOST: Final = (1 << 63) - 1
+_MIN_INTEGER: Final = -(1 << 63)
+MAX_ROW_ID: Final = (1 << 63) - 1
 
 #: `NOTICING` as older clients send it. It also matches indexes, such as one `ON price_changes (item)`.
 OLD_NOTICING: Final = (
@@ -47,27 +52,85 @@ SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHER
 #: while they execute any other.
 OLD_SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {OLD_NOTICING}"
 
-#: The number of rows between checks of the clock.
-_ROWS: Final = 256
+#: The first statement of any other command. It has no rows of parameters.
+HEADER: Final = "--2"
+#: The answer to a command without statements.
+NO_RESULTS: Final = b"\x90"
+_ENTRY_PREFIX: Final = b"\xc1E"
+_REQUEST_PREFIX: Final = b"\xc1T"
 
 _COMMAND: Final = msgpack.Decoder(list[list[Any]])
 _QUERY: Final = msgpack.Decoder(tuple[str, list[Any] | dict[str, Any], float | None])
+
+
+class Call(msgspec.Struct, array_like=True):
+    """A command as the leader ran it."""
+
+    command: bytes
+    #: The value of `'now'`, and the seed of `random()`.
+    time: float
+    seed: int
+    #: Whether it ended with an error, after which its interactive transaction went on.
+    fails: bool = False
+
+
+class Entry(msgspec.Struct, array_like=True):
+    """A transaction that has succeeded on the leader."""
+
+    calls: list[Call]
+    #: The checksum of its results.
+    check: int
+    #: The leader's limit on the size of a value, which some SQL functions can observe.
+    max_value_bytes: int
+    foreign_keys: bool = True
+    #: Whether it must not share an SQLite transaction with other entries.
+    is_alone: bool = False
+    is_interactive: bool = False
+
+
+class Action(enum.IntEnum):
+    BEGIN = 1
+    RUN = 2
+    COMMIT = 3
+    ROLLBACK = 4
+
+
+class Request(msgspec.Struct, array_like=True):
+    """One step of an interactive transaction. Only the leader sees it."""
+
+    id: bytes
+    number: int
+    action: Action
+    command: bytes
+    foreign_keys: bool
+
+
+_ENTRY: Final = msgpack.Decoder(Entry)
+_REQUEST: Final = msgpack.Decoder(Request)
 
 
 class Rows(list[tuple[Any, ...]]):
     """The rows that a statement returned: a list of tuples.
 
     `columns` has the names of the columns. `rowcount` is the number of rows that the statement inserted,
-    updated or deleted.
+    updated or deleted. `lastrowid` is the rowid of the last row that it inserted, or None if it inserted none or ran
+    through `executemany`.
     """
 
-    __slots__ = ("columns", "rowcount")
+    __slots__ = ("columns", "lastrowid", "rowcount")
 
-    def __init__(self, rows: Iterable[tuple[Any, ...]] = (), columns: Sequence[str] = (), rowcount: int = 0) -> None:
+    def __init__(
+        self,
+        rows: Iterable[tuple[Any, ...]] = (),
+        columns: Sequence[str] = (),
+        rowcount: int = 0,
+        lastrowid: int | None = None,
+    ) -> None:
         if rows:
             super().__init__(rows)
         self.columns = tuple(columns)
         self.rowcount = rowcount
+        self.lastrowid = lastrowid
 
     def dicts(self) -> list[dict[str, Any]]:
         """Returns the rows as dicts, keyed by column name. If several columns share a name, the first keeps it and
@@ -82,7 +145,7 @@ class Rows(list[tuple[Any, ...]]):
         return [dict(zip(keys, row)) for row in self]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Rows, (list(self), self.columns, self.rowcount)
+        return Rows, (list(self), self.columns, self.rowcount, self.lastrowid)
 
 
 # ---- written by callers ----------------------------------------------------------------------------------------------
@@ -90,8 +153,8 @@ class Rows(list[tuple[Any, ...]]):
 
 def _value(value: Any, name: object) -> Value:
     if type(value) in _TYPES:
-        if type(value) is int and not _LEAST <= value <= _MOST:
-            raise InvalidArgument(f"parameter {name}: {value} has more than the 64 bits of a whole number in SQLite")
+        if type(value) is int and not _MIN_INTEGER <= value <= MAX_ROW_ID:
+            raise InvalidArgument(f"parameter {name}: {value} does not fit in a 64-bit SQLite integer")
         return value  # type: ignore[no-any-return]
     # A subclass is stored by its value, as in `sqlite3`. `str(value)` and the like would call its overrides.
     if isinstance(value, int):
@@ -103,8 +166,8 @@ def _value(value: Any, name: object) -> Value:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return memoryview(value).tobytes()
     raise InvalidArgument(
-        f"parameter {name} is a {type(value).__name__}; SQLite has None, int, float, str and bytes, so give one of these: str(…) of a date, "
-        "a Decimal or a UUID, and json.dumps(…) of a list or a dict"
+        f"parameter {name} is a {type(value).__name__}; it must be None, int, float, str or bytes. Use str(…) "
+        "for a date, a Decimal or a UUID, and json.dumps(…) for a list or a dict"
     )
 
 
@@ -112,13 +175,13 @@ def _parameters(given: Any) -> Sequence[Value] | dict[str, Value]:
     if type(given) in (list, tuple):
         kinds = set(map(type, given))
         if kinds <= _TYPES and (
-            int not in kinds or all(type(one) is not int or _LEAST <= one <= _MOST for one in given)
+            int not in kinds or all(type(one) is not int or _MIN_INTEGER <= one <= MAX_ROW_ID for one in given)
         ):
             return given  # type: ignore[no-any-return]
     if isinstance(given, Mapping):
         return {_key(name): _value(value, name) for name, value in given.items()}
     if isinstance(given, (str, bytes, bytearray)) or not isinstance(given, Iterable):
-        raise InvalidArgument(f"parameters are a list or a dict, and not {given!r}: execute(sql, [{given!r}])")
+        raise InvalidArgument(f"parameters must be a list or a dict, not {given!r}; use execute(sql, [{given!r}])")
     return [_value(value, number) for number, value in enumerate(given, start=1)]
 
 
@@ -128,7 +191,7 @@ def _key(name: object) -> str:
 
 def _sql(text: Any) -> str:
     if not isinstance(text, str):
-        raise InvalidArgument(f"SQL is text, and not {text!r}")
+        raise InvalidArgument(f"SQL must be a string, not {text!r}")
     return str.__str__(text)
 
 
@@ -136,7 +199,7 @@ def _encoded(value: object) -> bytes:
     try:
         return msgpack.encode(value)
     except UnicodeEncodeError as error:
-        raise InvalidArgument(f"a text cannot be written as UTF-8: {error}") from None
+        raise InvalidArgument(f"a string cannot be encoded as UTF-8: {error}") from None
 
 
 def write_statement(sql: Any, parameters: Any) -> bytes:
@@ -151,14 +214,24 @@ def write_command(statements: Iterable[tuple[Any, Iterable[Any]]]) -> bytes:
 
 #: `SHARED`, encoded with its single, empty parameter row.
 _SHARED_BYTES: Final = msgpack.encode([SHARED, []])
+_HEADER_BYTES: Final = msgpack.encode([HEADER])
 
 
-def joined(commands: Sequence[tuple[bytes, int]]) -> bytes:
-    """Merges encoded commands, each given with its number of statements, into one."""
+def joined(commands: Sequence[tuple[bytes, int]], first: bytes = _SHARED_BYTES) -> bytes:
+    """Merges encoded commands, each given with its number of statements, into one that starts with `first`."""
     count = 1 + sum(count for _, count in commands)
     # A MessagePack array is a length header followed by its items, with no terminator.
     statements = [command[1 if count < 1 << 4 else 3 if count < 1 << 16 else 5 :] for command, count in commands]
-    return b"".join((b"\xdd", count.to_bytes(4, "big"), _SHARED_BYTES, *statements))
+    return b"".join((b"\xdd", count.to_bytes(4, "big"), first, *statements))
+
+
+def with_header(command: bytes, count: int) -> bytes:
+    """Prepends `HEADER` to a command of `count` statements."""
+    return joined([(command, count)], _HEADER_BYTES)
+
+
+def write_request(id: bytes, number: int, action: Action, command: bytes = b"", foreign_keys: bool = True) -> bytes:
+    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, foreign_keys))
 
 
 def write_query(sql: Any, parameters: Any, seconds: float | None) -> bytes:
@@ -166,7 +239,10 @@ def write_query(sql: Any, parameters: Any, seconds: float | None) -> bytes:
 
 
 def read_answers(answer: bytes) -> list[Rows]:
-    return [Rows(rows and map(tuple, rows), columns, count) for columns, rows, count in msgpack.decode(answer)]
+    answers = msgpack.decode(answer)
+    if answers and len(answers[0]) == 3:
+        return [Rows(rows and map(tuple, rows), columns, count) for columns, rows, count in answers]
+    return [Rows(rows and map(tuple, rows), columns, count, row_id) for columns, rows, count, row_id in answers]
 
 
 def read_rows(answer: bytes) -> Rows:
@@ -175,6 +251,24 @@ def read_rows(answer: bytes) -> Rows:
 
 
 # ---- read by nodes ---------------------------------------------------------------------------------------------------
+
+
+def read_request(command: bytes) -> Request | None:
+    """Decodes a request of an interactive transaction. Returns None for any other bytes."""
+    try:
+        return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(_REQUEST_PREFIX) else None
+    except msgspec.MsgspecError:
+        return None
+
+
+def is_entry(data: bytes) -> bool:
+    return data.startswith(_ENTRY_PREFIX)
+
+
+def read_entry(data: bytes) -> Entry:
+    if not is_entry(data):
+        raise Refused("the command was logged without having run on the leader", code="sqlite3.ProgrammingError")
+    return _ENTRY.decode(memoryview(data)[2:])
 
 
 def read_command(command: bytes) -> list[list[Any]]:
@@ -241,6 +335,10 @@ def read_query(query: bytes) -> tuple[str, list[Any] | dict[str, Any], float | N
 # ---- written by nodes ------------------------------------------------------------------------------------------------
 
 
+def write_entry(entry: Entry) -> bytes:
+    return _ENTRY_PREFIX + msgpack.encode(entry)
+
+
 class EncodedRows:
     """The encoded rows of a result, limited to `limit` bytes."""
 
@@ -248,22 +346,18 @@ class EncodedRows:
         self.rows: list[msgspec.Raw] = []
         self._limit = self._left = limit
 
-    def take(self, cursor: sqlite3.Cursor, look: Callable[[], None] = lambda: None) -> None:
-        """Fetches all rows of a statement. `look` is called periodically while rows may remain, and may raise."""
+    def take(self, cursor: sqlite3.Cursor) -> None:
+        """Fetches all rows of a statement."""
         try:
-            while found := cursor.fetchmany(_ROWS):
-                for row in found:
-                    encoded = msgpack.encode(row)
-                    self._left -= len(encoded)
-                    if self._left < 0:
-                        raise Refused(
-                            f"the answer has more than {self._limit >> 20} MB; ask for less at a time, with LIMIT",
-                            code="sqlite3.DataError",
-                        )
-                    self.rows.append(msgspec.Raw(encoded))
-                if len(found) < _ROWS:
-                    break
-                look()
+            for row in cursor:
+                encoded = msgpack.encode(row)
+                self._left -= len(encoded)
+                if self._left < 0:
+                    raise Refused(
+                        f"the answer has more than {self._limit >> 20} MB; ask for less at a time, with LIMIT",
+                        code="sqlite3.DataError",
+                    )
+                self.rows.append(msgspec.Raw(encoded))
         finally:
             cursor.close()  # an unfinished statement would lock its tables
 

@@ -1,7 +1,7 @@
 """Deterministic replacements for the SQL functions whose results would differ between nodes.
 
-In commands, random numbers are seeded from the command and its position in the log, and `'now'` is the command's
-timestamp in the log. Functions that cannot be made deterministic are rejected by name. The replacements apply wherever
+In a write, the seed of the random numbers and the value of `'now'` come from its log
+entry. Functions that cannot be made deterministic are rejected by name. The replacements apply wherever
 the functions are called, including column defaults and triggers.
 
 SQLite rejects them in indexes and generated columns. That is intended, because the SQLite shell and each node's queries
@@ -10,10 +10,12 @@ read the file with the built-in functions.
 
 from __future__ import annotations
 
+import hashlib
 import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from datetime import datetime, timedelta, timezone
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, Final
 
 from ..._model.store import Applied
@@ -30,51 +32,65 @@ _DATES: Final = {
     "timediff": (0, 1),
 }
 
-#: The functions that depend on the build of SQLite, on the connection or on the file.
-_REFUSED: Final = (
-    "fts3_tokenizer",
-    "icu_load_collation",
-    "load_extension",
-    "sqlite_compileoption_get",
-    "sqlite_compileoption_used",
-    "sqlite_offset",
-    "sqlite_source_id",
-    "sqlite_version",
-    "total_changes",
-)
+#: The functions that depend on the build of SQLite, on the connection or on the file, with their argument counts.
+_NODE_FUNCTIONS: Final = {
+    "fts3_tokenizer": (1, 2),
+    "icu_load_collation": (2, 3),
+    "load_extension": (1, 2),
+    "sqlite_compileoption_get": (1,),
+    "sqlite_compileoption_used": (1,),
+    "sqlite_offset": (1,),
+    "sqlite_source_id": (0,),
+    "sqlite_version": (0,),
+    "total_changes": (0,),
+}
 
 #: The maximum size of a `randomblob`, in bytes.
-_BLOB: Final = 1 << 20
+_FORMAT1_MAX_BLOB_BYTES: Final = 1 << 20
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
+@cache
+def _is_built_in(name: str, count: int) -> bool:
+    with closing(sqlite3.connect(":memory:")) as db:
+        try:
+            db.execute(f"EXPLAIN SELECT {name}({', '.join(['1'] * abs(count))})")
+        except sqlite3.OperationalError:
+            return False
+    return True
+
+
 class Functions:
-    """The functions of the connection that runs commands."""
+    """The functions of the write connection."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
         #: Why a function raised. SQLite does not pass on an exception's message.
         self.refused = ""
-        self._command = b""
-        self._index = 0
+        #: The limit on the size of a value.
+        self.max_blob_bytes = 0
         self._time = 0.0
-        self._random: EntryRandom | None = None
+        self._seed = 0
+        self._draws = 0
         self._pure = PureDates()
         for name, (at, *_) in _DATES.items():
-            db.create_function(name, -1, partial(self._checked, partial(self._date, name, at)))
+            self._define(db, name, (2,) if name == "timediff" else (-1,), partial(self._date, name, at))
         for name, call in (("current_date", "date"), ("current_time", "time"), ("current_timestamp", "datetime")):
             db.create_function(name, 0, partial(self._checked, partial(self._date, call, 0)))
         db.create_function("random", 0, partial(self._checked, self._random_number))
-        db.create_function("randomblob", 1, partial(self._checked, self._random_bytes))
-        for name in _REFUSED:
-            db.create_function(name, -1, partial(self._checked, partial(self._refuse, name)))
+        db.create_function("randomblob", 1, partial(self._checked, self._random_blob))
+        for name, counts in _NODE_FUNCTIONS.items():
+            self._define(db, name, counts, partial(self._refuse, name))
 
-    def begin(self, command: bytes, applied: Applied) -> None:
-        """Starts a command. Its function calls return the same results every time it runs."""
-        self.refused = ""
-        self._command = command
-        self._index, _, self._time = applied
-        self._random = None
+    def _define(self, db: sqlite3.Connection, name: str, counts: tuple[int, ...], function: Callable[..., Any]) -> None:
+        """Replaces exactly the built-in forms, so that a schema is valid here only if it is on other connections."""
+        for count in counts:
+            if _is_built_in(name, count):
+                db.create_function(name, count, partial(self._checked, function))
+
+    def begin(self, time: float, seed: int) -> None:
+        """Starts a call. Its functions return the same results every time it runs."""
+        self.refused, self._time, self._seed, self._draws = "", time, seed, 0
 
     def close(self) -> None:
         self._pure.close()
@@ -91,19 +107,18 @@ class Functions:
 
     # ---- random numbers ----------------------------------------------------------------------------------------------
 
-    def _numbers(self) -> EntryRandom:
-        if self._random is None:
-            self._random = EntryRandom.of(self._command, self._index, self._time)
-        return self._random
+    def _draw(self, count: int) -> bytes:
+        self._draws += 1
+        return hashlib.shake_128(b"%d %d" % (self._seed, self._draws)).digest(count)
 
     def _random_number(self) -> int:
-        return int.from_bytes(self._numbers().randbytes(8), "big", signed=True)
+        return int.from_bytes(self._draw(8), "big", signed=True)
 
-    def _random_bytes(self, size: Any) -> bytes:
+    def _random_blob(self, size: Any) -> bytes:
         count = max(1, int(size or 0))
-        if count > _BLOB:
-            raise ValueError(f"randomblob({count}) is too long: {_BLOB} bytes are the most")
-        return self._numbers().randbytes(count)
+        if count > self.max_blob_bytes:
+            raise ValueError(f"randomblob({count}) is too long: {self.max_blob_bytes} bytes are the most")
+        return self._draw(count)
 
     # ---- dates -------------------------------------------------------------------------------------------------------
 
@@ -116,6 +131,20 @@ class Functions:
                 moment = _EPOCH + timedelta(microseconds=round(self._time * 1e6))
                 given[at] = moment.strftime("%Y-%m-%d %H:%M:%S.") + f"{moment.microsecond // 1000:03}"
         return self._pure.call(name, *given)
+
+
+class Format1Functions(Functions):
+    """The functions as library format 1 defined them."""
+
+    def _define(self, db: sqlite3.Connection, name: str, counts: tuple[int, ...], function: Callable[..., Any]) -> None:
+        db.create_function(name, -1, partial(self._checked, function))
+
+    def begin_command(self, command: bytes, applied: Applied) -> None:
+        self.refused, self._time, self.max_blob_bytes = "", applied.time, _FORMAT1_MAX_BLOB_BYTES
+        self._random = EntryRandom.of(command, applied.index, applied.time)
+
+    def _draw(self, count: int) -> bytes:
+        return self._random.randbytes(count)
 
 
 class PureDates:

@@ -1,163 +1,168 @@
-"""Runs read-only SQL.
+"""Runs read-only SQL on committed data, with SQLite's built-in date and random functions.
 
-Queries see committed data. A quick query runs directly on the event loop; a slower one is restarted on a thread, with
-its own connection. Queries use SQLite's built-in date and random functions.
-
-SQLite cannot be interrupted while it counts or checks a whole table, so a query may block the event loop for longer
-once. After that it runs on threads until it finishes quickly there.
+A query first runs on a thread, under the authorizer and the watchdog. If it was quick there and its plan allows it
+(`plans.py`), later runs use the event loop, and return to a thread if they fail or take too long.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import math
 import sqlite3
 import time
 from collections.abc import Awaitable
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
 from ..._util.threads import in_thread
-from .file import connect
+from .file import BUSY_TIMEOUT_PRAGMA, connect
 from .format import EncodedRows, read_query, refusal_of
+from .limits import Limits, Watchdog, limit_values, resident_bytes
+from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import CHANGES, QueryRules
+from .syntax import classify, with_numbered_parameters
 
-#: How many seconds a query may block the event loop, and the number of SQLite steps between checks of the clock.
-_QUICK: Final = 0.005
-_LOOK: Final = 10_000
-#: A query that blocked the event loop too long stays on threads for at least this multiple of the time it took.
-_AWAY: Final = 1000
-#: The maximum size of a result in bytes, which is the most that a node can send.
-_ANSWER: Final = (64 << 20) - 4096
-#: The maximum number of queries running on threads.
-_THREADS: Final = 8
+#: The most that a node can send.
+_MAX_RESULT_BYTES: Final = (64 << 20) - 4096
+_MAX_THREADS: Final = 8
+_MAX_KNOWN_QUERIES: Final = 4096
+_MAX_KNOWN_SQL_LENGTH: Final = 16_384
 
 
-class TooLong(Exception):
-    """The query has exceeded its time limit."""
+class KnownQuery(NamedTuple):
+    """What a run on a thread has shown about a query."""
+
+    is_quick: bool
+    #: The tables that it reads. None if its result depends on anything else.
+    tables: frozenset[str] | None
 
 
-class Reader:
-    """A connection that answers queries, one at a time."""
-
-    def __init__(self, path: Path) -> None:
-        self._db = connect(path)
-        self._db.execute("PRAGMA query_only = ON")
-        self._db.execute("PRAGMA busy_timeout = 1000")
-        self._rules = QueryRules(self._db)
-        self._ends = 0.0
-        self.closing = False
-        self._db.set_progress_handler(self._is_late, _LOOK)
-        #: Not read before the first query, because a connection that has read slows down the first restore.
-        self._schema_version: int | None = None
-
-    def has_stale_schema(self) -> bool:
-        """Returns whether the schema has changed since the first call.
-
-        SQLite notices that only when a statement reads a table. Until then, pragmas and `EXPLAIN` describe the
-        schema that the connection has cached.
-        """
-        self._ends = float("inf")
-        version: int = self._db.execute("PRAGMA schema_version").fetchone()[0]
-        if self._schema_version is None:
-            self._schema_version = version
-        return version != self._schema_version
-
-    def _is_late(self) -> bool:
-        return self.closing or time.monotonic() > self._ends
-
-    def _look(self) -> None:
-        if self._is_late():
-            raise TooLong
-
-    def answer(self, sql: str, parameters: Any, ends: float) -> bytes:
-        """Returns the encoded result. Raises `TooLong` if the query is still running at time `ends`."""
-        self._ends = ends
-        try:
-            cursor = self._db.execute(sql, parameters)
-            columns = [name for name, *_ in cursor.description or ()]
-            rows = EncodedRows(_ANSWER)
-            rows.take(cursor, self._look)
-        except sqlite3.Error as error:
-            if refused := self._rules.taken():
-                raise refused from None
-            if str(error) == "interrupted":
-                raise TooLong from None
-            if str(error) == "attempt to write a readonly database":
-                raise Refused("a query changes nothing; use execute(…) for this one", code=CHANGES) from None
-            if is_of_this_node(error):
-                raise
-            raise refusal_of(error) from None
-        return msgpack.encode((columns, rows.rows))
-
-    def close(self) -> None:
-        self._db.close()
+def _rows(db: sqlite3.Connection, sql: str, parameters: Any) -> bytes:
+    cursor = db.execute(
+        sql if type(parameters) is dict or not parameters else with_numbered_parameters(sql), parameters
+    )
+    columns = [name for name, *_ in cursor.description or ()]
+    rows = EncodedRows(_MAX_RESULT_BYTES)
+    rows.take(cursor)
+    return msgpack.encode((columns, rows.rows))
 
 
 class Queries:
     """Answers the queries of one node."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, limits: Limits, watchdog: Watchdog) -> None:
         self._path = path
-        self._quick = Reader(path)
-        self._threads = asyncio.Semaphore(_THREADS)
-        #: The connections that threads use.
-        self._slow: set[Reader] = set()
+        self._limits = limits
+        self._watchdog = watchdog
+        self._threads = asyncio.Semaphore(_MAX_THREADS)
+        #: The connection of the event loop. It has no authorizer, because it only repeats queries that have passed one.
+        self._loop_db: sqlite3.Connection | None = None
+        self._idle: list[tuple[sqlite3.Connection, QueryRules]] = []
+        #: Replaced when the schema changes.
+        self._known: dict[str, KnownQuery] = {}
         self._closing = False
-        #: Queries that were too slow for the event loop, each with the time until which it must run on threads. It may
-        #: be quick later, with other parameters or on a less busy machine.
-        self._long: dict[str, float] = {}
+
+    def tables_of(self, sql: str) -> frozenset[str] | None:
+        known = self._known.get(sql)
+        return None if known is None else known.tables
+
+    def schema_changed(self) -> None:
+        """Closes the idle connections, because pragmas would describe the schema that they have cached."""
+        for db, _ in self._idle:
+            db.close()
+        if self._loop_db is not None:
+            self._loop_db.close()
+        self._known, self._idle, self._loop_db = {}, [], None
+
+    def _connect(self) -> sqlite3.Connection:
+        db = connect(self._path)
+        db.executescript(f"PRAGMA query_only = ON; PRAGMA foreign_keys = ON; {BUSY_TIMEOUT_PRAGMA}")
+        limit_values(db, max(self._limits.max_value_bytes, _MAX_RESULT_BYTES))
+        return db
 
     def answer(self, data: bytes) -> bytes | Awaitable[bytes]:
         sql, parameters, seconds = read_query(data)
-        if sql not in self._long:
-            while self._quick.has_stale_schema():
-                stale, self._quick = self._quick, Reader(self._path)
-                stale.close()
-            begun = time.monotonic()
+        known = self._known.get(sql)
+        if known is not None and known.is_quick:
             try:
-                return self._quick.answer(sql, parameters, begun + _QUICK)
-            except TooLong:
-                pass
-            finally:
-                took = time.monotonic() - begun
-                if took > _QUICK:
-                    self._long[sql] = begun + _AWAY * took
-                    if len(self._long) > 256:
-                        del self._long[next(iter(self._long))]
-        return self._on_thread(sql, parameters, seconds)
+                self._loop_db = self._loop_db or self._connect()
+                limit_time(self._loop_db, time.monotonic() + LOOP_TIME_LIMIT_S)
+                return _rows(self._loop_db, sql, parameters)
+            except sqlite3.Error:
+                self._known[sql] = known._replace(is_quick=False)
+        return self._answer_later(sql, parameters, math.inf if seconds is None else time.monotonic() + seconds)
 
-    async def _on_thread(self, sql: str, parameters: Any, seconds: float | None) -> bytes:
-        ends = float("inf") if seconds is None else time.monotonic() + seconds
+    async def _answer_later(self, sql: str, parameters: Any, deadline: float) -> bytes:
         async with self._threads:
-            answer, work = await in_thread(partial(self._answer_slowly, sql, parameters, ends))
-        if work < _QUICK and time.monotonic() >= self._long.get(sql, float("inf")):
-            del self._long[sql]
+            known = self._known
+            reader = self._idle.pop() if self._idle else None
+            answer, found, reader = await in_thread(partial(self._answer_on_thread, reader, sql, parameters, deadline))
+        if known is self._known and not self._closing:
+            self._idle.append(reader)
+            if len(known) >= _MAX_KNOWN_QUERIES:
+                del known[next(iter(known))]
+            if len(sql) <= _MAX_KNOWN_SQL_LENGTH:
+                known[sql] = found
+        else:
+            reader[0].close()
         return answer
 
-    def _answer_slowly(self, sql: str, parameters: Any, ends: float) -> tuple[bytes, float]:
-        """Returns the result, and the CPU time that it took."""
-        reader = Reader(self._path)
-        self._slow.add(reader)
-        begun = time.thread_time()
+    def _answer_on_thread(
+        self, reader: tuple[sqlite3.Connection, QueryRules] | None, sql: str, parameters: Any, deadline: float
+    ) -> tuple[bytes, KnownQuery, tuple[sqlite3.Connection, QueryRules]]:
+        db, rules = reader or ((new := self._connect()), QueryRules(new))
+        most_memory = resident_bytes() + self._limits.max_write_memory + 2 * _MAX_RESULT_BYTES
+
+        def check() -> str:
+            if self._closing or time.monotonic() > deadline:
+                return "the query was not answered before its deadline"
+            return "the query needs too much memory; ask for less" if resident_bytes() > most_memory else ""
+
         try:
-            reader.closing = self._closing
-            return reader.answer(sql, parameters, ends), time.thread_time() - begun
-        except TooLong:
-            raise Refused("the query was not answered before its deadline", code="sqlite3.OperationalError") from None
-        finally:
-            self._slow.discard(reader)
-            reader.close()
+            with self._watchdog.watching(db, check) as watch:
+                started = time.thread_time()
+                try:
+                    answer = _rows(db, sql, parameters)
+                except (sqlite3.Error, sqlite3.Warning) as error:
+                    raise _error_of_query(error, rules, watch.reason) from None
+            is_quick = time.thread_time() - started < LOOP_TIME_LIMIT_S / 2
+            return answer, _inspect(db, sql, parameters, is_quick), (db, rules)
+        except BaseException:
+            db.close()
+            raise
 
     def close(self) -> None:
         """Interrupts all queries."""
         self._closing = True
-        for reader in list(self._slow):
-            reader.closing = True
-        with contextlib.suppress(sqlite3.Error):
-            self._quick.close()
+        self.schema_changed()
+
+
+def _inspect(db: sqlite3.Connection, sql: str, parameters: Any, was_quick: bool) -> KnownQuery:
+    if classify(sql).verb not in ("SELECT", "VALUES"):
+        return KnownQuery(False, None)
+    plan = plan_of(db, sql if type(parameters) is dict else with_numbered_parameters(sql), parameters)
+    tables = None
+    if plan.root_pages is not None:
+        pages = ", ".join(map(str, plan.root_pages))
+        found = db.execute(f"SELECT tbl_name FROM sqlite_master WHERE rootpage IN ({pages})")
+        tables = frozenset(name.lower() for (name,) in found)
+        # SQLite, the library and virtual tables write some tables without telling the authorizer.
+        virtual = db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage = 0").fetchall()
+        hidden = ("sqlite_", "_raftify", *(f"{name.lower()}_" for (name,) in virtual))
+        tables = None if any(name.startswith(hidden) for name in tables) else tables
+    return KnownQuery(was_quick and plan.is_quick, tables)
+
+
+def _error_of_query(error: Exception, rules: QueryRules, interruption: str) -> Exception:
+    if refused := rules.taken():
+        return refused
+    if interruption:
+        return Refused(interruption, code="sqlite3.OperationalError")
+    if str(error) == "attempt to write a readonly database":
+        return Refused("a query cannot write; use execute(…) for this statement", code=CHANGES)
+    return error if is_of_this_node(error) else refusal_of(error)

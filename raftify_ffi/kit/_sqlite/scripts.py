@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import sqlite3
+from collections.abc import Iterator
 from typing import Final
 
-from ..._errors import InvalidArgument
+from ..._errors import InvalidArgument, Refused
 
 #: Strings, quoted names and comments, which may contain semicolons, and then words and other characters. As in SQLite,
 #: one that is not closed extends to the end of the script, so no text is scanned twice.
@@ -21,9 +23,29 @@ _INVALID: Final = re.compile(r"[\0\ud800-\udfff]")
 
 def statements_of(script: str) -> list[str]:
     """Returns the statements of a script, without the comments between them."""
+    return [sql for _, sql in located_statements(script)]
+
+
+@contextlib.contextmanager
+def naming_lines(statements: list[tuple[int, str]]) -> Iterator[None]:
+    """Adds the line of the failed statement to a refusal."""
+    try:
+        yield
+    except Refused as error:
+        position = error.data.get("statement") if isinstance(error.data, dict) else None
+        if position is not None and 0 <= position < len(statements):
+            line = error.data["line"] = statements[position][0]
+            error.text = f"{error} (line {line})"
+            error.args = (error.text,)
+        raise
+
+
+def located_statements(script: str) -> list[tuple[int, str]]:
+    """Returns the statements of a script, each with the number of its first line."""
     if not isinstance(script, str):
-        raise InvalidArgument(f"a script is text, and not {script!r}")
-    statements: list[str] = []
+        raise InvalidArgument(f"a script must be a string, not {script!r}")
+    statements: list[tuple[int, str]] = []
+    line, counted = 1, 0
     begin: int | None = None
     in_trigger = False
     last_two = "", ""
@@ -31,17 +53,19 @@ def statements_of(script: str) -> list[str]:
         if token[0].startswith(_BLANK):
             continue
         if token[0] != ";":
-            begin = token.start() if begin is None else begin
+            if begin is None:
+                begin = token.start()
+                line, counted = line + script.count("\n", counted, begin), begin
         elif begin is not None and (not in_trigger or last_two == (";", "END")):
             statement = _checked(script, begin, token.end())
             # Only the body of a trigger contains semicolons, and it ends with `; END;`.
             in_trigger = not in_trigger and not sqlite3.complete_statement(statement)
             if not in_trigger:
-                statements.append(statement)
+                statements.append((line, statement))
                 begin = None
         last_two = last_two[1], token[0].upper()
     if begin is not None:
-        statements.append(_checked(script, begin, len(script)).rstrip())
+        statements.append((line, _checked(script, begin, len(script)).rstrip()))
     return statements
 
 

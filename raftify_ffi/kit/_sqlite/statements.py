@@ -1,137 +1,327 @@
-"""Runs the statements of a command in the open transaction.
-
-Parameter rows run in bulk when that is equivalent to running them one by one. If it may not have been, `RunApart` is
-raised and the command is rerun row by row. So the outcome is always that of row-by-row execution.
-"""
+"""Runs the statements of a write in the open transaction. The leader and the followers use the same code."""
 
 from __future__ import annotations
 
-import re
 import sqlite3
-from collections.abc import Iterable
-from functools import lru_cache
-from itertools import groupby
+import zlib
+from collections import OrderedDict
+from contextlib import suppress
+from itertools import groupby, repeat
 from operator import itemgetter
 from typing import Any, Final
 
-from .format import EncodedRows
-from .row_ids import RowIds
-from .rules import CommandRules
+from msgspec import msgpack
 
-#: The maximum size of a command's result, in bytes.
-_ANSWER: Final = 16 << 20
-
-#: The names of a statement's columns, its rows, and the number of rows that it has changed.
-Answer = tuple[list[str], list[Any], int]
-_ONE_CHANGED: Final[Answer] = [], [], 1
-
-#: Matches a single-row insert without a conflict clause.
-_ONE_ROW: Final = re.compile(
-    r"""\t? (?: /\* [^*]* \*/ )? \s* INSERT \s+ INTO \s+ [\w."]+ \s* (?:\( [\w\s,"]* \) \s*)? VALUES \s* \( [^()'"`[]* \) [\s;]*""",
-    re.IGNORECASE | re.VERBOSE,
+from ..._errors import Refused
+from .file import DatabaseFile
+from .format import HEADER, MAX_ROW_ID, NOTICING, OLD_SHARED, SHARED, EncodedRows
+from .functions import Functions
+from .plans import plan_of
+from .rules import MODULES, NO_OWN_TABLE, PLACE, Effects, WriteRules
+from .syntax import (
+    VIRTUAL_TABLE_IN_DUMP,
+    Kind,
+    Syntax,
+    classify,
+    selects_from,
+    with_numbered_parameters,
+    words_of,
 )
 
+MAX_RESULT_BYTES: Final = 16 << 20
+#: Less than the size of the statement cache, so that a statement known here is still prepared.
+_MAX_KNOWN_STATEMENTS: Final = 200
+#: A row id that SQLite chose at random is almost certainly larger.
+_LARGE_ROW_ID: Final = 1 << 40
+#: Makes a unique prefix that no version of `sqlite3` mistakes for the first word.
+_BITS_AS_WHITESPACE: Final = str.maketrans("01", " \n")
+_ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
-class RunApart(Exception):
-    """The rows of the command have to run one by one."""
+#: The column names, rows, rowcount and lastrowid of a statement.
+Answer = tuple[list[str], list[Any], int, int | None]
+_NO_ANSWER: Final[Answer] = [], [], 0, None
+
+
+class LastRowId(Refused):
+    """A statement has used the largest row id. Its changes are still there."""
+
+
+class Known:
+    """A statement that has run on this connection since the schema last changed."""
+
+    __slots__ = ("effects", "for_sequence", "is_counted", "replaces", "sql", "syntax")
+
+    def __init__(self, text: str, prefix: str) -> None:
+        self.syntax: Syntax = classify(text)
+        self.effects = Effects()
+        # The prefix keeps it apart from prepared statements that passed other rules.
+        self.sql = prefix + text
+        self.for_sequence = prefix + with_numbered_parameters(text)
+        self.replaces = "replace" in text.lower()
+        #: Whether `sqlite3` counts the rows that it changes.
+        self.is_counted = False
 
 
 class Statements:
-    """The statements of commands, on the connection that writes."""
+    """The statements of writes, on one connection."""
 
-    def __init__(self, db: sqlite3.Connection, rules: CommandRules) -> None:
-        self._db = db
-        self._rules = rules
-        self._row_ids = RowIds(db, rules)
-        #: Whether bulk execution is disabled.
-        self.apart = False
-        #: Whether a single-row insert either inserts exactly that row or fails.
-        self._inserts_plainly = False
+    def __init__(self, file: DatabaseFile) -> None:
+        self._file = file
+        self._db = file.db
+        self.rules = WriteRules(file.db)
+        self.functions = Functions(file.db)
+        self._known: OrderedDict[str, Known] = OrderedDict()
+        self._serial = 0
+        #: For each written table, the query for its largest row id. None if it has no row ids.
+        self._max_row_id_queries: dict[str, str | None] = {}
+        #: Whether the connection may have cached something that a new one would not have.
+        self.changed_schema = False
+        #: The tables written since the last commit.
+        self.written: set[str] = set()
+        #: The position in its command of the statement that ran last.
+        self.position = 0
+        #: The checksum of the write's results so far.
+        self.check = 0
+        #: Whether the write may have made SQLite choose a row id at random.
+        self.may_be_random = False
+        self._read_schema()
 
-    def schema_changed(self, texts: Iterable[str]) -> None:
-        """Inspects the SQL of all tables, indexes, views and triggers."""
-        # `ON CONFLICT` and `RAISE(IGNORE)` may skip a row, or delete others.
-        self._inserts_plainly = not any("conflict" in text.lower() or "ignore" in text.lower() for text in texts)
+    def _read_schema(self) -> None:
+        rows = self._db.execute("SELECT name, sql FROM sqlite_master WHERE sql NOT NULL")
+        self._definitions: dict[str, str] = {name.lower(): sql.lower() for name, sql in rows}
+        texts = self._definitions.values()
+        self._virtual = tuple(name for name, sql in self._definitions.items() if sql.startswith("create virtual"))
+        #: Whether `COMMIT` can fail or has work to do.
+        self.defers = bool(self._virtual) or any("deferred" in sql for sql in texts)
+        self._may_share = not self._db.execute(f"SELECT 1 FROM sqlite_master WHERE {NOTICING}").fetchall()
+        self._schema_is_stale = False
 
-    def run(self, statements: list[list[Any]], mark: str) -> list[Answer]:
-        """Runs each statement once per parameter row, and returns the results. `mark` is prepended to the SQL."""
-        if len(statements) == 1:
-            return [self._run(mark + statements[0][0], statements[0])]
+    @property
+    def has_virtual_tables(self) -> bool:
+        return bool(self._virtual)
+
+    def forget(self) -> None:
+        """Drops what is known about statements, after SQLite has expired them."""
+        self._known.clear()
+        self._max_row_id_queries.clear()
+
+    def are_quick(self, statements: list[list[Any]]) -> bool:
+        """Returns whether these statements may run on the event loop."""
+        for text in set(map(itemgetter(0), statements)):
+            known = self._known.get(text)
+            if known is None:
+                if text != HEADER and not (self._may_share and text in (SHARED, OLD_SHARED)):
+                    return False
+            elif not known.effects.is_quick:
+                return False
+        return not self.defers
+
+    def begin_write(self) -> None:
+        """Resets `last_insert_rowid()`, `changes()` and the checksum."""
+        self._file.place(self._file.applied, self._file.version)
+        self.check, self.may_be_random = 0, False
+
+    def run(self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True) -> bytes:
+        """Runs the statements of one call, and returns their encoded results."""
+        self.functions.begin(time, seed)
+        self.rules.refused, self.rules.is_unlogged = "", not logged
+        first = statements[0][0] if statements else None
+        is_shared = first in (SHARED, OLD_SHARED)
         answers: list[Answer] = []
-        for text, same in groupby(statements, itemgetter(0)):
-            first, *others = same
-            # A statement that was prepared before a schema change can fail with another error than a new one, so
-            # it gets a text that `sqlite3` has not cached.
-            is_after_change = self._rules.changes_schema and self._rules.format >= 2
-            sql = f"\t{mark}{text}" if is_after_change else mark + text
-            answers.append(self._run(sql, first))
-            if not others:
-                continue
-            if answers[-1] == _ONE_CHANGED and self._inserts_one(sql) and {2}.issuperset(map(len, others)):
-                if self._run_many(sql, [row for _, row in others]) != len(others):
-                    raise RunApart
-                answers += [_ONE_CHANGED] * len(others)
-            else:
-                answers += [self._run(sql, one) for one in others]
-        return answers
+        changes = self._db.total_changes
+        try:
+            for text, same in groupby(statements, itemgetter(0)):
+                self.position = len(answers)
+                if not answers and (text == HEADER or (is_shared and self._may_share)):
+                    answers += [_NO_ANSWER for _ in same]
+                else:
+                    self._run_group(text, list(same), answers, is_shared)
+        finally:
+            self.rules.effects = None
+            if logged and self._db.in_transaction:
+                self._end_call()
+        if logged and first not in (HEADER, SHARED):  # an older client
+            result = msgpack.encode([answer[:3] for answer in answers])
+        else:
+            result = msgpack.encode(answers)
+        if logged:
+            self._add_to_check(0 if self._virtual else self._db.total_changes - changes)
+            self.check = zlib.crc32(result, self.check)
+        return result
 
-    def _run(self, sql: str, statement: list[Any]) -> Answer:
+    def _add_to_check(self, number: int) -> None:
+        self.check = zlib.crc32(b"%d" % number, self.check)
+
+    def _end_call(self) -> None:
+        if self._schema_is_stale:
+            self._read_schema()
+        if self._virtual:
+            # Full-text indexes are flushed at a savepoint. Their layout then does not depend on batching.
+            self._db.execute("SAVEPOINT raftify_flush")
+            self._db.execute("RELEASE raftify_flush")
+
+    def _lookup(self, text: str) -> tuple[Known, bool]:
+        """Returns a statement, and whether it has run before."""
+        if self.rules.is_unlogged:
+            return Known(text, "\t"), False
+        if (known := self._known.get(text)) is not None:
+            self._known.move_to_end(text)
+            return known, True
+        if selects_from(text, PLACE):
+            raise Refused(NO_OWN_TABLE, code="sqlite3.NotSupportedError")  # a whole-table copy skips the authorizer
+        # SQLite reports effects only when it prepares a statement, so this one must not come from `sqlite3`'s cache.
+        self._serial += 1
+        known = self._known[text] = Known(text, f"{self._serial:b}".translate(_BITS_AS_WHITESPACE))
+        if len(self._known) > _MAX_KNOWN_STATEMENTS:
+            self._known.popitem(last=False)
+        return known, False
+
+    def _run_group(self, text: str, group: list[list[Any]], answers: list[Answer], is_shared: bool) -> None:
+        """Runs consecutive statements that have the same text."""
+        known, has_run = self._lookup(text)
+        kind, effects = known.syntax.kind, known.effects
+        if kind in (Kind.SKIPPED, Kind.BEGIN, Kind.COMMIT, Kind.FOREIGN_KEYS):  # `controls.py` has checked them
+            answers += [_NO_ANSWER] * len(group)
+            return
+        if kind is Kind.WRITE and self._schema_is_stale:
+            self._read_schema()
+        changes = self._db.total_changes
+        is_complete = False
+        try:
+            for number, statement in enumerate(group):
+                self.position = len(answers)
+                if kind is Kind.RAW_SCHEMA:
+                    answers.append(self._write_schema(text))
+                    continue
+                if is_shared and effects.removes_rows and effects.inserts_into:
+                    self._file.place(self._file.applied, self._file.version)  # hide the previous caller's row id
+                answers.append(self._run_one(known, statement, is_shared and not number))
+                if is_shared and not number and self._run_inserts(known, group[1:], answers):
+                    break
+            is_complete = True
+        finally:
+            self.rules.effects = None
+            self.written |= effects.tables
+            is_undo = kind is Kind.SAVEPOINT and self.changed_schema
+            if kind in (Kind.SCHEMA, Kind.SETTING, Kind.RAW_SCHEMA) or effects.changes_schema or is_undo:
+                self.changed_schema = self._schema_is_stale = True
+                self.forget()
+            if kind is Kind.WRITE and (is_complete or self._db.in_transaction):
+                self._check_row_ids(known, self._db.total_changes - changes)
+        if has_run and effects.is_quick is None:
+            row = group[0][1] if len(group[0]) > 1 else ()
+            sql = known.sql if type(row) is dict else known.for_sequence
+            is_plain = kind in (Kind.WRITE, Kind.READ) and known.syntax.verb != "PRAGMA"
+            effects.is_quick = is_plain and plan_of(self._db, sql, row).is_quick
+
+    def _run_one(self, known: Known, statement: list[Any], follows_other_caller: bool) -> Answer:
         """Runs a statement for each row of its parameters."""
-        db, rules = self._db, self._rules
+        db, rules, effects = self._db, self.rules, known.effects
+        is_write = known.syntax.kind is Kind.WRITE
         columns: list[str] = []
         rows: EncodedRows | None = None
-        count = 0
+        count, row_id = 0, None
+        if follows_other_caller:
+            self._file.place(self._file.applied, self._file.version)
         for number in range(1, len(statement)):
-            rules.start(sql)
-            before = db.total_changes
-            cursor = db.execute(sql, statement[number])
-            changed = cursor.rowcount
+            parameters = statement[number]
+            sql = known.sql if type(parameters) is dict or not parameters else known.for_sequence
+            rules.effects, rules.verb = effects, known.syntax.verb
+            cursor = db.execute(sql, parameters)
+            changed, row_id = cursor.rowcount, cursor.lastrowid
             if cursor.description is not None:
-                columns = [name for name, *_ in cursor.description]
-                rows = rows or EncodedRows(_ANSWER)
+                columns, changed = [name for name, *_ in cursor.description], -1
+                rows = rows or EncodedRows(MAX_RESULT_BYTES)
                 rows.take(cursor)
-                changed = -1
-            if db.total_changes == before:
+            if not is_write:
                 continue
-            # `sqlite3` sets `rowcount` only if it recognizes the statement's first word and no rows are returned.
-            is_counted = changed >= 0
-            if not is_counted:
-                rules.sql = None
+            known.is_counted = changed >= 0
+            if changed < 0:  # `sqlite3` counts only if it recognizes the first word, and no rows are returned
+                rules.effects = None
                 changed = db.execute("SELECT changes()").fetchone()[0]
-            self._row_ids.check(sql, cursor, changed)
+            elif number == 1 and len(statement) > 2 and len(set(map(type, statement))) == 2:
+                count = changed + db.executemany(sql, statement[2:]).rowcount
+                break
             count += changed
-            if is_counted and number + 1 < len(statement) and (self._inserts_one(sql) or self._writes_no_ids(sql)):
-                return [], [], count + self._run_many(sql, statement[number + 1 :])
-        return columns, rows.rows if rows is not None else [], count
+        rules.effects = None
+        if not (count and len(statement) == 2 and self._inserts_row_id(known) and (row_id or not effects.removes_rows)):
+            row_id = None
+        return columns, rows.rows if rows is not None else [], count, row_id
 
-    # ---- bulk execution ----------------------------------------------------------------------------------------------
+    def _inserts_row_id(self, known: Known) -> bool:
+        table = known.effects.inserts_into
+        return known.syntax.verb != "DELETE" and table is not None and self._max_row_id_query(table) is not None
 
-    def _inserts_one(self, sql: str) -> bool:
-        """Returns whether a statement that has run inserts one row into a table, and does nothing else."""
-        if self.apart or not self._inserts_plainly or not _has_one_row(sql):
+    def _run_inserts(self, known: Known, others: list[list[Any]], answers: list[Answer]) -> bool:
+        """Runs other callers' copies of a plain insert in a tight loop. Returns False if that is not possible."""
+        if answers[-1][3] is None or answers[-1][0] or known.effects.removes_rows or set(map(len, others)) != {2}:
             return False
-        writes = self._rules.writes.get(sql)
-        return writes is not None and writes.is_plain_insert
-
-    def _writes_no_ids(self, sql: str) -> bool:
-        """Returns whether a statement that has run and changed something writes no row ids."""
-        if self.apart:
+        rows = list(map(itemgetter(1), others))
+        if known.sql != known.for_sequence or not known.is_counted:
             return False
-        writes = self._rules.writes.get(sql)
-        return writes is None or writes.questions == ()
+        self.rules.effects = known.effects
+        cursors = map(self._db.cursor().execute, repeat(known.sql), rows)
+        empty: list[Any] = []
+        answers += [(empty, empty, (count := one.rowcount), one.lastrowid if count else None) for one in cursors]
+        return True
 
-    def _run_many(self, sql: str, rows: list[Any]) -> int:
-        """Runs a statement for all of these rows, and returns how many it has changed."""
-        self._rules.sql = sql
+    def _write_schema(self, sql: str) -> Answer:
+        """Runs a statement with which a dump creates `sqlite_sequence` or a virtual table."""
+        db = self._db
+        if found := VIRTUAL_TABLE_IN_DUMP.match(sql):
+            name, words = found[1].replace("''", "'"), list(words_of(found[2].replace("''", "'")))
+            module = words[words.index("USING") + 1 :][:1] if "USING" in words else []
+            if not MODULES.intersection(word.strip("'\"").lower() for word in module):
+                raise Refused(f"the module of virtual table {name} is not supported", code="sqlite3.NotSupportedError")
+            if db.execute("SELECT 1 FROM sqlite_master WHERE name = ? COLLATE NOCASE", (name,)).fetchall():
+                raise sqlite3.OperationalError(f"table {name} already exists")
+        (version,) = db.execute("PRAGMA schema_version").fetchone()
+        db.execute("PRAGMA writable_schema = ON")
         try:
-            cursor = self._db.executemany(sql, rows)
-        except Exception as error:
-            # Row by row, a different row might have failed first.
-            raise RunApart from error
-        self._row_ids.check(sql, cursor, None)
-        return cursor.rowcount
+            db.execute(sql)
+            db.execute(f"PRAGMA schema_version = {version + 1}")
+        finally:
+            db.execute("PRAGMA writable_schema = RESET")
+        db.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall()  # fails if the schema has become unreadable
+        return _NO_ANSWER
+
+    # ---- row ids -----------------------------------------------------------------------------------------------------
+
+    def _check_row_ids(self, known: Known, changes: int) -> None:
+        """Rejects the largest row id, after which SQLite chooses new ones at random."""
+        effects = known.effects
+        for table in sorted(effects.row_id_tables) if changes else ():
+            is_shadow = table != effects.inserts_into and table.rpartition("_")[0] in self._virtual
+            if is_shadow or (query := self._max_row_id_query(table)) is None:
+                continue
+            ((largest,),) = self._db.execute(query).fetchall()
+            if largest == MAX_ROW_ID:
+                raise LastRowId(
+                    f"{MAX_ROW_ID} is the last row id, after which SQLite chooses random ones; use a smaller id",
+                    code="sqlite3.NotSupportedError",
+                )
+            if largest is not None and largest > _LARGE_ROW_ID and changes > 1:
+                self._add_to_check(largest)
+                # The statement may have inserted the largest id, and removed it again.
+                removes = effects.removes_rows or known.replaces or "replace" in self._definitions.get(table, "")
+                self.may_be_random |= removes and known.syntax.verb != "DELETE"
+
+    def _max_row_id_query(self, table: str) -> str | None:
+        if table not in self._max_row_id_queries:
+            db, query = self._db, None
+            found = db.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+            for real in (name for (name,) in found if name.lower() == table):
+                taken = {name.lower() for (name,) in db.execute("SELECT name FROM pragma_table_xinfo(?)", (real,))}
+                keys = db.execute("SELECT name FROM pragma_table_info(?) WHERE pk AND type LIKE 'integer'", (real,))
+                names = [*(name for name in _ROW_ID_NAMES if name not in taken), *(_quoted(name) for (name,) in keys)]
+                with suppress(sqlite3.OperationalError, IndexError):  # it has no row ids
+                    text = f"SELECT max({names[0]}) FROM main.{_quoted(real)}"
+                    text += f" WHERE {names[0]} = {MAX_ROW_ID}" if table in self._virtual else ""
+                    db.execute(text).fetchall()
+                    query = text
+            self._max_row_id_queries[table] = query
+        return self._max_row_id_queries[table]
 
 
-@lru_cache(maxsize=1024)
-def _has_one_row(sql: str) -> bool:
-    return _ONE_ROW.fullmatch(sql) is not None
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'

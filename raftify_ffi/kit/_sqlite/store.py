@@ -19,19 +19,22 @@ from ..._model.store import Applied, StoreMethods
 from ..._node.raft import Raft
 from ..._replicated.formats import NEWEST_FORMAT
 from ..._util.threads import in_thread
-from .commands import Commands
 from .copies import Copy, remove_copies, restore
 from .database import BlockingDatabase, Database
 from .digests import DIGEST_VERSION, SqlDigests
 from .file import DatabaseFile
-from .format import read_command
+from .format import HEADER, is_entry, read_command, read_entry
+from .leader import Leader
+from .limits import Limits
 from .queries import Queries
+from .watches import Watches
+from .writer import Command, Outcomes, Writer
 
 #: The first SQLite release with generated columns, which are needed to evaluate the date functions.
-_OLDEST: Final = (3, 31, 0)
+_OLDEST_SQLITE: Final = (3, 31, 0)
 
 #: The store's first version number. The log records what a version means only from version 2 on.
-_FIRST: Final = 2
+_FIRST_VERSION: Final = 2
 
 
 class SqliteStore:
@@ -44,6 +47,13 @@ class SqliteStore:
         path: This node's database file.
         versions: For upgrading SQLite: every version that has applied the cluster's commands, oldest first, followed
             by the new one, as in `["3.40.1", "3.46.1"]`. The new version is activated once every member has it.
+        write_timeout: How many seconds the statements of one transaction may run.
+        idle_timeout: How many seconds an interactive transaction may wait for its next statement.
+        max_write_memory: How many bytes the leader's memory may grow during a write. A value or row may have a quarter
+            of that.
+        max_write_bytes: How many bytes one transaction may write to disk.
+        max_transaction_size: How many bytes of SQL and parameters an interactive transaction may have. Keep it below
+            `max_proposal_size`.
 
     Example:
         ```python
@@ -54,21 +64,32 @@ class SqliteStore:
         ```
     """
 
-    def __init__(self, path: str | os.PathLike[str], *, versions: Sequence[str] | None = None) -> None:
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        versions: Sequence[str] | None = None,
+        write_timeout: float = 60.0,
+        idle_timeout: float = 10.0,
+        max_write_memory: int = 256 << 20,
+        max_write_bytes: int = 1 << 30,
+        max_transaction_size: int = 15 << 20,
+    ) -> None:
+        self._limits = Limits(write_timeout, idle_timeout, max_write_memory, max_write_bytes, max_transaction_size)
         sqlite = sqlite3.sqlite_version
-        if sqlite3.sqlite_version_info < _OLDEST:
+        if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
             raise InvalidConfig(
-                f"this Python has SQLite {sqlite}; SqliteStore needs {'.'.join(map(str, _OLDEST))} or newer",
+                f"this Python has SQLite {sqlite}; SqliteStore needs {'.'.join(map(str, _OLDEST_SQLITE))} or newer",
                 field="store",
             )
         if isinstance(versions, str) or not all(isinstance(one, str) for one in versions or ()):
             raise InvalidConfig(
-                f'versions={versions!r}: give a list, for instance ["{sqlite}"]', field="versions", value=versions
+                f'versions={versions!r}: it must be a list, such as ["{sqlite}"]', field="versions", value=versions
             )
         known = (sqlite,) if versions is None else tuple(versions)
         if sqlite not in known or len(set(known)) < len(known):
             raise InvalidConfig(
-                f"versions={versions!r}: this Python has SQLite {sqlite}; name it once, behind the older ones",
+                f"versions={versions!r}: this Python has SQLite {sqlite}; list it once, after the older versions",
                 field="versions",
                 value=versions,
             )
@@ -76,7 +97,7 @@ class SqliteStore:
         self._sqlite = sqlite
         #: The SQLite versions that this process supports, by store version. Any listed after its own are for upgraded
         #: nodes.
-        self._versions = dict(enumerate(known[: known.index(sqlite) + 1], start=_FIRST))
+        self._versions = dict(enumerate(known[: known.index(sqlite) + 1], start=_FIRST_VERSION))
         #: The open database, while the node is running.
         self._opened: OpenDatabase | None = None
 
@@ -106,7 +127,8 @@ class SqliteStore:
 
         `raftify_cli debug persisted --decode raftify_ffi.kit:SqliteStore` uses this.
         """
-        return read_command(command)
+        commands = [call.command for call in read_entry(command).calls] if is_entry(command) else [command]
+        return [statement for one in commands for statement in read_command(one) if statement != [HEADER]]
 
     def query(self, data: bytes) -> bytes | Awaitable[bytes]:
         """Answers a query encoded by `Database`, from this node's current state."""
@@ -117,11 +139,12 @@ class SqliteStore:
     def __raftify_methods__(self) -> StoreMethods:
         """Returns the methods of this store for a node."""
         opened: OpenDatabase | None = None
+        watches = Watches()
 
         async def open_file() -> int:
             nonlocal opened
             file = await in_thread(lambda: opened_file(self._path, self._sqlite, self._versions))
-            opened = self._opened = OpenDatabase(file)
+            opened = self._opened = OpenDatabase(file, self._limits, watches)
             return file.applied
 
         async def close() -> None:
@@ -151,8 +174,13 @@ class SqliteStore:
             activates=True,
             format=NEWEST_FORMAT,
             query=self.query,
-            apply_all=lambda commands: now().commands.run(commands),
-            reached=lambda index: now().file.reached(index),
+            apply_all=lambda commands: now().apply_all(commands),
+            prepare=lambda batch: now().leader.prepare(batch),
+            discard=lambda: None if opened is None else opened.leader.discard(),
+            interrupt=lambda: None if opened is None else opened.interrupt(),
+            state_size=lambda: 0 if opened is None else opened.writer.size_bytes,
+            watched=watches,
+            reached=lambda index: now().writer.reached(index),
             closed=close,
             digest=lambda cursor: now().digests.digest(cursor),
             digest_version=DIGEST_VERSION,
@@ -169,14 +197,21 @@ def opened_file(path: Path, sqlite: str, versions: dict[int, str]) -> DatabaseFi
 class OpenDatabase:
     """The database of a running node."""
 
-    def __init__(self, file: DatabaseFile) -> None:
+    def __init__(self, file: DatabaseFile, limits: Limits, watches: Watches) -> None:
         self.file = file
-        self.commands = Commands(file)
-        self.queries = Queries(file.path)
         self.digests = SqlDigests(file.path)
+        self.writer = Writer(file, self._committed)
+        self.leader = Leader(self.writer, limits)
+        self.queries = watches.queries = Queries(file.path, limits, self.writer.watchdog)
+        self._watches = watches
         #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
         self._is_filled = asyncio.Event()
         self._is_filled.set()
+
+    def _committed(self, tables: set[str] | None) -> None:
+        self._watches.committed(tables)
+        if tables is None:
+            self.queries.schema_changed()
 
     def answer(self, query: bytes) -> bytes | Awaitable[bytes]:
         return self.queries.answer(query) if self._is_filled.is_set() else self._answer_later(query)
@@ -186,8 +221,12 @@ class OpenDatabase:
         answer = self.queries.answer(query)
         return await answer if inspect.isawaitable(answer) else answer
 
+    def apply_all(self, commands: Sequence[Command]) -> Outcomes | Awaitable[Outcomes]:
+        self.leader.forget_transaction()
+        return self.writer.apply(commands)
+
     async def apply(self, command: bytes, applied: Applied) -> bytes:
-        outcomes = self.commands.run([(command, applied)])
+        outcomes = self.apply_all([(command, applied)])
         return (await outcomes if inspect.isawaitable(outcomes) else outcomes)(command)
 
     async def restore(self, pieces: Any) -> None:
@@ -195,12 +234,18 @@ class OpenDatabase:
         if not self.file.applied:
             self._is_filled.clear()
         try:
-            await in_thread(lambda: restore(self.file, pieces))
-            self.commands.content_replaced()
+            self.leader.forget_transaction()
+            self._committed(None)
+            await self.writer.on_thread(lambda: self.writer.replace_content(lambda: restore(self.file, pieces)))
         finally:
+            self._committed(None)
             self._is_filled.set()
 
+    def interrupt(self) -> None:
+        self.leader.is_interrupted = True
+
     async def close(self) -> None:
+        self.leader.stop_timer()
         self.queries.close()
         await self.digests.abandon_slice()
-        await in_thread(self.commands.close)
+        await in_thread(self.writer.close)

@@ -1,0 +1,409 @@
+"""The leader's step (S27): runs each write before it is logged, and holds the open interactive transaction.
+
+Invariants:
+- A write is logged only if it has succeeded and its `COMMIT` would succeed. Any error here is a rejection, except
+  damage to the file.
+- Writers get the write lock in the order in which they arrived.
+- A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
+  therefore means that it was rolled back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+import sqlite3
+import time
+from collections import OrderedDict
+from collections.abc import Awaitable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from ..._apply.faults import is_of_this_node
+from ..._errors import Refused
+from ..._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
+from .controls import check_command, check_in_transaction
+from .file import is_local_damage, says_damaged
+from .format import (
+    NO_RESULTS,
+    Action,
+    Call,
+    Entry,
+    Request,
+    read_command,
+    read_request,
+    refusal_of,
+    write_entry,
+)
+from .limits import Budget, LimitExceeded, Limits
+from .plans import LOOP_TIME_LIMIT_S
+from .statements import LastRowId, Statements
+from .syntax import Kind, classify
+from .writer import MAX_LOOP_BATCH_BYTES, Writer
+
+#: A batch takes no more writes after this long, so that the earlier ones are not delayed.
+_BATCH_TIME_LIMIT_S: Final = 0.05
+#: How long before its deadline a waiting writer is told that the database is locked.
+_LOCK_TIMEOUT_MARGIN_S: Final = 0.05
+_MAX_ENDED_TRANSACTIONS: Final = 1024
+_CALL_OVERHEAD_BYTES: Final = 32
+_SQL_ERRORS: Final = (sqlite3.Error, sqlite3.Warning, Refused, MemoryError, ValueError, OverflowError)
+_LEADER_CHANGED: Final = "the leader changed"
+
+_DONE: Final = Reply(NO_RESULTS)
+
+_seeds: Final = random.SystemRandom()
+
+
+@dataclass
+class OpenTransaction:
+    """The interactive transaction that holds the write lock."""
+
+    id: bytes
+    foreign_keys: bool
+    statements: Statements
+    idle_deadline: float = math.inf
+    #: The number of its last request, and the verdict for a retry of it.
+    number: int = 1
+    verdict: Verdict = _DONE
+    calls: list[Call] = field(default_factory=list)
+    size: int = 0
+    budget: Budget | None = None
+
+
+class Leader:
+    """Gives verdicts on proposed commands."""
+
+    def __init__(self, writer: Writer, limits: Limits) -> None:
+        self._writer = writer
+        self._limits = limits
+        self._wal = writer.file.path.with_name(f"{writer.file.path.name}-wal")
+        #: Set when the node begins to stop.
+        self.is_interrupted = False
+        self._open: OpenTransaction | None = None
+        #: Why recent transactions were rolled back, by id.
+        self._ended: OrderedDict[bytes, str] = OrderedDict()
+        #: When the waiting writers must be offered again.
+        self._timer: asyncio.TimerHandle | None = None
+        self._wake_at = math.inf
+
+    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+        if self._open is None and not batch.waiting and not batch.full and (verdicts := self._prepare_on_loop(batch)):
+            return verdicts
+        return self._prepare_later(batch)
+
+    async def discard(self) -> None:
+        """Drops all uncommitted work."""
+        self.stop_timer()
+        self.forget_transaction()
+        if self._writer.is_dirty and not self._writer.closing:
+            await self._writer.on_thread(self._writer.roll_back)
+
+    def forget_transaction(self) -> None:
+        """Called before the writer applies entries or restores a snapshot, which undoes an open transaction."""
+        if self._open is not None:
+            self._end(_LEADER_CHANGED)
+
+    def stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._wake_at = None, math.inf
+
+    # ---- batches -----------------------------------------------------------------------------------------------------
+
+    def _prepare_on_loop(self, batch: PrepareBatch) -> list[Verdict] | None:
+        if sum(len(proposal.command) for proposal in batch.proposals) > MAX_LOOP_BATCH_BYTES:
+            return None
+        try:
+            decoded = [read_command(proposal.command) for proposal in batch.proposals]
+        except Refused:
+            return None
+        deadline = time.monotonic() + LOOP_TIME_LIMIT_S
+
+        def run(statements: Statements) -> list[Verdict] | None:
+            verdicts: list[Verdict] = []
+            for proposal, command in zip(batch.proposals, decoded):
+                if time.monotonic() > deadline:
+                    batch.wake()
+                    return verdicts + [WAIT] * (len(decoded) - len(verdicts)) if verdicts else None
+                call = Call(proposal.command, batch.time, _seeds.getrandbits(63))
+                result = self._run(statements, command, call)
+                if statements.may_be_random:
+                    return None
+                verdicts.append(self._accept(self._entry(statements, [call]), result))
+            return verdicts
+
+        return self._writer.on_loop(decoded, run)
+
+    async def _prepare_later(self, batch: PrepareBatch) -> list[Verdict]:
+        verdicts = await self._writer.on_thread(partial(self._prepare_on_thread, batch))
+        waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
+        if not (waiting or batch.waiting):
+            self.stop_timer()
+        elif self._open is None:
+            self.stop_timer()
+            batch.wake()
+        else:
+            deadlines = [one.deadline - _LOCK_TIMEOUT_MARGIN_S for one in waiting if one.deadline is not None]
+            wake_at = min(self._open.idle_deadline, self._wake_at, *deadlines)
+            self.stop_timer()
+            self._wake_at = wake_at
+            self._timer = asyncio.get_running_loop().call_later(wake_at - time.monotonic(), self._wake, batch)
+        return verdicts
+
+    def _wake(self, batch: PrepareBatch) -> None:
+        self.stop_timer()
+        batch.wake()
+
+    def _prepare_on_thread(self, batch: PrepareBatch) -> list[Verdict]:
+        writer, started = self._writer, time.monotonic()
+        requests = [read_request(proposal.command) for proposal in batch.proposals]
+        tx = self._open
+        if tx is not None and started >= tx.idle_deadline and all(one is None or one.id != tx.id for one in requests):
+            self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
+        elif tx is None and writer.is_dirty:
+            writer.roll_back()
+        verdicts: list[Verdict] = []
+        must_wait = batch.waiting > 0
+        for proposal, request in zip(batch.proposals, requests):
+            verdict: Verdict
+            if request is not None and not self._needs_lock(request):
+                verdict = self._continue(request, proposal, batch)
+                must_wait |= type(verdict) is bytes
+            elif self._open is not None:
+                is_late = (
+                    proposal.deadline is not None and time.monotonic() >= proposal.deadline - _LOCK_TIMEOUT_MARGIN_S
+                )
+                verdict = _locked() if is_late else WAIT
+            elif must_wait or (request is not None and writer.prepared):
+                verdict = WAIT
+            elif request is not None:
+                verdict = self._begin(request)
+            else:
+                verdict, is_last = self._write(proposal, batch)
+                must_wait = is_last or time.monotonic() - started > _BATCH_TIME_LIMIT_S
+            must_wait |= verdict is WAIT
+            verdicts.append(verdict)
+        if self._open is not None and self._open.idle_deadline == math.inf:
+            self._open.idle_deadline = time.monotonic() + self._limits.idle_timeout
+        return verdicts
+
+    # ---- running SQL -------------------------------------------------------------------------------------------------
+
+    def _run(self, statements: Statements, command: list[list[Any]], call: Call) -> bytes:
+        self._writer.limit_values(self._limits.max_value_bytes)
+        statements.begin_write()
+        return statements.run(command, call.time, call.seed)
+
+    def _entry(self, statements: Statements, calls: list[Call]) -> Entry:
+        return Entry(calls, statements.check, self._limits.max_value_bytes)
+
+    def _accept(self, entry: Entry, result: bytes) -> bytes:
+        data = write_entry(entry)
+        self._writer.prepared.append((data, result))
+        return data
+
+    @contextlib.contextmanager
+    def _within(self, budget: Budget, is_crowded: bool = False) -> Iterator[None]:
+        """Enforces the limits on a block. `is_crowded` stops it early, because other writes wait for its batch."""
+        writer, file = self._writer, self._writer.file
+        size, written, started = file.used_bytes(), budget.written, time.monotonic()
+
+        def check() -> str:
+            if (
+                writer.closing
+                or self.is_interrupted
+                or (is_crowded and time.monotonic() - started > _BATCH_TIME_LIMIT_S)
+            ):
+                return "was interrupted"
+            return budget.exceeded()
+
+        with writer.watchdog.watching(file.db, check) as watch:
+            try:
+                yield
+            except _SQL_ERRORS:
+                if not watch.reason:
+                    raise
+        if reason := watch.reason or budget.exceeded(written + file.used_bytes() - size):
+            raise LimitExceeded(f"the write was rolled back, because it {reason}")
+
+    def _rejection(self, statements: Statements, error: Exception, in_transaction: bool = False) -> Refused:
+        """Converts an error for its caller. Raises it if this node's file is damaged."""
+        if says_damaged(error) and is_local_damage(self._writer.file.db, error):
+            raise error
+        if isinstance(error, MemoryError):
+            error = LimitExceeded("the write was rolled back, because the leader ran out of memory; split the work")
+        elif isinstance(error, sqlite3.Error) and (reason := statements.functions.refused or statements.rules.refused):
+            error = Refused(reason, code="sqlite3.NotSupportedError")
+        refused = error if isinstance(error, Refused) else refusal_of(error)
+        data = {name: getattr(error, name) for name in ("sqlite_errorcode", "sqlite_errorname") if hasattr(error, name)}
+        if statements.position >= 0:
+            data["statement"] = statements.position
+        data.update(refused.data or {}, in_transaction=in_transaction)
+        return Refused(str(refused), code=refused.code, data=data, committed=False)
+
+    def _verify(self, statements: Statements, entry: Entry) -> None:
+        """Runs a write again if it may have used random row ids, and rejects it if the results differ."""
+        if statements.may_be_random:
+            self._writer.roll_back()
+            statements = self._writer.begin(entry.foreign_keys)
+            if not isinstance(self._writer.replay(statements, entry), bytes):
+                raise Refused(
+                    "the write used the last row id, after which SQLite chooses random ones; use a smaller id",
+                    code="sqlite3.NotSupportedError",
+                )
+
+    # ---- a write that is its own transaction -------------------------------------------------------------------------
+
+    def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
+        """Returns the verdict, and whether the batch must end here."""
+        writer = self._writer
+        try:
+            command = read_command(proposal.command)
+            is_plain = all(classify(sql).kind in (Kind.READ, Kind.WRITE) for sql in {one[0] for one in command})
+            foreign_keys = is_plain or check_command(command)
+        except Refused as error:
+            return error, False
+        if batch.full and not _frees_space(command):
+            return FULL, False
+        is_crowded = bool(writer.prepared)
+        if is_crowded and not is_plain:
+            return WAIT, True
+        statements = writer.statements if is_crowded else writer.begin(foreign_keys)
+        db, call = writer.file.db, Call(proposal.command, batch.time, _seeds.getrandbits(63))
+        if is_crowded:
+            db.execute("SAVEPOINT raftify_write")
+        try:
+            with self._within(Budget(self._limits, self._wal, proposal.deadline), is_crowded):
+                result = self._run(statements, command, call)
+                statements.position = -1
+                if statements.defers or not is_plain:
+                    writer.check_commit()
+            entry = self._entry(statements, [call])
+            entry.foreign_keys, entry.is_alone = foreign_keys, not is_plain or statements.changed_schema
+            if is_crowded and statements.may_be_random:
+                raise LimitExceeded("it must run alone")
+            self._verify(statements, entry)
+        except _SQL_ERRORS as error:
+            if not is_crowded:
+                writer.roll_back()
+                rejection = self._rejection(statements, error)
+                if isinstance(error, LimitExceeded) or is_of_this_node(error):
+                    writer.release_disk_space()
+                return rejection, False
+            if isinstance(error, sqlite3.IntegrityError) and db.in_transaction and not statements.has_virtual_tables:
+                db.execute("ROLLBACK TO raftify_write")
+                db.execute("RELEASE raftify_write")
+                return self._rejection(statements, error), statements.changed_schema
+            writer.roll_back()  # the earlier writes are replayed once they commit, and this one starts the next batch
+            return WAIT, True
+        if is_crowded:
+            db.execute("RELEASE raftify_write")
+        return self._accept(entry, result), entry.is_alone
+
+    # ---- interactive transactions ------------------------------------------------------------------------------------
+
+    def _needs_lock(self, request: Request) -> bool:
+        is_known = request.id in self._ended or (self._open is not None and self._open.id == request.id)
+        return request.action is Action.BEGIN and not is_known
+
+    def _begin(self, request: Request) -> Verdict:
+        statements = self._writer.begin(request.foreign_keys)
+        self._writer.limit_values(self._limits.max_value_bytes)
+        statements.begin_write()
+        self._open = OpenTransaction(request.id, request.foreign_keys, statements)
+        return self._open.verdict
+
+    def _end(self, reason: str, id: bytes | None = None) -> None:
+        if id is None:
+            assert self._open is not None
+            id, self._open = self._open.id, None
+        self._ended.setdefault(id, reason)
+        if len(self._ended) > _MAX_ENDED_TRANSACTIONS:
+            self._ended.popitem(last=False)
+
+    def _abort(self, reason: str) -> None:
+        self._end(reason)
+        self._writer.roll_back()
+
+    def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        tx = self._open
+        if request.action is Action.ROLLBACK:
+            if tx is not None and tx.id == request.id:
+                self._abort("its caller asked for it")
+            self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
+            return Reply(NO_RESULTS)
+        if tx is not None and tx.id == request.id:
+            if request.number <= tx.number:
+                return tx.verdict
+            if time.monotonic() < tx.idle_deadline:
+                tx.number, tx.idle_deadline = request.number, math.inf
+                tx.verdict = self._step(tx, request, proposal, batch)
+                return tx.verdict
+            self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
+        reason = self._ended.get(request.id, _LEADER_CHANGED)
+        return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")
+
+    def _step(self, tx: OpenTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        """Runs a request of the open transaction."""
+        writer, statements = self._writer, tx.statements
+        statements.position, statements.rules.refused, statements.functions.refused = -1, "", ""
+        call: Call | None = None
+        is_verifying = False
+        try:
+            command = read_command(request.command) if request.action is Action.RUN else []
+            check_in_transaction(command, tx.foreign_keys)
+            if any(classify(sql).kind is not Kind.READ for sql, *_ in command):
+                if batch.full and not _frees_space(command):
+                    self._abort("the database has reached its quota")
+                    return FULL
+                tx.size += len(request.command) + _CALL_OVERHEAD_BYTES
+                if tx.size > self._limits.max_transaction_size:
+                    raise LimitExceeded(
+                        "the transaction was rolled back, because its statements and parameters exceed "
+                        f"max_transaction_size={self._limits.max_transaction_size} bytes; split it"
+                    )
+                call = Call(request.command, batch.time, _seeds.getrandbits(63))
+                tx.calls.append(call)
+            tx.budget = Budget(self._limits, self._wal, proposal.deadline, tx.budget)
+            with self._within(tx.budget):
+                if request.action is Action.RUN:
+                    seed = _seeds.getrandbits(63) if call is None else call.seed
+                    return Reply(statements.run(command, batch.time, seed, logged=call is not None))
+                if statements.defers or statements.changed_schema:
+                    writer.check_commit()
+            if not tx.calls:
+                self._abort("it changed nothing")
+                return Reply(NO_RESULTS)
+            entry = self._entry(statements, tx.calls)
+            entry.foreign_keys, entry.is_alone, entry.is_interactive = tx.foreign_keys, True, True
+            is_verifying = True
+            self._verify(statements, entry)
+        except _SQL_ERRORS as error:
+            is_fatal = is_verifying or isinstance(error, (LimitExceeded, LastRowId, MemoryError, OverflowError))
+            if is_fatal or is_of_this_node(error) or not writer.file.db.in_transaction:
+                self._abort("a statement failed")
+            elif call is not None:
+                call.fails = True  # it may have left changes, as with `OR FAIL`, so followers repeat it
+            return self._rejection(statements, error, self._open is not None)
+        self._end("its commit did not reach the log")
+        return self._accept(entry, NO_RESULTS)
+
+
+def _locked() -> Refused:
+    return Refused(
+        "database is locked: another transaction held the write lock until the deadline; retry, or pass a larger timeout=",
+        code="sqlite3.OperationalError",
+        data={"sqlite_errorcode": 5, "sqlite_errorname": "SQLITE_BUSY"},
+    )
+
+
+def _frees_space(command: list[list[Any]]) -> bool:
+    """Returns whether a command is accepted above the quota."""
+    return all(
+        syntax.verb in ("DELETE", "DROP") or syntax.kind not in (Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
+        for syntax in (classify(sql) for sql, *_ in command)
+    )

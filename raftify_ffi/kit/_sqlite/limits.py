@@ -1,0 +1,168 @@
+"""The limits on a write, and the watchdog thread that interrupts SQL when it exceeds one.
+
+The watchdog polls, because a progress handler would take the GIL for every few steps of a statement.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import math
+import mmap
+import resource
+import sqlite3
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from ..._errors import InvalidConfig, Refused
+from ..._util.threads import start_daemon
+
+_POLL_INTERVAL_S: Final = 0.01
+#: The watchdog thread exits after this many polls with nothing to watch.
+_MAX_IDLE_POLLS: Final = 20
+_SQLITE_LIMIT_LENGTH: Final = 0
+#: SQLite's own limit on the size of a value.
+MAX_VALUE_BYTES: Final = 1_000_000_000
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The settings of an `SqliteStore` that limit writes."""
+
+    write_timeout: float
+    idle_timeout: float
+    max_write_memory: int
+    max_write_bytes: int
+    max_transaction_size: int
+
+    def __post_init__(self) -> None:
+        for name, value in vars(self).items():
+            is_time = name.endswith("timeout")
+            if type(value) not in ((int, float) if is_time else (int,)) or not 0 < value < math.inf:
+                wanted = "a positive number of seconds" if is_time else "a positive integer, in bytes"
+                raise InvalidConfig(f"{name} must be {wanted}, not {value!r}", field=name, value=value)
+
+    @property
+    def max_value_bytes(self) -> int:
+        """The limit for one value or row. SQLite cannot be interrupted while it builds one, and makes a few copies."""
+        return min(max(self.max_write_memory // 4, 1 << 20), MAX_VALUE_BYTES)
+
+
+class LimitExceeded(Refused):
+    """A write was stopped by a limit."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, code="sqlite3.OperationalError")
+
+
+def limit_values(db: sqlite3.Connection, size: int) -> None:
+    """Limits the size of a string, blob or row."""
+    if sys.version_info >= (3, 11):
+        db.setlimit(_SQLITE_LIMIT_LENGTH, size)
+    elif sys.implementation.name == "cpython":
+        # Python 3.10 has no `setlimit`. Its connection object has the SQLite handle as its first field.
+        with contextlib.suppress(OSError, AttributeError):
+            library = ctypes.CDLL(getattr(sys.modules["_sqlite3"], "__file__", None))
+            handle = ctypes.c_void_p.from_address(id(db) + object.__basicsize__)
+            library.sqlite3_limit(handle, _SQLITE_LIMIT_LENGTH, size)
+
+
+def resident_bytes() -> int:
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def _written_bytes(thread_id: int, wal: Path) -> int:
+    """Returns a counter of the bytes that a thread has written. Only Linux counts temporary files, too."""
+    with contextlib.suppress(OSError):
+        return int(Path(f"/proc/self/task/{thread_id}/io").read_bytes().split()[3])
+    with contextlib.suppress(OSError):
+        return wal.stat().st_size
+    return 0
+
+
+class Budget:
+    """Measures the SQL that the current thread runs. `earlier` is the budget of the transaction's last statement."""
+
+    def __init__(self, limits: Limits, wal: Path, deadline: float | None, earlier: Budget | None = None) -> None:
+        self._limits = limits
+        self._wal = wal
+        self._deadline = math.inf if deadline is None else deadline
+        self._thread_id = threading.get_native_id()
+        self.seconds: float = earlier.seconds if earlier else 0.0
+        self.written: int = earlier.written if earlier else 0
+        self._start = time.monotonic() - self.seconds
+        self._written_before = _written_bytes(self._thread_id, wal) - self.written
+        self._memory_before = resident_bytes()
+
+    def exceeded(self, written: int = 0) -> str:
+        """Describes the limit that is exceeded, if any. `written` is a lower bound for the bytes written."""
+        limits, now = self._limits, time.monotonic()
+        self.seconds = now - self._start
+        self.written = max(written, _written_bytes(self._thread_id, self._wal) - self._written_before)
+        if now > self._deadline:
+            return "did not finish before the caller's deadline; pass a larger timeout="
+        if self.seconds > limits.write_timeout:
+            setting = f"write_timeout={limits.write_timeout:g} seconds"
+        elif self.written > limits.max_write_bytes:
+            setting = f"max_write_bytes={limits.max_write_bytes}"
+        elif resident_bytes() - self._memory_before > limits.max_write_memory:
+            setting = f"max_write_memory={limits.max_write_memory} bytes"
+        else:
+            return ""
+        return f"exceeded {setting}; split the work, or raise that setting of SqliteStore"
+
+
+class Watch:
+    """The SQL that is running on one connection."""
+
+    def __init__(self, db: sqlite3.Connection, check: Callable[[], str]) -> None:
+        self.db = db
+        self.check = check
+        #: Why it was interrupted, or an empty string.
+        self.reason = ""
+
+
+class Watchdog:
+    """Interrupts connections."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._watches: set[Watch] = set()
+        self._running = False
+
+    @contextlib.contextmanager
+    def watching(self, db: sqlite3.Connection, check: Callable[[], str]) -> Iterator[Watch]:
+        """Interrupts the block's statements once `check` returns a reason. It never interrupts later ones."""
+        watch = Watch(db, check)
+        with self._lock:
+            if not self._running:
+                start_daemon(self._poll, "raftify-sqlite", awaited=False)
+                self._running = True
+            self._watches.add(watch)
+        try:
+            yield watch
+        finally:
+            with self._lock:
+                self._watches.discard(watch)
+
+    def _poll(self) -> None:
+        idle_polls = 0
+        while True:
+            time.sleep(_POLL_INTERVAL_S)
+            with self._lock:
+                idle_polls = 0 if self._watches else idle_polls + 1
+                if idle_polls > _MAX_IDLE_POLLS:
+                    self._running = False
+                    return
+                for watch in self._watches:
+                    watch.reason = watch.reason or watch.check()
+                    if watch.reason:
+                        watch.db.interrupt()

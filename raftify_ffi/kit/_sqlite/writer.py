@@ -1,0 +1,335 @@
+"""The write connection of one node: it holds the leader's uncommitted writes, and applies log entries.
+
+Invariants:
+- Only committed entries are committed to the file, together with their index.
+- An entry has succeeded on the leader, so a failure to apply it is a local fault. A different result is not: it becomes
+  the entry's outcome, which the nodes compare (S17).
+- Each write begins with the same state of the connection. A connection caches the schema and the planner's statistics,
+  so it is replaced after every attempt to change them.
+- A failure on the event loop is never a result. The work is rolled back, and repeated on a thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from ..._apply.faults import LocalFault, is_of_this_node
+from ..._errors import Closed, Refused, WrongDirectory
+from ..._model.store import Applied
+from ..._util.threads import in_thread
+from .checkpoints import Checkpoints
+from .commit_check import CommitCheck
+from .file import DatabaseFile
+from .format import NO_RESULTS, Entry, is_entry, read_command, read_entry
+from .format1 import Format1
+from .limits import MAX_VALUE_BYTES, Watchdog, limit_values
+from .plans import LOOP_TIME_LIMIT_S, limit_time
+from .statements import Statements
+
+T = TypeVar("T")
+Command = tuple[bytes, Applied]
+Outcome = bytes | Exception
+#: Returns the outcome of the next command of a batch, or raises it.
+Outcomes = Callable[[bytes], bytes]
+
+#: Larger batches go to a thread.
+MAX_LOOP_BATCH_BYTES: Final = 256 << 10
+
+
+class ResultDiffers(Exception):
+    """A write had another result on this node than on the leader."""
+
+
+class Writer:
+    """Owns the write connection. Its users take turns, because the applier calls the store one method at a time."""
+
+    def __init__(self, file: DatabaseFile, on_commit: Callable[[set[str] | None], None]) -> None:
+        """`on_commit` is called on the event loop with the written tables, or None if anything may have changed."""
+        self.file = file
+        self.watchdog = Watchdog()
+        self.closing = False
+        #: The size of the committed data.
+        self.size_bytes = file.used_bytes()
+        self._on_commit = on_commit
+        self._checkpoints = Checkpoints(file.path)
+        #: Held while a thread uses the connection.
+        self._in_use = threading.Lock()
+        self._format1: Format1 | None = None
+        self._statements: Statements | None = None
+        self._commit_check = CommitCheck(file.db, file.path)
+        self._foreign_keys = True
+        self._max_value_bytes = MAX_VALUE_BYTES
+        #: Whether the open transaction has changes, and the entries and results that they amount to.
+        self.is_dirty = False
+        self.prepared: list[tuple[bytes, bytes]] = []
+        #: Whether they were made on the event loop, and so are small.
+        self._is_small = False
+        self._written: set[str] | None = set()
+
+    # ---- the connection ----------------------------------------------------------------------------------------------
+
+    async def on_thread(self, work: Callable[[], T]) -> T:
+        """Runs work that uses the connection on a thread."""
+
+        def run() -> T:
+            with self._in_use:
+                if self.closing:
+                    raise Closed("the node is stopping")
+                self._is_small = False
+                return work()
+
+        return await in_thread(run)
+
+    def on_loop(self, commands: Sequence[list[list[Any]]], work: Callable[[Statements], T]) -> T | None:
+        """Runs work for these commands immediately, if they are quick and succeed. Otherwise returns None."""
+        statements = self._statements
+        if statements is None or statements.changed_schema or self.is_dirty or not self._foreign_keys:
+            return None
+        if self._checkpoints.is_overdue or not all(map(statements.are_quick, commands)):
+            return None
+        limit_time(self.file.db, time.monotonic() + LOOP_TIME_LIMIT_S)
+        try:
+            self.file.begin()
+            self.is_dirty = self._is_small = True
+            result = work(statements)
+        except (sqlite3.Error, Refused, MemoryError):
+            result = None
+        finally:
+            self.file.db.set_progress_handler(None, 0)
+        if result is None or statements.may_be_random:
+            self.roll_back()
+            return None
+        return result
+
+    def begin(self, foreign_keys: bool) -> Statements:
+        """Prepares the connection for writes. The open transaction must have no changes."""
+        if self._checkpoints.is_overdue:
+            self._checkpoints.empty_log()
+            self.file.roll_back()
+        if self._statements is None or self._statements.changed_schema:
+            self._reconnect()
+            self._statements = Statements(self.file)
+        if foreign_keys != self._foreign_keys:
+            self.file.set_foreign_keys(foreign_keys)
+            self._foreign_keys = foreign_keys
+            self._statements.forget()
+        self.file.begin()
+        self.is_dirty = True
+        return self._statements
+
+    @property
+    def statements(self) -> Statements:
+        """The statements of the transaction that `begin` has opened."""
+        assert self._statements is not None
+        return self._statements
+
+    def release_disk_space(self) -> None:
+        """Shrinks the write-ahead log after a large write was rolled back."""
+        self._checkpoints.exclusively(self.file.truncate_log)
+
+    def _reconnect(self) -> None:
+        self.file.reconnect()
+        self._close_helpers()
+        self._commit_check = CommitCheck(self.file.db, self.file.path)
+        self._foreign_keys, self._max_value_bytes = True, MAX_VALUE_BYTES
+
+    def _close_helpers(self) -> None:
+        self._commit_check.close()
+        if self._statements is not None:
+            self._statements.functions.close()
+        if self._format1 is not None:
+            self._format1.close()
+        self._statements = self._format1 = None
+
+    def limit_values(self, size: int) -> None:
+        self.statements.functions.max_blob_bytes = size
+        if size != self._max_value_bytes:
+            limit_values(self.file.db, size)
+            self._max_value_bytes = size
+
+    def check_commit(self) -> None:
+        """Raises the error that committing the open transaction would raise."""
+        self._commit_check.run()
+
+    def roll_back(self) -> None:
+        self.is_dirty, self.prepared = False, []
+        self.file.roll_back()
+
+    def _commit(self, applied: Applied) -> None:
+        assert self._statements is not None
+        self._commit_check.allow_commit()
+        self.file.commit(applied.index, applied.version)
+        self.is_dirty, self.prepared = False, []
+        if self._statements.changed_schema:
+            self._written = None
+        elif self._written is not None:
+            self._written |= self._statements.written
+        self._statements.written = set()
+        self._checkpoints.written()
+        self.size_bytes = self.file.used_bytes()
+
+    def reached(self, index: int) -> None:
+        """Records the index in the file, unless the leader is using the transaction. The next commit covers it."""
+        if not self.is_dirty:
+            self._commit_check.allow_commit()
+            self.file.reached(index)
+
+    def replace_content(self, restore: Callable[[], None]) -> None:
+        """Restores a snapshot. Blocks on disk I/O."""
+        self.roll_back()
+        self._reconnect()
+        self._checkpoints.exclusively(restore)
+        self.size_bytes = self.file.used_bytes()
+
+    def close(self) -> None:
+        """Interrupts any running SQL, and closes the file. Blocks on disk I/O."""
+        self.closing = True
+        self._checkpoints.close()
+        with self._in_use:
+            self.file.close()
+            self._close_helpers()
+
+    # ---- applying entries --------------------------------------------------------------------------------------------
+
+    def apply(self, commands: Sequence[Command]) -> Outcomes | Awaitable[Outcomes]:
+        """Applies a batch, and returns a function that gives the outcomes one by one."""
+        outcomes: list[Outcome] = []
+        try:
+            if self._apply_on_loop(commands, outcomes):
+                return self._report(outcomes)
+        except (sqlite3.Error, WrongDirectory) as error:
+            return self._report([error if is_of_this_node(error) else self._local_fault(error)])
+        return self._apply_later(commands)
+
+    def _is_prepared(self, commands: Sequence[Command]) -> bool:
+        return [entry for entry, _ in self.prepared] == [entry for entry, _ in commands]
+
+    def _apply_on_loop(self, commands: Sequence[Command], outcomes: list[Outcome]) -> bool:
+        if self.is_dirty:
+            if not (self._is_small and self._is_prepared(commands)):
+                return False
+            outcomes += [result for _, result in self.prepared]
+        else:
+            if commands[0][1].format < 2 or sum(len(data) for data, _ in commands) > MAX_LOOP_BATCH_BYTES:
+                return False
+            entries = [read_entry(data) for data, _ in commands if is_entry(data)]
+            if len(entries) < len(commands) or any(entry.is_alone for entry in entries):
+                return False
+            decoded = [read_command(entry.calls[0].command) for entry in entries]
+            deadline = time.monotonic() + LOOP_TIME_LIMIT_S
+
+            def replay(statements: Statements) -> list[Outcome] | None:
+                found = []
+                for entry, command in zip(entries, decoded):
+                    if time.monotonic() > deadline:
+                        return None
+                    found.append(self.replay(statements, entry, command))
+                return found
+
+            outcomes += self.on_loop(decoded, replay) or ()
+            if not outcomes:
+                return False
+        self._commit(commands[-1][1])
+        return True
+
+    async def _apply_later(self, commands: Sequence[Command]) -> Outcomes:
+        return self._report(await self.on_thread(partial(self._apply_on_thread, commands)))
+
+    def _apply_on_thread(self, commands: Sequence[Command]) -> list[Outcome]:
+        outcomes: list[Outcome] = []
+        try:
+            if self._is_prepared(commands):
+                results = [result for _, result in self.prepared]
+                self._commit(commands[-1][1])
+                return list(results)
+            if self.is_dirty:
+                self.roll_back()
+            if commands[0][1].format < 2:
+                self._apply_format1(commands, outcomes)
+            else:
+                self._replay_all(commands, outcomes)
+        except Exception as error:
+            with contextlib.suppress(sqlite3.Error):
+                self.roll_back()
+            outcomes.append(error if is_of_this_node(error) else self._local_fault(error))
+        return outcomes
+
+    def _local_fault(self, error: Exception) -> LocalFault:
+        fault = LocalFault(
+            f"a write that succeeded on the leader failed here with {type(error).__name__}: {error}; if a restart does "
+            f"not help, move {self.file.path} away, and the node rebuilds it"
+        )
+        fault.__cause__ = error
+        return fault
+
+    def _interruptible(self) -> contextlib.AbstractContextManager[object]:
+        return self.watchdog.watching(self.file.db, lambda: "closing" if self.closing else "")
+
+    def _apply_format1(self, commands: Sequence[Command], outcomes: list[Outcome]) -> None:
+        self._written = None
+        if self._format1 is None:
+            self._reconnect()
+            self._format1 = Format1(self.file)
+        if self._checkpoints.is_overdue:
+            self._checkpoints.empty_log()
+            self.file.roll_back()
+        with self._interruptible():
+            for command, applied in commands:
+                outcomes.append(self._format1.apply(command, applied))
+        self._checkpoints.written()
+        self.size_bytes = self.file.used_bytes()
+
+    def _replay_all(self, commands: Sequence[Command], outcomes: list[Outcome]) -> None:
+        for run in _transactions(commands):
+            statements = self.begin(run[0][0].foreign_keys)
+            with self._interruptible():
+                found = [self.replay(statements, entry) for entry, _ in run]
+            self._commit(run[-1][1])
+            outcomes += found
+
+    def replay(self, statements: Statements, entry: Entry, decoded: list[list[Any]] | None = None) -> Outcome:
+        """Runs an entry in the open transaction, and returns its outcome."""
+        self.limit_values(entry.max_value_bytes)
+        statements.begin_write()
+        result, differs = b"", False
+        for call in entry.calls:
+            try:
+                result = statements.run(decoded or read_command(call.command), call.time, call.seed)
+                differs |= call.fails
+            except (sqlite3.Error, sqlite3.Warning, Refused, ValueError) as error:
+                if not call.fails or is_of_this_node(error) or not self.file.db.in_transaction:
+                    raise
+        if differs or statements.check != entry.check:
+            return ResultDiffers("this write had another result on the leader; the nodes' rows or SQLite builds differ")
+        return NO_RESULTS if entry.is_interactive else result
+
+    def _report(self, outcomes: list[Outcome]) -> Outcomes:
+        written, self._written = self._written, set()
+        self._on_commit(written)
+        left = iter(outcomes)
+
+        def outcome(_command: bytes) -> bytes:
+            one = next(left)
+            if isinstance(one, bytes):
+                return one
+            raise one
+
+        return outcome
+
+
+def _transactions(commands: Sequence[Command]) -> Iterator[list[tuple[Entry, Applied]]]:
+    """Groups the entries that can share a transaction."""
+    run: list[tuple[Entry, Applied]] = []
+    for data, applied in commands:
+        entry = read_entry(data)
+        if run and (entry.is_alone or run[-1][0].is_alone):
+            yield run
+            run = []
+        run.append((entry, applied))
+    yield run
