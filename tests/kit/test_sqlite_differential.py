@@ -1,0 +1,195 @@
+"""Runs generated schemas and statements on a cluster and on plain `sqlite3`, and compares every result and all rows.
+
+`SQL_SEEDS=100 pytest tests/kit/test_sqlite_differential.py` tries more seeds.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import sqlite3
+from collections.abc import Awaitable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sqlite_clusters import stores
+
+from raftify_ffi import RaftServiceClient, Refused
+from raftify_ffi.kit import Database, Rows, SqliteStore
+from raftify_ffi.testing import RaftClusters
+
+TIMEOUT_S = 120.0
+TABLES = ("users", "orders", "items")
+Statement = tuple[str, list[Any]]
+
+
+class Generator:
+    """Generates statements. It uses few names and values, so that they conflict."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+
+    def pick(self, *choices: Any) -> Any:
+        return self.random.choice(choices)
+
+    def table(self, name: str) -> str:
+        key = self.pick("INTEGER PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
+        unique = self.pick("", "", "UNIQUE", "CHECK (a < 9)", f"UNIQUE ON CONFLICT {self.pick('REPLACE', 'FAIL')}")
+        action = self.pick("ON DELETE CASCADE", "ON DELETE SET NULL", "", "DEFERRABLE INITIALLY DEFERRED")
+        return f"CREATE TABLE IF NOT EXISTS {name} (id {key}, a {unique}, b REFERENCES {self.pick(*TABLES)} {action})"
+
+    def ddl(self) -> Statement:
+        table, other = self.random.sample(TABLES, 2)
+        name = self.pick("first", "second", "third")
+        body = self.pick(
+            "INSERT INTO log VALUES (new.id, new.a)",
+            "INSERT INTO search (words) VALUES ('word' || new.a)",
+            f"UPDATE {other} SET a = a + 1 WHERE id = new.a",
+            f"SELECT RAISE({self.pick('ABORT', 'FAIL', 'ROLLBACK')}, 'no') WHERE new.a = 3",
+            "SELECT RAISE(IGNORE) WHERE new.a = 2",
+        )
+        return self.pick(
+            *map(self.table, TABLES),
+            f"CREATE {self.pick('', 'UNIQUE')} INDEX {name} ON {table} ({self.pick('a', 'b, a')})",
+            f"CREATE TRIGGER {name} {self.pick('BEFORE', 'AFTER')} INSERT ON {table} BEGIN {body}; END",
+            f"DROP {self.pick('INDEX', 'TRIGGER')} {name}",
+            f"DROP TABLE {table}",
+            f"ALTER TABLE {table} ADD COLUMN {name} DEFAULT 7 CHECK ({name} > {self.pick(0, 7)})",
+            f"ANALYZE {self.pick(table, '')}",
+            f"PRAGMA user_version = {self.random.randrange(9)}",
+        ), []
+
+    def dml(self) -> Statement:
+        table, other = self.random.sample(TABLES, 2)
+        a, b = self.random.randrange(10), self.pick(None, None, 1, 2, 5)
+        conflict = self.pick("", "OR IGNORE", "OR REPLACE", "OR FAIL", "OR ROLLBACK")
+        return self.pick(
+            *[(f"INSERT INTO {table} (a, b) VALUES (?, ?)", [a, b])] * 5,
+            (f"INSERT {conflict} INTO {table} (id, a) VALUES (NULL, ?), (?, ?)", [a, b, a + 1]),
+            (f"INSERT INTO {table} (id, a) VALUES (?, 1) ON CONFLICT (id) DO UPDATE SET a = a + 1 RETURNING a", [a]),
+            (f"UPDATE {conflict} {table} SET a = a + 1, b = ? WHERE a > ?", [b, a]),
+            (f"WITH gone AS (SELECT ?) DELETE FROM {table} WHERE id IN gone", [a]),
+            (f"INSERT INTO log SELECT x.a, y.a FROM {table} x, {other} y ORDER BY 1, 2 LIMIT 3", []),
+            (f"SELECT * FROM {table} WHERE a >= ? ORDER BY id", [a]),
+            ("INSERT INTO search (words) VALUES (?)", [f"word{a} word{b}"]),
+            ("DELETE FROM search WHERE rowid = ?", [a]),
+            ("SELECT rowid, words FROM search WHERE search MATCH ? ORDER BY rowid", [f"word{a}"]),
+        )
+
+    def statement(self) -> Statement:
+        return self.ddl() if self.random.random() < 0.2 else self.dml()
+
+    def step(self) -> Statement:
+        if self.random.random() < 0.2:
+            return f"{self.pick('SAVEPOINT', 'SAVEPOINT', 'RELEASE', 'ROLLBACK TO')} {self.pick('x', 'y')}", []
+        return self.statement()
+
+
+def expected_of(plain: sqlite3.Connection, sql: str, parameters: Any = ()) -> Any:
+    try:
+        cursor = plain.execute(sql, parameters)
+        rows = cursor.fetchall()
+    except sqlite3.Error as error:
+        return f"sqlite3.{type(error).__name__}: {error}"
+    is_dml = sql.startswith(("INSERT", "UPDATE", "DELETE", "WITH"))
+    count = plain.execute("SELECT changes()").fetchone()[0] if is_dml else 0
+    row_id = cursor.lastrowid if count and sql.startswith("INSERT") and "DO UPDATE" not in sql else None
+    return rows, [name for name, *_ in cursor.description or ()] if rows else [], count, row_id
+
+
+def described(rows: Rows, sql: str) -> Any:
+    return list(rows), list(rows.columns) if rows else [], rows.rowcount, None if "DO UPDATE" in sql else rows.lastrowid
+
+
+async def outcome_of(call: Awaitable[Any]) -> Any:
+    try:
+        return await call
+    except Refused as error:
+        assert error.committed is False
+        return f"{error.code}: {error}"
+
+
+async def compare_command(db: Database, plain: sqlite3.Connection, statements: list[Statement]) -> None:
+    plain.execute("BEGIN")
+    expected: Any = []
+    for statement in (*statements, ("COMMIT", [])):
+        expected.append(expected_of(plain, *statement))
+        if isinstance(expected[-1], str):
+            plain.rollback()
+            break
+    found = await outcome_of(db.transaction(statements, timeout=TIMEOUT_S))
+    if isinstance(found, str):
+        assert found == expected[-1], statements
+    else:
+        assert [described(rows, sql) for rows, (sql, _) in zip(found, statements)] == expected[:-1], statements
+        assert not isinstance(expected[-1], str), statements
+
+
+async def compare_transaction(db: Database, plain: sqlite3.Connection, generator: Generator) -> None:
+    foreign_keys = generator.pick(True, True, False)
+    plain.execute(f"PRAGMA foreign_keys = {foreign_keys}")
+    plain.execute("BEGIN")
+    tx = await db.begin(foreign_keys=foreign_keys, timeout=TIMEOUT_S)
+    for _ in range(generator.pick(1, 4, 10)):
+        sql, parameters = generator.step()
+        found = await outcome_of(tx.execute(sql, parameters, timeout=TIMEOUT_S))
+        assert (found if isinstance(found, str) else described(found, sql)) == expected_of(plain, sql, parameters), sql
+        assert tx.active == plain.in_transaction, sql
+        if not tx.active:
+            break
+    if tx.active and generator.pick(True, True, True, False):
+        expected = expected_of(plain, "COMMIT")
+        assert await outcome_of(tx.commit()) == (expected if isinstance(expected, str) else None)
+    await tx.rollback()
+    plain.rollback()
+    plain.execute("PRAGMA foreign_keys = ON")
+
+
+def contents(db: sqlite3.Connection, *, with_index: bool) -> dict[str, Any]:
+    """Returns the schema and all rows. The layout of the full-text index is compared only between nodes."""
+    schema = db.execute("SELECT type, name, sql FROM sqlite_master WHERE name != '_raftify' ORDER BY name").fetchall()
+    found = {"schema": schema, "version": db.execute("PRAGMA user_version").fetchall()}
+    for kind, name, _ in schema:
+        if kind == "table" and (with_index or not name.startswith(("search_", "sqlite_stat"))):
+            found[name] = sorted(db.execute(f"SELECT * FROM {name}"), key=repr)
+    return found
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+async def test_a_cluster_agrees_with_plain_sqlite(raft_cluster: RaftClusters, tmp_path: Path, seed: int) -> None:
+    generator = Generator(seed)
+    cluster = await raft_cluster(stores(tmp_path), trailing_entries=0, verify_results=True)
+    with closing(sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)) as plain:
+        plain.execute("PRAGMA foreign_keys = ON")
+        async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+            db = SqliteStore.on(client)
+            search = f"{'VIRTUAL ' if seed % 2 else ''}TABLE search {'USING ' + generator.pick('fts4', 'fts5') if seed % 2 else ''}"
+            schema = ["CREATE TABLE log (x, y)", f"CREATE {search}(words)", *map(generator.table, TABLES)]
+            await compare_command(db, plain, [(sql, []) for sql in schema])
+            for number in range(1, 121):
+                if generator.random.random() < 0.25:
+                    await compare_transaction(db, plain, generator)
+                else:
+                    await compare_command(db, plain, [generator.statement() for _ in range(generator.pick(1, 1, 3))])
+                node = generator.pick(*cluster.nodes)
+                if number % 40 == 10:
+                    await node.restart()
+                elif number % 40 == 20:
+                    await node.raft.snapshot()
+                elif number % 40 == 30:
+                    await client.transfer_leader(timeout=TIMEOUT_S)
+                elif number == 40:  # the follower catches up from a snapshot
+                    absent = cluster.followers[0]
+                    await absent.kill()
+                elif number == 45:
+                    await cluster.leader.raft.snapshot()
+                    await absent.start()
+        await cluster.settle()
+        files = []
+        for node in cluster.nodes:
+            with closing(sqlite3.connect(tmp_path / f"{node.id}.db")) as file:
+                assert contents(file, with_index=False) == contents(plain, with_index=False)
+                files.append(contents(file, with_index=True))
+        assert files[0] == files[1] == files[2]
