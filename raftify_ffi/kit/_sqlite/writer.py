@@ -232,9 +232,9 @@ class Writer:
                     found.append(self.replay(statements, entry, command))
                 return found
 
-            outcomes += self.on_loop(decoded, replay) or ()
-            if not outcomes:
+            if (replayed := self.on_loop(decoded, replay)) is None:
                 return False
+            outcomes += replayed
         self._commit(commands[-1][1])
         return True
 
