@@ -14,7 +14,7 @@ from typing import Final
 from ..._apply.faults import LocalFault
 from .file import BUSY_TIMEOUT_PRAGMA, connect, create_private, remove
 
-_SCHEMA: Final = "raftify_commit_check"
+CHECK_SCHEMA: Final = "raftify_commit_check"
 
 
 class CommitCheck:
@@ -34,7 +34,7 @@ class CommitCheck:
             blocker = connect(self._path)
             try:
                 blocker.executescript("PRAGMA synchronous = OFF; PRAGMA user_version = 1")
-                db.execute(f"ATTACH ? AS {_SCHEMA}", (str(self._path),))
+                db.execute(f"ATTACH ? AS {CHECK_SCHEMA}", (str(self._path),))
             except BaseException:
                 blocker.close()
                 raise
@@ -42,7 +42,7 @@ class CommitCheck:
         if not self._blocker.in_transaction:
             self._blocker.execute("BEGIN")
         self._blocker.execute("PRAGMA user_version").fetchall()
-        db.execute(f"PRAGMA {_SCHEMA}.incremental_vacuum").fetchall()  # takes a write lock, and changes nothing
+        db.execute(f"PRAGMA {CHECK_SCHEMA}.incremental_vacuum").fetchall()  # takes a write lock, and changes nothing
         db.execute("PRAGMA busy_timeout = 0")
         try:
             db.execute("COMMIT")

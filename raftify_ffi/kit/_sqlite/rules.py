@@ -118,7 +118,7 @@ class WriteRules:
             effects.removes_rows |= action != INSERT
             if action != DELETE:
                 effects.row_id_tables.add(name)
-            if action == INSERT and inner is None and effects.inserts_into is None:
+            if action == INSERT and self.verb in ("INSERT", "REPLACE") and effects.inserts_into is None:
                 effects.inserts_into = name
         return sqlite3.SQLITE_OK
 

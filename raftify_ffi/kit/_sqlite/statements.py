@@ -13,6 +13,7 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from ..._errors import Refused
+from .commit_check import CHECK_SCHEMA
 from .file import DatabaseFile
 from .format import HEADER, MAX_ROW_ID, NOTICING, OLD_SHARED, SHARED, EncodedRows
 from .functions import Functions
@@ -35,6 +36,9 @@ _MAX_KNOWN_STATEMENTS: Final = 200
 _LARGE_ROW_ID: Final = 1 << 40
 #: Makes a unique prefix that no version of `sqlite3` mistakes for the first word.
 _BITS_AS_WHITESPACE: Final = str.maketrans("01", " \n")
+_SHADOW_SUFFIXES: Final = frozenset(
+    ("config", "content", "data", "docsize", "idx", "node", "parent", "rowid", "segdir", "segments", "stat")
+)
 _ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 #: The column names, rows, rowcount and lastrowid of a statement.
@@ -49,7 +53,7 @@ class LastRowId(Refused):
 class Known:
     """A statement that has run on this connection since the schema last changed."""
 
-    __slots__ = ("effects", "for_sequence", "is_counted", "replaces", "sql", "syntax")
+    __slots__ = ("effects", "for_sequence", "is_counted", "replaces", "sql", "syntax", "updates")
 
     def __init__(self, text: str, prefix: str) -> None:
         self.syntax: Syntax = classify(text)
@@ -58,6 +62,7 @@ class Known:
         self.sql = prefix + text
         self.for_sequence = prefix + with_numbered_parameters(text)
         self.replaces = "replace" in text.lower()
+        self.updates = "update" in text.lower()
         #: Whether `sqlite3` counts the rows that it changes.
         self.is_counted = False
 
@@ -167,7 +172,7 @@ class Statements:
         if (known := self._known.get(text)) is not None:
             self._known.move_to_end(text)
             return known, True
-        if selects_from(text, PLACE):
+        if (selects_from(text, PLACE) and classify(text).kind is not Kind.SKIPPED) or CHECK_SCHEMA in text.lower():
             raise Refused(NO_OWN_TABLE, code="sqlite3.NotSupportedError")  # a whole-table copy skips the authorizer
         # SQLite reports effects only when it prepares a statement, so this one must not come from `sqlite3`'s cache.
         self._serial += 1
@@ -193,7 +198,7 @@ class Statements:
                 if kind is Kind.RAW_SCHEMA:
                     answers.append(self._write_schema(text))
                     continue
-                if is_shared and effects.removes_rows and effects.inserts_into:
+                if is_shared and known.updates and effects.inserts_into:
                     self._file.place(self._file.applied, self._file.version)  # hide the previous caller's row id
                 answers.append(self._run_one(known, statement, is_shared and not number))
                 if is_shared and not number and self._run_inserts(known, group[1:], answers):
@@ -244,17 +249,17 @@ class Statements:
                 break
             count += changed
         rules.effects = None
-        if not (count and len(statement) == 2 and self._inserts_row_id(known) and (row_id or not effects.removes_rows)):
+        if not (count and len(statement) == 2 and self._inserts_row_id(known) and (row_id or not known.updates)):
             row_id = None
         return columns, rows.rows if rows is not None else [], count, row_id
 
     def _inserts_row_id(self, known: Known) -> bool:
         table = known.effects.inserts_into
-        return known.syntax.verb != "DELETE" and table is not None and self._max_row_id_query(table) is not None
+        return table is not None and self._max_row_id_query(table) is not None
 
     def _run_inserts(self, known: Known, others: list[list[Any]], answers: list[Answer]) -> bool:
         """Runs other callers' copies of a plain insert in a tight loop. Returns False if that is not possible."""
-        if answers[-1][3] is None or answers[-1][0] or known.effects.removes_rows or set(map(len, others)) != {2}:
+        if answers[-1][3] is None or answers[-1][0] or known.updates or set(map(len, others)) != {2}:
             return False
         rows = list(map(itemgetter(1), others))
         if known.sql != known.for_sequence or not known.is_counted:
@@ -291,7 +296,9 @@ class Statements:
         """Rejects the largest row id, after which SQLite chooses new ones at random."""
         effects = known.effects
         for table in sorted(effects.row_id_tables) if changes else ():
-            is_shadow = table != effects.inserts_into and table.rpartition("_")[0] in self._virtual
+            # A virtual table prepares its own statements once per connection, so nodes see different ones here.
+            owner, _, suffix = table.rpartition("_")
+            is_shadow = owner in self._virtual and suffix in _SHADOW_SUFFIXES
             if is_shadow or (query := self._max_row_id_query(table)) is None:
                 continue
             ((largest,),) = self._db.execute(query).fetchall()
