@@ -167,7 +167,7 @@ async def test_all_database_objects_of_a_client_share_its_commands() -> None:
 
 async def test_what_nobody_knows_is_told_to_all_and_nothing_is_sent_again() -> None:
     def answer(count: int) -> bytes:
-        if count > 1:
+        if count > 2:
             raise RaftTimeout("late", committed=None)
         return done(count)
 
@@ -180,7 +180,7 @@ async def test_what_nobody_knows_is_told_to_all_and_nothing_is_sent_again() -> N
 
 async def test_many_that_fail_are_not_sent_together_for_a_while() -> None:
     def answer(count: int) -> bytes:
-        if count > 1:
+        if count > 2:
             raise Refused("one of them fails")
         return done(count)
 

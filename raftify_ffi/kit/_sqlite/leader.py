@@ -38,7 +38,7 @@ from .format import (
     refusal_of,
     write_entry,
 )
-from .limits import Budget, LimitExceeded, Limits
+from .limits import Budget, LimitExceeded, WriteLimits
 from .plans import LOOP_TIME_LIMIT_S
 from .statements import LastRowId, Statements
 from .syntax import Kind, classify
@@ -77,7 +77,7 @@ class OpenTransaction:
 class Leader:
     """Gives verdicts on proposed commands."""
 
-    def __init__(self, writer: Writer, limits: Limits) -> None:
+    def __init__(self, writer: Writer, limits: WriteLimits) -> None:
         self._writer = writer
         self._limits = limits
         self._wal = writer.file.path.with_name(f"{writer.file.path.name}-wal")
@@ -313,7 +313,7 @@ class Leader:
     def _begin(self, request: Request) -> Verdict:
         statements = self._writer.begin(request.foreign_keys)
         self._writer.limit_values(self._limits.max_value_bytes)
-        statements.begin_write()
+        statements.begin_write(is_interactive=True)
         self._open = OpenTransaction(request.id, request.foreign_keys, statements)
         return self._open.verdict
 

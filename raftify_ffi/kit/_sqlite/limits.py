@@ -31,7 +31,7 @@ MAX_VALUE_BYTES: Final = 1_000_000_000
 
 
 @dataclass(frozen=True)
-class Limits:
+class WriteLimits:
     """The settings of an `SqliteStore` that limit writes."""
 
     write_timeout: float
@@ -61,7 +61,7 @@ class LimitExceeded(Refused):
 
 
 def limit_values(db: sqlite3.Connection, size: int) -> None:
-    """Limits the size of a string, blob or row."""
+    """WriteLimits the size of a string, blob or row."""
     if sys.version_info >= (3, 11):
         db.setlimit(_SQLITE_LIMIT_LENGTH, size)
     elif sys.implementation.name == "cpython":
@@ -91,7 +91,7 @@ def _written_bytes(thread_id: int, wal: Path) -> int:
 class Budget:
     """Measures the SQL that the current thread runs. `earlier` is the budget of the transaction's last statement."""
 
-    def __init__(self, limits: Limits, wal: Path, deadline: float | None, earlier: Budget | None = None) -> None:
+    def __init__(self, limits: WriteLimits, wal: Path, deadline: float | None, earlier: Budget | None = None) -> None:
         self._limits = limits
         self._wal = wal
         self._deadline = math.inf if deadline is None else deadline
@@ -120,7 +120,7 @@ class Budget:
         return f"exceeded {setting}; split the work, or raise that setting of SqliteStore"
 
 
-class Watch:
+class RunningSql:
     """The SQL that is running on one connection."""
 
     def __init__(self, db: sqlite3.Connection, check: Callable[[], str]) -> None:
@@ -135,13 +135,13 @@ class Watchdog:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._watches: set[Watch] = set()
+        self._watches: set[RunningSql] = set()
         self._running = False
 
     @contextlib.contextmanager
-    def watching(self, db: sqlite3.Connection, check: Callable[[], str]) -> Iterator[Watch]:
+    def watching(self, db: sqlite3.Connection, check: Callable[[], str]) -> Iterator[RunningSql]:
         """Interrupts the block's statements once `check` returns a reason. It never interrupts later ones."""
-        watch = Watch(db, check)
+        watch = RunningSql(db, check)
         with self._lock:
             if not self._running:
                 start_daemon(self._poll, "raftify-sqlite", awaited=False)

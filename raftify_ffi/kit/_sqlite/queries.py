@@ -22,7 +22,7 @@ from ..._errors import Refused
 from ..._util.threads import in_thread
 from .file import BUSY_TIMEOUT_PRAGMA, connect
 from .format import EncodedRows, read_query, refusal_of
-from .limits import Limits, Watchdog, limit_values, resident_bytes
+from .limits import Watchdog, WriteLimits, limit_values, resident_bytes
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import CHANGES, QueryRules
 from .syntax import classify, with_numbered_parameters
@@ -55,7 +55,7 @@ def _rows(db: sqlite3.Connection, sql: str, parameters: Any) -> bytes:
 class Queries:
     """Answers the queries of one node."""
 
-    def __init__(self, path: Path, limits: Limits, watchdog: Watchdog) -> None:
+    def __init__(self, path: Path, limits: WriteLimits, watchdog: Watchdog) -> None:
         self._path = path
         self._limits = limits
         self._watchdog = watchdog

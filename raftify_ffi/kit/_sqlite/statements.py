@@ -77,6 +77,7 @@ class Statements:
         self.functions = Functions(file.db)
         self._known: OrderedDict[str, Known] = OrderedDict()
         self._serial = 0
+        self._is_interactive = False
         #: For each written table, the query for its largest row id. None if it has no row ids.
         self._max_row_id_queries: dict[str, str | None] = {}
         #: Whether the connection may have cached something that a new one would not have.
@@ -121,10 +122,10 @@ class Statements:
                 return False
         return not self.defers
 
-    def begin_write(self) -> None:
+    def begin_write(self, *, is_interactive: bool = False) -> None:
         """Resets `last_insert_rowid()`, `changes()` and the checksum."""
         self._file.place(self._file.applied, self._file.version)
-        self.check, self.may_be_random = 0, False
+        self.check, self.may_be_random, self._is_interactive = 0, False, is_interactive
 
     def run(self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True) -> bytes:
         """Runs the statements of one call, and returns their encoded results."""
@@ -145,7 +146,7 @@ class Statements:
             self.rules.effects = None
             if logged and self._db.in_transaction:
                 self._end_call()
-        if logged and first not in (HEADER, SHARED):  # an older client
+        if not self._is_interactive and first not in (HEADER, SHARED):  # an older client
             result = msgpack.encode([answer[:3] for answer in answers])
         else:
             result = msgpack.encode(answers)

@@ -25,7 +25,7 @@ from .digests import DIGEST_VERSION, SqlDigests
 from .file import DatabaseFile
 from .format import HEADER, is_entry, read_command, read_entry
 from .leader import Leader
-from .limits import Limits
+from .limits import WriteLimits
 from .queries import Queries
 from .watches import Watches
 from .writer import Command, Outcomes, Writer
@@ -75,7 +75,7 @@ class SqliteStore:
         max_write_bytes: int = 1 << 30,
         max_transaction_size: int = 15 << 20,
     ) -> None:
-        self._limits = Limits(write_timeout, idle_timeout, max_write_memory, max_write_bytes, max_transaction_size)
+        self._limits = WriteLimits(write_timeout, idle_timeout, max_write_memory, max_write_bytes, max_transaction_size)
         sqlite = sqlite3.sqlite_version
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
             raise InvalidConfig(
@@ -197,7 +197,7 @@ def opened_file(path: Path, sqlite: str, versions: dict[int, str]) -> DatabaseFi
 class OpenDatabase:
     """The database of a running node."""
 
-    def __init__(self, file: DatabaseFile, limits: Limits, watches: Watches) -> None:
+    def __init__(self, file: DatabaseFile, limits: WriteLimits, watches: Watches) -> None:
         self.file = file
         self.digests = SqlDigests(file.path)
         self.writer = Writer(file, self._committed)

@@ -296,7 +296,7 @@ class Writer:
     def replay(self, statements: Statements, entry: Entry, decoded: list[list[Any]] | None = None) -> Outcome:
         """Runs an entry in the open transaction, and returns its outcome."""
         self.limit_values(entry.max_value_bytes)
-        statements.begin_write()
+        statements.begin_write(is_interactive=entry.is_interactive)
         result, differs = b"", False
         for call in entry.calls:
             try:
