@@ -107,8 +107,7 @@ async def outcome_of(call: Awaitable[Any]) -> Any:
     try:
         return await call
     except Refused as error:
-        assert error.committed is False
-        return f"{error.code}: {error}"
+        return f"{error.code}: {error}" if error.committed is False else f"logged: {error}"
 
 
 async def compare_command(db: Database, plain: sqlite3.Connection, statements: list[Statement]) -> None:

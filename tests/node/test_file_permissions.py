@@ -60,7 +60,7 @@ async def test_the_sqlite_file_and_its_copies_are_private(tmp_path: Path) -> Non
         await anext(copy)
         modes = {path.name: mode(path) for path in database.parent.iterdir()}
         await copy.aclose()
-    assert modes == dict.fromkeys(["app.db", "app.db-wal", "app.db-shm", "app.db-snapshot"], 0o600)
+    assert modes == dict.fromkeys(["app.db", "app.db-wal", "app.db-shm", "app.db-snapshot", "app.db-check"], 0o600)
 
 
 async def test_permissions_that_an_operator_has_set_are_kept(tmp_path: Path) -> None:
