@@ -17,7 +17,7 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import Action, write_query, write_request, write_statement
+from raftify_ffi.kit._sqlite.format import Action, joined, read_answers, write_query, write_request, write_statement
 from raftify_ffi.kit._sqlite.scripts import statements_of
 
 LAST = 2**63 - 1
@@ -155,3 +155,23 @@ async def test_a_write_reruns_only_the_watches_of_its_tables(db: Alone) -> None:
             await db.ask(sql)
         await db.run(write)
         assert {token for (token,) in struct.iter_unpack("<Q", watched.changed_by(1))} == tokens
+
+
+@pytest.mark.parametrize(
+    ("sql", "row_ids"),
+    [
+        ("INSERT INTO t (v) VALUES (?)", [1, 2, 3]),
+        ("INSERT INTO t (id) VALUES (?)", [7, 5, 9]),
+        ("INSERT OR IGNORE INTO t (v) VALUES (? > 6)", [1, 2, None]),
+        ("INSERT INTO t (v) VALUES (? > 6) ON CONFLICT (v) DO UPDATE SET v = v", [1, 2, None]),
+    ],
+)
+async def test_batched_callers_get_their_own_row_ids(db: Alone, tmp_path: Path, sql: str, row_ids: list[Any]) -> None:
+    await db.run("CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE)")
+    for _ in range(3):
+        (result,) = await db.propose(joined([(write_statement(sql, [value]), 1) for value in (7, 5, 9)]))
+        assert [rows.lastrowid for rows in read_answers(result)[1:]] == row_ids
+        await db.run("DELETE FROM t")
+    for entry in db.log:  # this follower has never seen the statement before
+        async with opened(tmp_path / "follower.db") as follower:
+            assert type((await follower.replay(entry))[0]) is bytes

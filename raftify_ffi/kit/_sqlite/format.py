@@ -278,7 +278,7 @@ def read_command(command: bytes) -> list[list[Any]]:
         statements = _COMMAND.decode(command)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise _no_command(error) from None
-    if len(statements) > 1 and _are_usual(statements):
+    if len(statements) > 2 and _are_usual(statements):
         return statements
     for statement in statements:
         if not statement or type(statement[0]) is not str:

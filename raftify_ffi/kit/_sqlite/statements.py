@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import zlib
 from collections import OrderedDict
@@ -39,6 +40,10 @@ _BITS_AS_WHITESPACE: Final = str.maketrans("01", " \n")
 _SHADOW_SUFFIXES: Final = frozenset(
     ("config", "content", "data", "docsize", "idx", "node", "parent", "rowid", "segdir", "segments", "stat")
 )
+#: Matches a single-row insert without a conflict clause, and captures its columns.
+_ONE_ROW: Final = re.compile(
+    r"""INSERT\s+INTO\s+[\w"]+\s*\(([\w\s,"]*)\)\s*VALUES\s*\([^()'"`[]*\);?""", re.IGNORECASE | re.ASCII
+)
 _ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 #: The column names, rows, rowcount and lastrowid of a statement.
@@ -53,7 +58,7 @@ class LastRowId(Refused):
 class Known:
     """A statement that has run on this connection since the schema last changed."""
 
-    __slots__ = ("effects", "for_sequence", "is_counted", "replaces", "sql", "syntax", "updates")
+    __slots__ = ("appends", "effects", "for_sequence", "is_counted", "replaces", "sql", "syntax", "updates")
 
     def __init__(self, text: str, prefix: str) -> None:
         self.syntax: Syntax = classify(text)
@@ -65,6 +70,8 @@ class Known:
         self.updates = "update" in text.lower()
         #: Whether `sqlite3` counts the rows that it changes.
         self.is_counted = False
+        #: The result of `_appends_one_row`, once it is needed.
+        self.appends: bool | None = None
 
 
 class Statements:
@@ -124,7 +131,8 @@ class Statements:
 
     def begin_write(self, *, is_interactive: bool = False) -> None:
         """Resets `last_insert_rowid()`, `changes()` and the checksum."""
-        self._file.place(self._file.applied, self._file.version)
+        if not self._file.is_reset:
+            self._file.place(self._file.applied, self._file.version)
         self.check, self.may_be_random, self._is_interactive = 0, False, is_interactive
 
     def run(self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True) -> bytes:
@@ -143,7 +151,7 @@ class Statements:
                 else:
                     self._run_group(text, list(same), answers, is_shared)
         finally:
-            self.rules.effects = None
+            self.rules.effects, self._file.is_reset = None, False
             if logged and self._db.in_transaction:
                 self._end_call()
         if not self._is_interactive and first not in (HEADER, SHARED):  # an older client
@@ -199,10 +207,10 @@ class Statements:
                 if kind is Kind.RAW_SCHEMA:
                     answers.append(self._write_schema(text))
                     continue
-                if is_shared and known.updates and effects.inserts_into:
+                if is_shared and known.updates and known.syntax.verb != "UPDATE":
                     self._file.place(self._file.applied, self._file.version)  # hide the previous caller's row id
-                answers.append(self._run_one(known, statement, is_shared and not number))
-                if is_shared and not number and self._run_inserts(known, group[1:], answers):
+                answers.append(self._run_one(known, statement))
+                if is_shared and not number and len(group) > 1 and self._run_inserts(known, group[1:], answers):
                     break
             is_complete = True
         finally:
@@ -213,22 +221,23 @@ class Statements:
                 self.changed_schema = self._schema_is_stale = True
                 self.forget()
             if kind is Kind.WRITE and (is_complete or self._db.in_transaction):
-                self._check_row_ids(known, self._db.total_changes - changes)
+                changes = self._db.total_changes - changes
+                is_one_insert = is_complete and changes == len(group) == 1 and not known.updates
+                if not is_one_insert or answers[-1][3] in (None, MAX_ROW_ID):
+                    self._check_row_ids(known, changes)
         if has_run and effects.is_quick is None:
             row = group[0][1] if len(group[0]) > 1 else ()
             sql = known.sql if type(row) is dict else known.for_sequence
             is_plain = kind in (Kind.WRITE, Kind.READ) and known.syntax.verb != "PRAGMA"
             effects.is_quick = is_plain and plan_of(self._db, sql, row).is_quick
 
-    def _run_one(self, known: Known, statement: list[Any], follows_other_caller: bool) -> Answer:
+    def _run_one(self, known: Known, statement: list[Any]) -> Answer:
         """Runs a statement for each row of its parameters."""
         db, rules, effects = self._db, self.rules, known.effects
         is_write = known.syntax.kind is Kind.WRITE
         columns: list[str] = []
         rows: EncodedRows | None = None
         count, row_id = 0, None
-        if follows_other_caller:
-            self._file.place(self._file.applied, self._file.version)
         for number in range(1, len(statement)):
             parameters = statement[number]
             sql = known.sql if type(parameters) is dict or not parameters else known.for_sequence
@@ -265,11 +274,29 @@ class Statements:
         rows = list(map(itemgetter(1), others))
         if known.sql != known.for_sequence or not known.is_counted:
             return False
-        self.rules.effects = known.effects
-        cursors = map(self._db.cursor().execute, repeat(known.sql), rows)
         empty: list[Any] = []
+        if known.appends is None:
+            known.appends = self._appends_one_row(known)
+        self.rules.effects = known.effects
+        if known.appends:
+            self._db.executemany(known.sql, rows)
+            first = answers[-1][3] + 1
+            answers += [(empty, empty, 1, row_id) for row_id in range(first, min(first + len(rows), MAX_ROW_ID))]
+            return True
+        cursors = map(self._db.cursor().execute, repeat(known.sql), rows)
         answers += [(empty, empty, (count := one.rowcount), one.lastrowid if count else None) for one in cursors]
         return True
+
+    def _appends_one_row(self, known: Known) -> bool:
+        """Returns whether each run of an insert either fails or adds one row with the next row id."""
+        found, table = _ONE_ROW.fullmatch(known.sql.strip()), known.effects.inserts_into or ""
+        if found is None or table in self._virtual or "conflict" in self._definitions.get(table, "conflict"):
+            return False
+        others = "SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE"
+        keys = self._db.execute("SELECT lower(name) FROM pragma_table_info(?) WHERE pk", (table,)).fetchall()
+        columns = {name.strip(' \t\r\n"') for name in found[1].lower().split(",")}
+        is_automatic = columns.isdisjoint((*_ROW_ID_NAMES, *(name for (name,) in keys)))
+        return is_automatic and not self._db.execute(others, (table,)).fetchall()
 
     def _write_schema(self, sql: str) -> Answer:
         """Runs a statement with which a dump creates `sqlite_sequence` or a virtual table."""

@@ -40,6 +40,7 @@ Outcomes = Callable[[bytes], bytes]
 
 #: Larger batches go to a thread.
 MAX_LOOP_BATCH_BYTES: Final = 256 << 10
+_MEASURE_INTERVAL_S: Final = 0.5
 
 
 class ResultDiffers(Exception):
@@ -54,8 +55,10 @@ class Writer:
         self.file = file
         self.watchdog = Watchdog()
         self.closing = False
-        #: The size of the committed data.
+        #: The size of the committed data. Measuring it needs a thread, so it can miss the latest small writes.
         self.size_bytes = file.used_bytes()
+        self._unmeasured_bytes = 0
+        self._measure_at = 0.0
         self._on_commit = on_commit
         self._checkpoints = Checkpoints(file.path)
         #: Held while a thread uses the connection.
@@ -172,7 +175,10 @@ class Writer:
             self._written |= self._statements.written
         self._statements.written = set()
         self._checkpoints.written()
+
+    def _measure(self) -> None:
         self.size_bytes = self.file.used_bytes()
+        self._unmeasured_bytes, self._measure_at = 0, time.monotonic() + _MEASURE_INTERVAL_S
 
     def reached(self, index: int) -> None:
         """Records the index in the file, unless the leader is using the transaction. The next commit covers it."""
@@ -185,7 +191,7 @@ class Writer:
         self.roll_back()
         self._reconnect()
         self._checkpoints.exclusively(restore)
-        self.size_bytes = self.file.used_bytes()
+        self._measure()
 
     def close(self) -> None:
         """Interrupts any running SQL, and closes the file. Blocks on disk I/O."""
@@ -211,12 +217,15 @@ class Writer:
         return [entry for entry, _ in self.prepared] == [entry for entry, _ in commands]
 
     def _apply_on_loop(self, commands: Sequence[Command], outcomes: list[Outcome]) -> bool:
+        self._unmeasured_bytes += sum(len(data) for data, _ in commands)
+        if self._unmeasured_bytes > MAX_LOOP_BATCH_BYTES or time.monotonic() > self._measure_at:
+            return False
         if self.is_dirty:
             if not (self._is_small and self._is_prepared(commands)):
                 return False
             outcomes += [result for _, result in self.prepared]
         else:
-            if commands[0][1].format < 2 or sum(len(data) for data, _ in commands) > MAX_LOOP_BATCH_BYTES:
+            if commands[0][1].format < 2:
                 return False
             entries = [read_entry(data) for data, _ in commands if is_entry(data)]
             if len(entries) < len(commands) or any(entry.is_alone for entry in entries):
@@ -247,13 +256,13 @@ class Writer:
             if self._is_prepared(commands):
                 results = [result for _, result in self.prepared]
                 self._commit(commands[-1][1])
-                return list(results)
-            if self.is_dirty:
-                self.roll_back()
-            if commands[0][1].format < 2:
-                self._apply_format1(commands, outcomes)
+                outcomes += results
             else:
-                self._replay_all(commands, outcomes)
+                if self.is_dirty:
+                    self.roll_back()
+                (self._apply_format1 if commands[0][1].format < 2 else self._replay_all)(commands, outcomes)
+            with contextlib.suppress(sqlite3.Error):
+                self._measure()
         except Exception as error:
             with contextlib.suppress(sqlite3.Error):
                 self.roll_back()
@@ -283,7 +292,6 @@ class Writer:
             for command, applied in commands:
                 outcomes.append(self._format1.apply(command, applied))
         self._checkpoints.written()
-        self.size_bytes = self.file.used_bytes()
 
     def _replay_all(self, commands: Sequence[Command], outcomes: list[Outcome]) -> None:
         for run in _transactions(commands):
