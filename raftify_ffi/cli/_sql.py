@@ -40,7 +40,7 @@ def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: floa
     async def work(client: RaftServiceClient) -> list[Rows]:
         db = SqliteStore.on(client)
         if len(statements) > 1:
-            return await db.transaction(statements, timeout=timeout)
+            return await db.executescript(sql, timeout=timeout)
         try:
             return [await db.query(sql, parameters, timeout=timeout)]
         except Refused as error:
