@@ -1273,6 +1273,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
  * "languages" is a string that is present if the members' state machines run in different languages.
  *
+ * If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
+ * are in bytes, and "limit" is null if the cluster has no state quota.
+ *
  * The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
  *
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.

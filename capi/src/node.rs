@@ -244,6 +244,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
 /// "languages" is a string that is present if the members' state machines run in different languages.
 ///
+/// If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
+/// are in bytes, and "limit" is null if the cluster has no state quota.
+///
 /// The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
 ///
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.

@@ -120,7 +120,7 @@ unsafe extern "C" fn query(_: *mut c_void, data: *const u8, len: usize, answer: 
 #[test]
 fn the_push_form_has_a_function_for_queries_and_an_older_struct_has_none() {
     let whole = size_of::<Machine>();
-    for (size, answers) in [(whole, true), (whole - size_of::<usize>(), false)] {
+    for (size, answers) in [(whole, true), (std::mem::offset_of!(Machine, query), false)] {
         let machine = Machine {
             struct_size: u32::try_from(size).unwrap(),
             reserved: 0,

@@ -71,6 +71,8 @@ pub struct Oracle {
     never: HashSet<u64>,
     /// Commands whose callers were told that they are done or committed.
     promised: HashSet<u64>,
+    /// (command, position, hash) of the states that answers without an entry came from.
+    seen_states: Vec<(u64, u64, u64)>,
     leaders: HashMap<u64, (u64, u64)>,
     votes: HashMap<(u128, u64), u64>,
     /// Everything up to this index was acknowledged, or seen by a read.
@@ -300,13 +302,9 @@ impl Oracle {
         assert_eq!(right, Some(position), "VIOLATION: command {command} has somebody else's result");
     }
 
-    /// Checks that the answer to a command that was not logged came from a committed state, with this many commands.
-    pub fn saw_state(&self, command: u64, position: u64, hash: u64) {
-        let committed = self.applied.iter().rev().flatten().find(|(.., at)| *at == position).map(|(_, hash, ..)| *hash);
-        assert!(
-            position == 0 || committed == Some(hash),
-            "VIOLATION: command {command} is answered from a state that is not committed (S27)"
-        );
+    /// Notes that a command was answered without being logged, from the state with this many commands and this hash.
+    pub fn saw_state(&mut self, command: u64, position: u64, hash: u64) {
+        self.seen_states.push((command, position, hash));
     }
 
     /// Notes that a caller was told only that its command is committed.
@@ -333,6 +331,13 @@ impl Oracle {
         let mut lost: Vec<&u64> = self.promised.iter().filter(|c| !self.command_at.contains_key(c)).collect();
         lost.sort_unstable();
         assert!(lost.is_empty(), "VIOLATION: promised and never applied: {lost:?}");
+        let states: HashMap<u64, u64> = self.applied.iter().flatten().map(|(_, hash, _, at)| (*at, *hash)).collect();
+        for (command, position, hash) in &self.seen_states {
+            assert!(
+                *position == 0 || states.get(position) == Some(hash),
+                "VIOLATION: command {command} is answered from a state that is not committed (S27)"
+            );
+        }
         self.history.check();
         self.session_order.check(self.applied.iter().flatten().map(|(command, ..)| *command));
     }

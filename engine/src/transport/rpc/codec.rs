@@ -164,8 +164,8 @@ enum ReplyWire {
     ReadIndex(u64),
     #[prost(message, tag = "3")]
     Ticket(TicketWire),
-    #[prost(message, tag = "4")]
-    Cluster(ClusterState),
+    #[prost(message, boxed, tag = "4")]
+    Cluster(Box<ClusterState>),
     #[prost(message, tag = "5")]
     Snapshot(SnapshotWire),
     #[prost(uint64, tag = "6")]
@@ -493,7 +493,7 @@ fn reply_to_wire(reply: &Reply) -> ReplyWire {
             peers: t.peers.clone(),
             incarnation: t.incarnation.clone(),
         }),
-        Reply::Cluster(cluster) => ReplyWire::Cluster((**cluster).clone()),
+        Reply::Cluster(cluster) => ReplyWire::Cluster(cluster.clone()),
         Reply::Snapshot(s) => {
             ReplyWire::Snapshot(SnapshotWire { index: s.index, term: s.term, size: s.size, path: s.path.clone() })
         }
@@ -519,7 +519,7 @@ fn reply_from_wire(reply: ReplyWire) -> Option<Reply> {
             peers: t.peers,
             incarnation: t.incarnation,
         }),
-        ReplyWire::Cluster(cluster) => Reply::Cluster(Box::new(cluster)),
+        ReplyWire::Cluster(cluster) => Reply::Cluster(cluster),
         ReplyWire::Snapshot(s) => {
             Reply::Snapshot(SnapshotInfo { index: s.index, term: s.term, size: s.size, path: s.path })
         }
