@@ -87,7 +87,7 @@ class StateMachine {
 
   /// Answers a query without changing the state. Called only if the node's answers_queries setting is "true".
   /// If it throws, the query's sender receives the exception's message.
-  virtual std::string query(std::string_view) { throw CommandFailed("this state machine answers no queries"); }
+  virtual std::string query(std::string_view) { throw CommandFailed("this state machine does not support queries"); }
 };
 
 /// The outcome of a request.

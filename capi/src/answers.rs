@@ -58,7 +58,7 @@ pub unsafe extern "C" fn raftify_apply_done(
 
 /// Removes the first `N` bytes, which encode one number, and returns them.
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N]> {
-    let (first, after) = rest.split_first_chunk::<N>().ok_or_else(|| invalid("outcomes end within an outcome"))?;
+    let (first, after) = rest.split_first_chunk::<N>().ok_or_else(|| invalid("the outcomes buffer is truncated"))?;
     *rest = after;
     Ok(*first)
 }
@@ -71,7 +71,7 @@ pub(crate) fn unpack(mut rest: &[u8]) -> Result<Vec<(u64, Outcome)>> {
         let len = usize::try_from(u32::from_le_bytes(take(&mut rest)?)).unwrap_or(usize::MAX);
         let (data, after) = rest
             .split_at_checked(len)
-            .ok_or_else(|| invalid(format!("the outcome of index {index} is longer than what is left")))?;
+            .ok_or_else(|| invalid(format!("the outcome at index {index} extends beyond the end of the buffer")))?;
         rest = after;
         outcomes.push((index, outcome(i32::from(failed != 0), data)));
     }

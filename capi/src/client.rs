@@ -137,7 +137,7 @@ unsafe fn make(
     let addrs: Vec<String> =
         addrs.split(',').map(str::trim).filter(|addr| !addr.is_empty()).map(str::to_owned).collect();
     if addrs.is_empty() {
-        return Err(invalid("addrs name nobody; name at least one member as host:port"));
+        return Err(invalid("addrs is empty; pass at least one member as host:port"));
     }
     let options = match settings {
         Some(Settings { config, session, .. }) => {

@@ -42,13 +42,16 @@ pub(crate) fn log_level(name: &str) -> Result<FilterLevel> {
     FilterLevel::from_str(name).map_err(|()| {
         Error::config(
             "log_level",
-            format!("{name:?} is no level; use \"off\", \"critical\", \"error\", \"warning\", \"info\", \"debug\" or \"trace\""),
+            format!(
+                "{name:?} is not a log level; use \"off\", \"critical\", \"error\", \"warning\", \"info\", \
+                 \"debug\" or \"trace\""
+            ),
         )
     })
 }
 
 fn applied_index(value: &str) -> Result<u64> {
-    let wrong = |_| Error::config("applied_index", format!("{value:?} is not a whole number of 0 or more"));
+    let wrong = |_| Error::config("applied_index", format!("{value:?} is not a non-negative integer"));
     value.parse().map_err(wrong)
 }
 

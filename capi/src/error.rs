@@ -124,7 +124,7 @@ impl ErrorObject {
 
 /// The error of a free whose thread did not end within the time that the free waits.
 pub(crate) fn left_behind(what: &str) -> Error {
-    Error::unknown(ErrorCode::Timeout, format!("{what} did not end in time and is left behind"))
+    Error::unknown(ErrorCode::Timeout, format!("{what} did not finish in time and was abandoned"))
 }
 
 /// Returns the name of a status: "ok", "InvalidConfig", "Timeout", ...; "unknown" for a number that

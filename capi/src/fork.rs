@@ -24,7 +24,7 @@ impl Owner {
         }
         Err(Error::not_done(
             ErrorCode::Forked,
-            format!("this handle was made in process {}, before a fork; make a new one in this process", self.0),
+            format!("this handle was created in process {}, before a fork; create a new one in this process", self.0),
         ))
     }
 }

@@ -63,7 +63,7 @@ impl<T: Send + Sync + 'static> Kept<T> {
         // its name.
         let found = unsafe { *cell.cast::<&'static str>() };
         if found != name {
-            let text = format!("{name} is the handle of a {found}; pass the one that raftify_{name}_* belongs to");
+            let text = format!("{name} is a {found} handle; pass the handle type that raftify_{name}_* expects");
             return Err(Error::not_done(ErrorCode::InvalidArgument, text));
         }
         // SAFETY: the name says what the cell is.
@@ -71,7 +71,7 @@ impl<T: Send + Sync + 'static> Kept<T> {
         cell.owner.check()?;
         let object = cell.object.lock().unwrap_or_else(PoisonError::into_inner).clone();
         object.ok_or_else(|| {
-            Error::not_done(ErrorCode::Closed, format!("this {name} was freed; do not use its handle any more"))
+            Error::not_done(ErrorCode::Closed, format!("this {name} was freed; do not use its handle again"))
         })
     }
 

@@ -190,7 +190,7 @@ fn verdict(function: &str, returned: i32) -> Result<(), String> {
 
 impl StateMachine for CMachine {
     fn apply(&mut self, batch: &ApplyBatch, results: &mut Results) -> Result<(), String> {
-        let apply = self.functions.apply.ok_or("there is no apply")?;
+        let apply = self.functions.apply.ok_or("the state machine has no apply function")?;
         let mut entries = Vec::with_capacity(batch.entries.len());
         let mut data = Vec::with_capacity(batch.bytes());
         for (entry, command) in batch.commands() {

@@ -80,7 +80,7 @@ pub(crate) unsafe fn peers(peers: *const Peer, count: usize) -> Result<BTreeMap<
         // SAFETY: the header's rules for strings also apply to each peer's address.
         let addr = unsafe { text(peer.addr, peer.addr_len, "a peer's addr") }?;
         if map.insert(peer.id, addr.to_owned()).is_some() {
-            return Err(invalid(format!("peers name id {} twice", peer.id)));
+            return Err(invalid(format!("peers contains id {} twice", peer.id)));
         }
     }
     Ok(map)
@@ -265,7 +265,7 @@ pub unsafe extern "C" fn raftify_node_status(
     unsafe {
         let status = |node: &OpenNode| {
             let mut status = serde_json::to_value(node.node.status())
-                .map_err(|e| Error::not_done(ErrorCode::Internal, format!("the status has no JSON form: {e}")))?;
+                .map_err(|e| Error::not_done(ErrorCode::Internal, format!("cannot encode the status as JSON: {e}")))?;
             if let Some(facts) = status.as_object_mut() {
                 facts.insert("held_index".into(), node.node.held_index().into());
                 let durations = serde_json::to_value(node.node.durations());

@@ -33,7 +33,7 @@ pub(crate) struct OpenRequests(Mutex<BTreeMap<u64, Kind>>);
 
 fn unknown(id: u64, wanted: &[Kind]) -> Error {
     let names: Vec<&str> = wanted.iter().map(|kind| kind.name()).collect();
-    invalid(format!("no {} with the number {id} waits for an answer (any more)", names.join(" or ")))
+    invalid(format!("no {} with id {id} is waiting for a reply", names.join(" or ")))
 }
 
 impl OpenRequests {
@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(open.check(7, Kind::Snapshot), Ok(()));
         assert_eq!(open.answered(7, &[Kind::Snapshot]), Ok(()));
         let error = open.answered(7, &[Kind::Apply, Kind::Snapshot]).unwrap_err();
-        assert!(error.message.contains("no APPLY or SNAPSHOT with the number 7"), "{error}");
+        assert!(error.message.contains("no APPLY or SNAPSHOT with id 7"), "{error}");
     }
 }

@@ -54,11 +54,7 @@ pub(crate) fn catch<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
             .map(|text| (*text).to_owned())
             .or_else(|| payload.downcast_ref::<String>().cloned())
             .unwrap_or_else(|| "no text".to_owned());
-        Err(Error::new(
-            ErrorCode::Internal,
-            Committed::Unknown,
-            format!("a defect of the library: {text}; please report it"),
-        ))
+        Err(Error::new(ErrorCode::Internal, Committed::Unknown, format!("internal error: {text}; please report it")))
     })
 }
 

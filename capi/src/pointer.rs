@@ -89,7 +89,7 @@ pub(crate) unsafe fn free<H: Handle>(handle: *mut H, end: impl FnOnce(&H::Object
         H::in_use(&object)?;
         // SAFETY: `live` has had the object from this cell.
         if !unsafe { Kept::<H::Object>::retire(handle.cast()) } {
-            let text = format!("another thread frees this {}", H::NAME);
+            let text = format!("another thread is freeing this {}", H::NAME);
             return Err(Error::not_done(ErrorCode::Closed, text));
         }
         end(&object)
@@ -141,7 +141,7 @@ pub(crate) unsafe fn slice_mut<'a, T>(pointer: *mut T, count: usize, name: &str)
 pub(crate) unsafe fn text<'a>(pointer: *const c_char, len: usize, name: &str) -> Result<&'a str> {
     // SAFETY: this function's own caller promises it (module text).
     let bytes = unsafe { slice(pointer.cast::<u8>(), len, name) }?;
-    std::str::from_utf8(bytes).map_err(|e| invalid(format!("{name} is not UTF-8 from byte {} on", e.valid_up_to())))
+    std::str::from_utf8(bytes).map_err(|e| invalid(format!("{name} is not valid UTF-8 at byte {}", e.valid_up_to())))
 }
 
 /// Returns a text for people, in which bytes that are not UTF-8 are replaced. The report of a
@@ -193,7 +193,7 @@ const FIRST_TOKEN_OF_OURS: u64 = 1 << 63;
 
 pub(crate) fn token(token: u64) -> Result<u64> {
     match token {
-        0 => Err(invalid("token is 0, which is the library's own; use any number from 1 to 2^63 - 1")),
+        0 => Err(invalid("token 0 is reserved; use any number from 1 to 2^63 - 1")),
         FIRST_TOKEN_OF_OURS.. => Err(invalid(format!("token is {token}; use any number from 1 to 2^63 - 1"))),
         token => Ok(token),
     }

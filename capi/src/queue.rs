@@ -102,7 +102,7 @@ impl Queue {
         let left_out = std::mem::take(&mut state.log_lines_left_out);
         if left_out > 0 {
             state.log_lines = state.log_lines.saturating_add(1);
-            let message = format!("{left_out} log lines were left out: nobody drained the queue");
+            let message = format!("{left_out} log lines were dropped because the queue was not drained");
             let told = LogRecord { level: slog::Level::Warning, message, ..*record };
             state.records.push_back(Record::log(source, &told));
         }
@@ -187,7 +187,7 @@ impl Queue {
             }
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             if left.is_some_and(|left| left.is_zero()) {
-                return Err(Error::not_done(ErrorCode::Timeout, "nothing came into the queue in time"));
+                return Err(Error::not_done(ErrorCode::Timeout, "timed out waiting for the queue"));
             }
             state.waiting = state.waiting.saturating_add(1);
             state = match left {

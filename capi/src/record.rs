@@ -374,7 +374,7 @@ fn table_and_bytes(batch: &ApplyBatch) -> Payload {
     let free = words.spare_capacity_mut();
     assert!(
         offset.saturating_add(trailer.len()) == len && free.len() >= count,
-        "room was taken for the rows and for all bytes behind them"
+        "the buffer was sized for the rows and their data"
     );
     if let Some(last) = count.checked_sub(1).and_then(|last| free.get_mut(last)) {
         last.write(0);

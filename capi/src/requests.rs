@@ -62,7 +62,7 @@ pub(crate) unsafe fn changes(changes: *const MemberChange, count: usize) -> Resu
     // SAFETY: guaranteed by the caller.
     let list = unsafe { slice(changes, count, "changes") }?;
     if list.is_empty() {
-        return Err(invalid("changes are none; name at least one"));
+        return Err(invalid("changes is empty; pass at least one change"));
     }
     let change = |change: &MemberChange| -> Result<Change> {
         let id = change.id;
@@ -196,11 +196,12 @@ pub(crate) fn row(first_token: u64, data: &[u8], lens: &[u64]) -> Result<Vec<(u6
     let mut commands = Vec::with_capacity(lens.len());
     for (len, number) in lens.iter().zip(0u64..) {
         let len = usize::try_from(*len).ok().filter(|len| *len <= rest.len());
-        let len = len.ok_or_else(|| invalid(format!("the command at {number} is longer than what is left of data")))?;
+        let len =
+            len.ok_or_else(|| invalid(format!("the command at position {number} extends beyond the end of data")))?;
         commands.push((token(first_token.saturating_add(number))?, rest.split_to(len)));
     }
     if !rest.is_empty() {
-        return Err(invalid(format!("{} bytes of data belong to no command", rest.len())));
+        return Err(invalid(format!("data has {} bytes left over after the last command", rest.len())));
     }
     Ok(commands)
 }
@@ -419,7 +420,7 @@ pub unsafe extern "C" fn raftify_join(
     unsafe {
         call(node, error, |node| {
             let ticket: Ticket = serde_json::from_str(text(ticket_json, len, "ticket_json")?)
-                .map_err(|e| invalid(format!("ticket_json is no ticket: {e}")))?;
+                .map_err(|e| invalid(format!("ticket_json is not a valid ticket: {e}")))?;
             node.node().join(self::token(token)?, ticket, timeout(timeout_ms)?)
         })
     }

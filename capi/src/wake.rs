@@ -64,10 +64,7 @@ pub(crate) struct Descriptor {
 impl Descriptor {
     pub(crate) fn new() -> Result<Self> {
         Self::open().map_err(|e| {
-            Error::not_done(
-                ErrorCode::Internal,
-                format!("cannot make a descriptor to wake the queue's owner with: {e}"),
-            )
+            Error::not_done(ErrorCode::Internal, format!("cannot create the queue's wake-up descriptor: {e}"))
         })
     }
 

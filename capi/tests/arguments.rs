@@ -156,11 +156,11 @@ fn a_member_that_is_named_twice_is_refused_wherever_members_are_named() {
     let (a, mut text) = (c"127.0.0.1:1".as_ptr(), null_mut());
     let peers = [Peer { id: 7, addr: a, addr_len: 11 }, Peer { id: 7, addr: a, addr_len: 10 }];
     let (queue, runtime, config) = (new_queue(RAFTIFY_WAKE_NONE), new_runtime(), raftify_config_new());
-    refused("peers name id 7 twice", |e| unsafe {
+    refused("peers contains id 7 twice", |e| unsafe {
         let mut node = null_mut();
         raftify_node_start(runtime, queue, config, 7, a, 11, peers.as_ptr(), 2, 1, null(), &mut node, e)
     });
-    refused("peers name id 7 twice", |e| unsafe {
+    refused("peers contains id 7 twice", |e| unsafe {
         raftify_import(a, 11, a, 11, 7, a, 11, null(), 0, peers.as_ptr(), 2, &mut text, null_mut(), e)
     });
     unsafe {
@@ -176,7 +176,7 @@ fn settings_are_checked_by_name_text_and_value() {
         raftify_config_set(config, name.as_ptr().cast(), name.len(), value.as_ptr().cast(), value.len(), e)
     };
     refused("name is not UTF-8", |e| set(b"\xff", b"1", e));
-    refused("value is not UTF-8 from byte 1", |e| set(b"election_tick", b"1\xff", e));
+    refused("value is not valid UTF-8 at byte 1", |e| set(b"election_tick", b"1\xff", e));
     refused("name is NULL, but its length is 3", |e| unsafe {
         raftify_config_set(config, null(), 3, c"1".as_ptr(), 1, e)
     });
@@ -301,7 +301,7 @@ fn a_node_that_is_refused_has_destroyed_its_machine_exactly_once() {
     let peer = |id, addr, addr_len| Peer { id, addr, addr_len };
     let twice = [peer(1, addr, addr_len), peer(1, addr, addr_len)];
     for (says, peers, given) in [
-        ("peers name id 1 twice", &twice[..], 1),
+        ("peers contains id 1 twice", &twice[..], 1),
         ("peers_given is 0", &twice[..1], 0),
         ("a peer's addr is not UTF-8", &[peer(1, bad, bad_len)][..], 1),
         ("a peer's addr is NULL", &[peer(1, null(), 3)][..], 1),
@@ -356,7 +356,7 @@ fn a_handle_that_was_freed_is_refused_and_so_is_one_of_another_kind() {
 fn a_client_needs_somebody_to_ask() {
     let (runtime, queue) = (new_runtime(), new_queue(RAFTIFY_WAKE_NONE));
     let mut client = null_mut();
-    for (says, addrs) in [("addrs name nobody", ""), ("addrs name nobody", " , ,")] {
+    for (says, addrs) in [("addrs is empty", ""), ("addrs is empty", " , ,")] {
         let (addrs, len) = text(addrs);
         refused(says, |e| unsafe { raftify_client_new(runtime, queue, addrs, len, &mut client, e) });
     }

@@ -136,7 +136,7 @@ impl Client {
         sink: Arc<dyn ClientSink>,
     ) -> Result<Client> {
         if addrs.is_empty() {
-            return Err(Error::config("addrs", "the list is empty; name at least one node of the cluster"));
+            return Err(Error::config("addrs", "the list is empty; specify at least one node of the cluster"));
         }
         for addr in &addrs {
             address::dialable("addrs", addr, false)?;
@@ -179,7 +179,7 @@ impl Client {
             return Err(Error::not_done(
                 ErrorCode::InvalidArgument,
                 format!(
-                    "{} proposals in one call; a client takes {MAX_PENDING} at a time: split them",
+                    "{} proposals in one call; a client accepts {MAX_PENDING} at a time, so split them",
                     proposals.len()
                 ),
             ));
@@ -200,7 +200,7 @@ impl Client {
         if full {
             return refuse(Error::not_done(
                 ErrorCode::Overloaded,
-                format!("{count} requests of {held} bytes wait in this client already; try again later"),
+                format!("this client already has {count} pending requests with {held} bytes; try again later"),
             ));
         }
         match self.inputs.send(input) {
@@ -318,11 +318,11 @@ fn unreachable_node(why: Unreachable) -> Error {
 
 fn timed_out(after: Duration, committed: Committed) -> Error {
     let more = match committed {
-        Committed::Unknown => "; it may still be carried out",
-        Committed::Yes => "; it was carried out",
+        Committed::Unknown => "; it may still be applied",
+        Committed::Yes => "; it was applied",
         Committed::No => "",
     };
-    Error::new(ErrorCode::Timeout, committed, format!("no answer within {after:?}{more}"))
+    Error::new(ErrorCode::Timeout, committed, format!("no reply within {after:?}{more}"))
 }
 
 /// Returns the timeout to send to the node, slightly less than the time remaining. The node's own timeout error,
@@ -420,9 +420,9 @@ async fn outcome_of(
     let committed = if changes_nothing(request) { Committed::No } else { progress.committed() };
     if let Some(why) = ended_by {
         let text = match committed {
-            Committed::Unknown => format!("{why}; it may still be carried out"),
-            Committed::No => format!("{why} before it was carried out"),
-            Committed::Yes => format!("{why}; it was carried out"),
+            Committed::Unknown => format!("{why}; it may still be applied"),
+            Committed::No => format!("{why} before it was applied"),
+            Committed::Yes => format!("{why}; it was applied"),
         };
         return Err(Error::new(ErrorCode::Closed, committed, text));
     }
@@ -477,13 +477,13 @@ async fn in_session(
 fn never_sent(cluster: &Cluster, session: &Session, after: Duration) -> Error {
     let Some(opening) = session.opening() else {
         let why = match session.holds_back() {
-            true => "it must follow a cancelled or timed-out command, and older commands have no answer yet".to_owned(),
-            false => format!("{WINDOW} commands from the oldest without an answer on are under way"),
+            true => "it must follow a cancelled or timed-out command, and older commands have no reply yet".to_owned(),
+            false => format!("the session's window of {WINDOW} commands is full, because the oldest has no reply yet"),
         };
         return Error::not_done(ErrorCode::Timeout, format!("not sent within {after:?}: {why}"));
     };
     let error = overdue(cluster, &opening.progress, Committed::No, &Request::OpenSession, after);
-    Error { message: format!("no session for this client: {}", error.message), ..error }
+    Error { message: format!("cannot open a session for this client: {}", error.message), ..error }
 }
 
 /// Returns the error of a request whose deadline has passed.
@@ -513,7 +513,7 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
         // Any node can answer a status request, so a missing leader is not the cause.
         Some(last) if *request == Request::Status => Error::not_done(
             ErrorCode::ConnectionFailed,
-            format!("no node answers within {after:?} at {}: {}", cluster.addrs.join(", "), last.message),
+            format!("no node responded within {after:?} at {}: {}", cluster.addrs.join(", "), last.message),
         ),
         Some(last) => Error::not_done(
             ErrorCode::NoLeader,
@@ -522,7 +522,7 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
         .with_leader(last.leader),
         None => Error::not_done(
             ErrorCode::NoLeader,
-            format!("nobody reached within {after:?} at {}", cluster.addrs.join(", ")),
+            format!("no node was reachable within {after:?} at {}", cluster.addrs.join(", ")),
         ),
     }
 }

@@ -408,7 +408,8 @@ fn a_join_asks_the_others_where_one_was_removed_and_ends_where_its_id_is_refused
         };
         let gone = scripted(vec![removed()]).await;
         let done = scripted(vec![Some(Ok(Reply::Done))]).await;
-        let spent = Error::not_done(ErrorCode::Membership, "id 4 was removed before and is spent").lasting();
+        let spent =
+            Error::not_done(ErrorCode::Membership, "id 4 belonged to a removed member and cannot be reused").lasting();
         let not_now = Error::not_done(ErrorCode::Membership, "node 2 cannot be reached");
         let waits = scripted(vec![Some(Err(not_now)), Some(Ok(Reply::Done))]).await;
         let refuses = scripted(vec![Some(Err(spent.clone()))]).await;
@@ -500,7 +501,7 @@ fn a_client_for_which_a_node_has_no_place_is_told_so_whatever_it_tried_last() {
         for millis in [1500, 1800] {
             let error = asker.ask(propose(), Timeout::After(Duration::from_millis(millis))).await.unwrap_err();
             assert_eq!(error.committed, Committed::No, "{error}");
-            assert!(error.message.contains("this node has 8 connections"), "{error}");
+            assert!(error.message.contains("limit of 8 connections"), "{error}");
         }
         drop(others);
         assert_eq!(asker.ask(propose(), Timeout::Default).await, applied(1).unwrap());

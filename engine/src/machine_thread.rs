@@ -44,7 +44,7 @@ pub trait StateMachine: Send {
     /// Answers a query by setting result 0, and changes nothing. An error text is the caller's answer:
     /// the node goes on. It is called only for a node with the setting `answers_queries`.
     fn query(&mut self, _data: &[u8], _answer: &mut Results) -> Result<(), String> {
-        Err("this state machine answers no queries".into())
+        Err("this state machine does not support queries".into())
     }
     /// Returns the size of the state in bytes, for the state quota. It is called after every batch, so it must be cheap.
     fn state_size(&mut self) -> Option<u64> {
@@ -232,7 +232,7 @@ fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
     } else if let Some(text) = payload.downcast_ref::<String>() {
         text.clone()
     } else {
-        "a panic without a text".to_owned()
+        "a panic without a message".to_owned()
     }
 }
 

@@ -105,29 +105,27 @@ impl std::fmt::Display for ImportReport {
         }
         let entries = self.last_index.saturating_add(1).saturating_sub(self.first_index);
         writeln!(f, ", {entries} entries up to index {} with {} commands", self.last_index, self.commands)?;
-        writeln!(
-            f,
-            "{} entries lay above the commit index that was stored; they are committed now",
-            self.newly_committed
-        )?;
+        writeln!(f, "{} entries were above the stored commit index, and are now committed", self.newly_committed)?;
         if self.shift > 0 {
             writeln!(f, "every index is {} higher than before", self.shift)?;
         }
         if let Some((from, count)) = self.left_out {
             writeln!(
                 f,
-                "{count} entries from the old index {from} on were left out: a later leader had replaced them"
+                "{count} entries starting at the old index {from} were skipped, because a later leader had \
+                 replaced them"
             )?;
         }
         if self.terms_raised > 0 {
-            writeln!(f, "{} entries of an older term stood between newer ones; they were kept", self.terms_raised)?;
+            writeln!(f, "{} entries of an older term were between newer ones, and were kept", self.terms_raised)?;
         }
         let ids: Vec<String> = self.joining.iter().map(ToString::to_string).collect();
         match ids.as_slice() {
             [] => write!(f, "start this node; others join it with tickets"),
             _ => write!(
                 f,
-                "start this node, then node {} with empty directories, one after the other: each becomes a voter once it has caught up",
+                "start this node, then start node {} with empty directories, one at a time: each becomes a \
+                 voter once it has caught up",
                 ids.join(", ")
             ),
         }
@@ -166,18 +164,19 @@ pub fn import(old: &Path, log_dir: &Path, options: &ImportOptions) -> Result<Imp
     let cluster = cluster(options.node_id, &options.raft_addr, ids_used, time_us)?;
     let report = report(&place, &plan, joining.iter().map(|member| member.id).collect());
     let building = log_dir.join(format!("node-{}.importing", options.node_id));
-    std::fs::create_dir_all(log_dir).map_err(|e| Error::io(log_dir, "make the directory", &e))?;
+    std::fs::create_dir_all(log_dir).map_err(|e| Error::io(log_dir, "create the directory", &e))?;
     std::fs::DirBuilder::new().mode(0o700).create(&building).map_err(|e| match e.kind() {
         std::io::ErrorKind::AlreadyExists => Error::storage(
             ErrorCode::DirectoryInUse,
             &building,
-            "another import is at work, or one did not finish; if none is, remove this directory and try again",
+            "another import is running, or did not finish; if none is running, delete this directory and try \
+             again",
         ),
-        _ => Error::io(&building, "make the directory", &e),
+        _ => Error::io(&building, "create the directory", &e),
     })?;
     let digest = founding_digest(&options.cluster_id, &ClusterState::founding(&members));
     let made = build(&building, options.node_id, (digest, &options.cluster_id), cluster, plan).and_then(|()| {
-        std::fs::rename(&building, &place).map_err(|e| Error::io(&place, "put the new directory in place", &e))
+        std::fs::rename(&building, &place).map_err(|e| Error::io(&place, "move the new directory into place", &e))
     });
     if let Err(error) = made {
         // This directory was made above. What remains of it would only be in the way.
@@ -203,7 +202,9 @@ fn members(options: &ImportOptions) -> Result<BTreeMap<NodeId, String>> {
             return Err(Error::config("peers", why));
         }
         if members.insert(*peer, peer_addr.clone()).is_some_and(|own| own != *peer_addr) {
-            let why = format!("node {id} is at {peer_addr} there, but its raft_addr is {addr}; give the same in both");
+            let why = format!(
+                "node {id} is listed at {peer_addr}, but its raft_addr is {addr}; use the same address in both"
+            );
             return Err(Error::config("peers", why));
         }
     }
@@ -364,7 +365,7 @@ fn refuse_running(old: &Path) -> Result<()> {
                 format_args!("the directory is in use{by}; stop all nodes of the old cluster, then import"),
             ))
         }
-        Err(errno) => Err(Error::io(&path, "see who has it locked", &errno.into())),
+        Err(errno) => Err(Error::io(&path, "check the directory's lock", &errno.into())),
     }
 }
 
@@ -376,7 +377,7 @@ fn refuse_taken(place: &Path) -> Result<()> {
         Ok(_) => Err(Error::storage(
             ErrorCode::WrongDirectory,
             place,
-            "there is something in it already; nothing was changed; name another log_dir, or empty this directory",
+            "the directory is not empty, and nothing was changed; use another log_dir, or empty this directory",
         )),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(e) => Err(Error::io(place, "list the directory", &e)),
@@ -389,7 +390,7 @@ fn sync(directory: &Path) -> Result<()> {
 }
 
 fn random_u64() -> Result<u64> {
-    let failed = |e| Error::not_done(ErrorCode::Internal, format!("the system gives no random numbers: {e}"));
+    let failed = |e| Error::not_done(ErrorCode::Internal, format!("cannot get random numbers from the system: {e}"));
     getrandom::u64().map_err(failed)
 }
 

@@ -67,17 +67,18 @@ pub(crate) fn plan(upstream: UpstreamLog, stamp: Stamp, dir: &Path) -> Result<Pl
     for (entry, expected) in entries.iter().zip(at.saturating_add(1)..) {
         if entry.index != expected {
             let from = if at == 0 { "the beginning".to_string() } else { format!("the snapshot at {at}") };
-            return corrupt(expected, format!("entry {expected} is missing in the log that goes on from {from}"));
+            return corrupt(expected, format!("entry {expected} is missing from the log after {from}"));
         }
         if EntryType::from_i32(entry.entry_type).is_none() {
-            return corrupt(entry.index, format!("entry {expected} is of the unknown type {}", entry.entry_type));
+            return corrupt(entry.index, format!("entry {expected} has the unknown type {}", entry.entry_type));
         }
     }
     if at == 0 && entries.is_empty() {
         return Err(Error::storage(
             ErrorCode::InvalidArgument,
             dir,
-            "it holds neither a snapshot nor entries, so there is nothing to import; start the new node without it",
+            "it contains neither a snapshot nor entries, so there is nothing to import; start the new node \
+             without it",
         ));
     }
     let highest = |term: u64, entry: &Entry| term.max(entry.term);
@@ -88,7 +89,7 @@ pub(crate) fn plan(upstream: UpstreamLog, stamp: Stamp, dir: &Path) -> Result<Pl
     let shift = snapshot_index - at;
     let last = entries.last().map_or(at, |entry| entry.index);
     if last.checked_add(shift).is_none_or(|last| last == u64::MAX) {
-        return corrupt(last, format!("index {last} is too high to be one"));
+        return corrupt(last, format!("index {last} is out of range"));
     }
     let mut plan = Plan {
         snapshot_index,
@@ -101,7 +102,7 @@ pub(crate) fn plan(upstream: UpstreamLog, stamp: Stamp, dir: &Path) -> Result<Pl
         ..Plan::default()
     };
     if plan.term == u64::MAX {
-        return corrupt(last, format!("term {} is too high to be one", plan.term));
+        return corrupt(last, format!("term {} is out of range", plan.term));
     }
     let mut term = plan.snapshot_term;
     for entry in entries {
@@ -246,9 +247,9 @@ mod tests {
             (log(0, None, &[(1, 1), (3, 1)]), "entry 2 is missing"),
             (log(0, None, &[(1, 1), (1, 1)]), "entry 2 is missing"),
             (log(0, Some((5, 1, "s")), &[(1, 1), (7, 1)]), "from the snapshot at 5"),
-            (log(0, Some((u64::MAX, 1, "s")), &[]), "too high"),
+            (log(0, Some((u64::MAX, 1, "s")), &[]), "out of range"),
             (unknown, "unknown type 9"),
-            (endless, "too high"),
+            (endless, "out of range"),
         ];
         for (upstream, text) in table {
             let error = plan(upstream, STAMP, Path::new("d")).unwrap_err();

@@ -116,7 +116,8 @@ impl Directory {
                 ErrorCode::WrongDirectory,
                 dir,
                 format_args!(
-                    "not a log directory of the crate raftify 0.1.x: {what}; name the one that holds its {DATA_FILE}"
+                    "not a log directory of the crate raftify 0.1.x: {what}; specify the directory that \
+                     contains {DATA_FILE}"
                 ),
             )
         };
@@ -131,7 +132,7 @@ impl Directory {
         if both {
             Ok(directory)
         } else {
-            Err(stranger("its database is another program's"))
+            Err(stranger("its database belongs to another application"))
         }
     }
 
@@ -141,14 +142,14 @@ impl Directory {
             Error::storage(
                 ErrorCode::DirectoryInUse,
                 self.pages.path(),
-                "the node writes too fast to be read beside it; stop it and try again",
+                "the running node changes the log faster than it can be read; stop it and try again",
             )
         })
     }
 
     fn tree(&self, root: &Root, name: &str) -> Result<Tree> {
         let found = database(&self.pages, root, name)?;
-        found.ok_or_else(|| self.corrupt(format_args!("the database {name:?} is gone")))
+        found.ok_or_else(|| self.corrupt(format_args!("the database {name:?} is missing")))
     }
 
     fn corrupt(&self, what: impl std::fmt::Display) -> Error {

@@ -109,7 +109,9 @@ def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
     """Returns the error for a query that timed out. It names the query, and adds advice if a node had received it."""
     if type(error) is not RaftTimeout:
         return error  # there was no leader
-    advice = f"; {SLOW_QUERY_ADVICE}" if "has not answered" in str(error) else ""
+    # Nodes of older releases use the second wording.
+    was_received = any(text in str(error) for text in ("has not replied", "has not answered"))
+    advice = f"; {SLOW_QUERY_ADVICE}" if was_received else ""
     return RaftTimeout(f"{signature_of(method).where}: {error}{advice}", retryable=error.retryable)
 
 

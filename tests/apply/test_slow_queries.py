@@ -110,7 +110,7 @@ async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_w
         ]
         for call in calls:
             with pytest.raises(
-                RaftTimeout, match=f"^Purse.slow.* (has not answered|did not finish).*; {SLOW_QUERY_ADVICE}$"
+                RaftTimeout, match=f"^Purse.slow.* (has not replied|did not finish).*; {SLOW_QUERY_ADVICE}$"
             ) as caught:
                 await call()
             assert caught.value.committed is False

@@ -235,4 +235,4 @@ async def test_a_leader_whose_program_hangs_hands_over(tmp_path: Path, caplog: p
                     await second.propose(b"a=1", timeout=1)
         over.set()
         await running
-    assert "the program has taken nothing from this node for" in caplog.text
+    assert "the application has not read from this node for" in caplog.text

@@ -77,9 +77,9 @@ def test_the_log_says_who_is_gone_who_is_back_and_that_there_is_no_majority(plac
     one, two, three_ = three
     addrs = {node: place.adapt(f"127.0.0.1:700{node}") for node in (1, 2, 3)}
     three_.kill()
-    assert "WARNING" in one.wait_for_line(f"node 3 ({addrs[3]}) is gone: ", PATIENCE)
+    assert "WARNING" in one.wait_for_line(f"node 3 ({addrs[3]}) is unreachable: ", PATIENCE)
     with place.start("python kv.py 3") as again:
-        one.wait_for_line(f"node 3 ({addrs[3]}) is back", PATIENCE)
+        one.wait_for_line(f"node 3 ({addrs[3]}) has reconnected", PATIENCE)
         again.kill()
         two.kill()
         missing = f"missing 2 at {addrs[2]}, 3 at {addrs[3]}"
@@ -165,7 +165,7 @@ def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove
     assert advice(None) == advice(None, uptime=30.0) == [], "nodes that were just started know nothing of the others"
     assert advice(None, uptime=1500.0) == [text]
     wiped = status_of(1, peers=seen(_2=0.1, _3=30.0))
-    wiped["peers"]["3"]["refused"] = "node 3 is recorded with another directory"
+    wiped["peers"]["3"]["refused"] = "node 3 is recorded with a different directory"
     (refused,) = map(str, View({"n:1": wiped, "n:3": unreachable("n:3")}).advice())
     assert refused.startswith("node 3 is refused") and refused.endswith(text.partition(": ")[2])
     useless = {

@@ -93,7 +93,7 @@ async def test_a_query_that_fails_is_an_error_at_its_caller_and_nowhere_else(tmp
             assert (caught.value.committed, caught.value.retryable) == (False, False)
             if isinstance(caught.value, Refused):
                 assert (caught.value.code, caught.value.data) == ("busy", {"till": 5})
-        with pytest.raises(ResultLost, match="ask for less at a time") as lost:
+        with pytest.raises(ResultLost, match="request less data at a time") as lost:
             await client.within(60.0).call(Purse.bytes, _64_MIB)
         assert lost.value.committed is False
         assert len(await client.within(60.0).call(Purse.bytes, _64_MIB - 100)) == _64_MIB - 100
@@ -240,7 +240,7 @@ async def test_a_store_of_bytes_answers_queries_with_its_method(tmp_path: Path) 
 
 async def test_a_query_that_never_ends_holds_up_nobody(tmp_path: Path) -> None:
     async with one_node(tmp_path, Awaiting()) as raft, RaftServiceClient.connect(raft.addr) as client:
-        with pytest.raises(RaftTimeout, match="has it, and has not answered") as caught:
+        with pytest.raises(RaftTimeout, match="received it, but has not replied") as caught:
             await client.query(b"never", timeout=0.5)
         assert caught.value.committed is False
         await client.propose(b"a=1")
@@ -255,7 +255,7 @@ async def test_a_store_without_that_method_says_so(tmp_path: Path) -> None:
     for store in (KeyValue(), Sql()):
         async with one_node(tmp_path / type(store).__name__, store) as raft:
             client = await RaftServiceClient.build(raft.addr)
-            with pytest.raises(InvalidArgument, match="answers no queries"):
+            with pytest.raises(InvalidArgument, match="does not support queries"):
                 await client.query(b"x")
             await client.close()
 
@@ -271,5 +271,5 @@ async def test_in_the_middle_of_a_deploy_a_node_that_answers_is_found(tmp_path: 
             await rafts[0].propose(b"a=2")
             assert await asyncio.wait_for(anext(watch), 30) == b"'2'"
         async with RaftServiceClient.connect(rafts[0].addr, rafts[1].addr) as client:
-            with pytest.raises(InvalidArgument, match="answers no queries"):
+            with pytest.raises(InvalidArgument, match="does not support queries"):
                 await client.query(b"a", timeout=30)

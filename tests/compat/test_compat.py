@@ -198,7 +198,7 @@ async def test_the_programs_logger_hears_the_log_of_its_node_alone(
     await asyncio.gather(*(raft.close() for raft in rafts))
     await runs
     for raft, log in zip(rafts, logs):
-        assert ("info", f"node 1 listens at {raft.addr} with a new directory") in log.said
+        assert ("info", f"node 1 is listening on {raft.addr} with a new directory") in log.said
     told = [(level, text) for level, text in logs[0].said if "apply raised" in text]
     assert [level for level, _ in told] == ["info"]
     assert "apply raised" not in str(logs[1].said)

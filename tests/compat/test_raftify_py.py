@@ -126,7 +126,7 @@ def test_a_program_of_0_1_67_moves(tmp_path: Path, running: ExitStack) -> None:
     named = [f"localhost:{port}" for port in ports]
     referees = [running.enter_context(Program(tmp_path, "scores.py", [f"127.0.0.1:{p}", *named])) for p in ports]
     for number, referee in enumerate(referees, start=1):
-        referee.says(f"info: node {number} listens at localhost:")
+        referee.says(f"info: node {number} is listening on localhost:")
         referee.says(f"referee {number} of 3")
     for referee in referees:
         referee.type("blue")

@@ -69,4 +69,4 @@ async def test_a_client_program_of_raftify_py_proposes_and_looks(
         assert refused == ["RustPanic", "RustPanic"]
         assert "this is no note" in err
         assert "SetPeers is not answered: this node runs raftify_ffi" in err
-        assert len([line for line in caplog.messages if "a program of raftify-py was refused" in line]) == 1
+        assert len([line for line in caplog.messages if "rejected a raftify-py caller" in line]) == 1

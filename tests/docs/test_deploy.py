@@ -224,7 +224,7 @@ def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume
     processes[2].kill()
     shutil.rmtree(place.directory / "kv-2")
     with start_pod(place, pods, addrs, 2) as rejected:
-        rejected.wait_for_line("another directory", PATIENCE)
+        rejected.wait_for_line("different directory", PATIENCE)
     (ids,) = re.findall(r'`NODE_IDS: "(.+?)"`', (ROOT / "docs" / "operations" / "deploy.md").read_text())
     start_pod(place, pods, addrs, 2, ids)
     (command,) = [block.text.partition(" -- ")[2] for block in PAGE if block.directive == "replace a pod"]

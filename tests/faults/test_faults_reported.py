@@ -295,7 +295,7 @@ async def test_a_wiped_node_is_refused_and_the_cluster_goes_on(tmp_path: Path, r
         error = await wiped.end_of_node()
         assert isinstance(error, WrongDirectory), repr(error)
         assert f"node {wiped.node_id}" in str(error)
-        assert "removed the member" in str(error) and "without an address" in str(error)
+        assert "remove the member" in str(error) and "without an address" in str(error)
         with pytest.raises(RaftError):
             await wiped.call("propose", data="x")
         for number in range(20):
@@ -358,7 +358,7 @@ async def test_a_directory_that_is_removed_under_its_node_ends_the_node_and_not_
         await cluster.write(other, "after")
         error = await gone.end_of_node()
         assert isinstance(error, WrongDirectory), repr(error)
-        assert "was removed while the node used it" in str(error)
+        assert "was deleted while the node was using it" in str(error)
         assert error.path is not None and error.path.startswith(str(gone.directory))
         cluster.members.remove(gone)
         assert len(await cluster.same_state()) == 2
@@ -473,9 +473,9 @@ async def test_initial_members_that_were_mistyped_are_told_with_the_way_out(tmp_
     await raft.run()
     await raft.close()
     corrected = build(tmp_path, raft_addr=one, peers={1: one, 2: two})
-    with pytest.raises(WrongDirectory, match="other initial members") as caught:
+    with pytest.raises(WrongDirectory, match="different initial members") as caught:
         await corrected.run()
-    assert caught.value.path is not None and "remove the directory" in str(caught.value)
+    assert caught.value.path is not None and "delete the directory" in str(caught.value)
     assert f"1={one}, 2={typo}" in str(caught.value)
     # The others may have founded that cluster meanwhile, so the node can also resume with its old
     # members.

@@ -53,13 +53,13 @@ async def test_a_member_with_an_older_copy_elects_nobody_with_one_that_was_away(
         error = await first.end_of_node()
         assert isinstance(error, CorruptData), repr(error)
         assert error.path == str(first.directory)
-        for part in ("node 1", "node 3", "older copy", "takes part no more", "join again"):
+        for part in ("node 1", "node 3", "older copy", "can no longer participate", "join again"):
             assert part in str(error), str(error)
         assert (await first.call("status"))["error"] == str(error)
         with pytest.raises(RaftError):
             await third.call("propose", data="x", timeout=3)
         healthy, reason = await health(tmp_path, third.addr)
-        assert not healthy and "no leader" in reason and "node 1 came back with an older copy" in reason
+        assert not healthy and "no leader" in reason and "node 1 restarted with an older copy" in reason
         # When it is started once more, it reports the error at once.
         await first.kill()
         with pytest.raises(CorruptData, match="older copy"):

@@ -176,7 +176,7 @@ async def test_a_backup_replaces_nothing_and_says_what_is_in_the_way(tmp_path: P
     path = tmp_path / "kv.snapshot"
     path.write_text("the only copy of something")
     async with one_node(tmp_path / "logs", Pairs()) as raft:
-        with pytest.raises(WrongDirectory, match="replaces nothing"):
+        with pytest.raises(WrongDirectory, match="never overwrites"):
             await raft.backup(path)
         with pytest.raises(StorageError, match="nowhere"):
             await raft.backup(tmp_path / "nowhere" / "kv.snapshot")
@@ -220,7 +220,7 @@ async def test_a_disk_that_takes_no_more_leaves_no_backup(tmp_path: Path) -> Non
             done = await asyncio.to_thread(save, [*within, *command, "small/kv.snapshot"])
             assert (done.returncode, done.stdout) == (ExitCode.FAILURE, "")
             said, *listed = done.stderr.splitlines()
-            assert "free space there" in said and listed == []
+            assert "free space" in said and listed == []
     assert sorted(item.name for item in tmp_path.iterdir()) == ["logs", "small"]
 
 
@@ -233,10 +233,10 @@ async def test_damage_and_files_of_another_kind_are_told_apart(tmp_path: Path) -
     flipped[len(whole) // 2] ^= 4
     cases = {
         "flipped": (bytes(flipped), ExitCode.CORRUPT, "chunk 0"),
-        "cut": (whole[:-9], ExitCode.CORRUPT, "cut off"),
-        "short": (whole[:20], ExitCode.CORRUPT, "cut off"),
-        "picture": (b"\xff\xd8\xff\xe0 a picture", ExitCode.FAILURE, "no backup"),
-        "empty": (b"", ExitCode.FAILURE, "no backup"),
+        "cut": (whole[:-9], ExitCode.CORRUPT, "truncated"),
+        "short": (whole[:20], ExitCode.CORRUPT, "truncated"),
+        "picture": (b"\xff\xd8\xff\xe0 a picture", ExitCode.FAILURE, "not a backup"),
+        "empty": (b"", ExitCode.FAILURE, "not a backup"),
     }
     for name, (content, code, part) in cases.items():
         (tmp_path / name).write_bytes(content)
@@ -315,7 +315,7 @@ async def test_a_member_of_a_restored_cluster_with_an_empty_directory_is_refused
         async with running(tmp_path / "empty", peers, [2, 3]) as empty:
             await eventually(lambda: all(node.is_finished() for node in empty.values()))
             for node in empty.values():
-                with pytest.raises(WrongDirectory, match="another directory"):
+                with pytest.raises(WrongDirectory, match="different directory"):
                     await node.wait()
         assert restored[1].status.leader_id is None
 
@@ -477,7 +477,7 @@ async def test_a_command_at_which_every_node_stops_can_be_left_out(tmp_path: Pat
         await nodes[3].close()
         async with running(old, peers, [3], store=Pairs) as away:
             await eventually(lambda: away[3].status.role is Role.REMOVED)
-    with pytest.raises(InvalidConfig, match=f"the command at index {index} has been applied"):
+    with pytest.raises(InvalidConfig, match=f"the command at index {index} was applied"):
         rebuild(tmp_path / "recovered" / "node-1", tmp_path / "wrong", peers, skip=index)
 
 
@@ -503,7 +503,7 @@ def test_what_cannot_be_recovered_is_explained(tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     for name, code, part in (
         ("nowhere", ExitCode.USAGE, "no such"),
-        ("file", ExitCode.FAILURE, "no backup"),
+        ("file", ExitCode.FAILURE, "not a backup"),
         ("empty", ExitCode.FAILURE, "empty"),
     ):
         done = raftify_cli(tmp_path, "recover", name, "--peers", "1=a:1", "--yes")

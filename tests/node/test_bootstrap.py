@@ -52,7 +52,7 @@ async def test_nodes_whose_peers_have_a_cluster_already_found_no_other_and_say_h
         for raft in others:
             remedy = f"raftify_cli member add {peers[1]} {raft.node_id} {raft.addr}"
             assert remedy in await trouble(raft)
-            with pytest.raises(NoLeader, match="there is a cluster already") as told:
+            with pytest.raises(NoLeader, match="a cluster already exists") as told:
                 await raft.propose(b"a=2", timeout=0.5)
             assert remedy in str(told.value)
             judged = await asyncio.to_thread(raftify_cli, tmp_path, "health", raft.addr)
@@ -82,7 +82,7 @@ async def test_two_that_lost_their_directories_found_nothing_before_the_third_on
         directory.rename(tmp_path / f"lost-{i}")
     async with AsyncExitStack() as stack:
         new = await start(stack, tmp_path, peers, *lost)
-        with pytest.raises(NoLeader, match=f"waits up to 10 s for node 1 at {peers[1]}"):
+        with pytest.raises(NoLeader, match=f"waiting up to 10 s for node 1 at {peers[1]}"):
             await new[0].propose(b"a=2", timeout=2)
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in new:
@@ -108,7 +108,7 @@ async def test_members_of_a_new_cluster_and_one_that_has_the_old_data_both_say_s
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in [kept, *new]:
             said = await trouble(raft)
-            for part in ["there are two clusters", "node 1", "still has", "start them from the directories in which"]:
+            for part in ["there are two clusters", "node 1", "still has", "start them with their previous directories"]:
                 assert part in said, said
             # The log has its own way to the program, and may come after the status.
             while not (logged := [record for record in caplog.records if record.getMessage().endswith(said)]):

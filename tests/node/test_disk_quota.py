@@ -40,7 +40,7 @@ async def test_a_node_that_stopped_at_its_quota_starts_with_a_higher_one(tmp_pat
         with pytest.raises(RaftError):
             while True:
                 await node.propose(b"key=" + b"x" * 200_000, timeout=TIMEOUT_S)
-        with pytest.raises(DiskFull, match="raise disk_quota, then start the node again") as caught:
+        with pytest.raises(DiskFull, match="raise disk_quota, then restart the node") as caught:
             await node.wait()
     assert "snapshot" not in caught.value.message.removeprefix(str(caught.value.path))
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path, disk_quota=2 * QUOTA, **settings)) as node:

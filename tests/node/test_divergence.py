@@ -163,7 +163,7 @@ async def test_a_node_that_makes_its_state_anew_comes_back_once_the_cause_is_gon
     cluster = await raft_cluster(new_store)
     wrong = cluster.followers[0]
     wrong.store.raises = True
-    assert "start it again" in str(await found_out(wrong.raft, [cluster.leader.raft]))
+    assert "restart it" in str(await found_out(wrong.raft, [cluster.leader.raft]))
     begins_wrong = True
     await wrong.start()
     with pytest.raises(StateDiverged):

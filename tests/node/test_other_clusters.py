@@ -29,7 +29,7 @@ async def test_a_client_with_addresses_of_two_clusters_stays_with_the_first(
         async with cluster(tmp_path / "ours", ours):
             assert await client.call(Purses.put, "ann") == 1
         for method, arguments in ((Purses.put, ("ann",)), (Purses.all, ())):
-            with pytest.raises(NoLeader, match=f"the cluster at {other} .* Name the members of one cluster only"):
+            with pytest.raises(NoLeader, match=f"the cluster at {other} .* List the members of only one cluster"):
                 await client.within(2).call(method, *arguments)
         warnings = [record.getMessage() for record in caplog.records if record.name == "raftify.transport"]
         assert len([text for text in warnings if ours in text and other in text]) == 1, warnings
@@ -38,7 +38,7 @@ async def test_a_client_with_addresses_of_two_clusters_stays_with_the_first(
         assert await stranger.read(lambda store: dict(store.money)) == {}
 
 
-@pytest.mark.parametrize("restored", [False, True], ids=["founded anew", "restored"])
+@pytest.mark.parametrize("restored", [False, True], ids=["bootstrapped again", "restored"])
 async def test_a_client_says_that_another_cluster_took_the_place_of_its_own(tmp_path: Path, restored: bool) -> None:
     (addr,) = free_addrs(1)
     async with RaftServiceClient.connect(addr) as client:
@@ -49,7 +49,7 @@ async def test_a_client_says_that_another_cluster_took_the_place_of_its_own(tmp_
             rebuild(tmp_path / "backup", tmp_path / "after", {1: addr})
         async with cluster(tmp_path / "after", addr):
             for _ in range(2):
-                with pytest.raises(ClusterMismatch, match="make a new client, or start this program again") as caught:
+                with pytest.raises(ClusterMismatch, match="create a new client or restart this application") as caught:
                     await client.call(Purses.put, "ann")
                 assert caught.value.committed is False
             async with RaftServiceClient.connect(addr) as new:

@@ -95,7 +95,7 @@ NODES = {1: "a:1", 2: "b:2", 3: "c:3"}
             "node 1 is waiting for the cluster's data from the leader, node 2. If this persists, it was started with "
             "different initial members; stop it and replace it: raftify_cli member replace --help",
         ),
-        ({"error": "there is a cluster already"}, "node 1: there is a cluster already"),
+        ({"error": "a cluster already exists"}, "node 1: a cluster already exists"),
         ({"error": "node 1 has no disk"}, "node 1 has no disk"),
     ],
 )  # fmt: skip
@@ -148,14 +148,14 @@ def test_a_node_that_is_removed_says_so_and_does_not_start_again(tmp_path: Path)
 def test_a_leader_that_is_told_to_end_hands_over_first(tmp_path: Path, number: signal.Signals) -> None:
     nodes = dict(enumerate(free_addrs(3), start=1))
     with three_nodes(tmp_path, nodes) as processes:
-        leader = int(re.findall(r"node (\d) leads in term", processes[1].text())[-1])
+        leader = int(re.findall(r"node (\d) is the leader in term", processes[1].text())[-1])
         processes[leader].interrupt(number)
         said = rest_of(processes[leader])
         assert processes[leader].wait(PATIENCE) == 0
         assert f"node {leader} is shutting down after {number.name}" in said
         # It has heard of its successor's election. A leader that just goes ends in its own term.
         (last,) = re.findall(r"returned in term (\d+)", said)
-        assert int(last) > int(re.findall(rf"node {leader} leads in term (\d+)", said)[-1])
+        assert int(last) > int(re.findall(rf"node {leader} is the leader in term (\d+)", said)[-1])
         assert "Traceback" not in said
 
 
@@ -279,7 +279,7 @@ def test_a_start_that_fails_ends_the_program_with_the_reason(tmp_path: Path) -> 
         with start(two, 1, {1: addr}) as second:
             said = rest_of(second)
             assert second.wait(PATIENCE) == 1
-    assert re.search(rf"^node 1 did not start: .*{addr}.*stop it or take another port$", said, re.MULTILINE), said
+    assert re.search(rf"^node 1 did not start: .*{addr}.*stop it or use another port$", said, re.MULTILINE), said
     assert "Traceback" not in said
 
 

@@ -586,7 +586,10 @@ async def test_a_peer_that_goes_and_comes_back_is_told_of_once_each_time(
         await asyncio.wait_for(until_told(2), SOON)
         async with Raft.build(3, addr, Scripted(), quick_config(tmp_path), None):
             await asyncio.wait_for(until_told(3), SOON)
-            said = [f"node 3 ({addr}) {what}" for what in ("is connected", "is gone: connection closed", "is back")]
+            said = [
+                f"node 3 ({addr}) {what}"
+                for what in ("is connected", "is unreachable: connection closed", "has reconnected")
+            ]
             assert told() == said
 
 

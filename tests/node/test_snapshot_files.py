@@ -48,7 +48,7 @@ async def test_an_older_snapshot_stands_in_where_the_log_goes_on_from_it(
     caplog.set_level(logging.WARNING, "raftify")
     async with Raft.build(1, addr, KeyValue(), config) as raft:
         assert await raft.read(lambda s: s.data) == {"a": "2", "b": "1", "c": "1", "d": "1"}
-        assert any(str(named) in record.message and "stands in" in record.message for record in caplog.records)
+        assert any(str(named) in record.message and "instead" in record.message for record in caplog.records)
         # A program gets this event however late it begins to listen, because nothing else reports
         # the damage.
         for _ in range(2):
@@ -83,7 +83,7 @@ async def test_without_one_that_the_log_goes_on_from_the_node_does_not_start(tmp
     named = Path((await two_snapshots(addr, config))[1].path)
     assert list(named.parent.iterdir()) == [named], "one that could never be of use is not kept"
     spoil(named, how)
-    with pytest.raises(CorruptData, match=r"no older one.*log goes on") as caught:
+    with pytest.raises(CorruptData, match=r"cannot continue from an older one") as caught:
         await Raft.build(1, addr, KeyValue(), config).run()
     assert caught.value.path == str(named)
     assert named.exists() == (how == "damaged")

@@ -53,9 +53,9 @@ async def test_who_has_no_good_certificate_gets_nothing_and_is_told_why(
     ca, other = Authority(tmp_path / "ca"), Authority(tmp_path / "other")
     async with nodes_in_one_loop(tmp_path, 3, KeyValue, tls=ca.issue("nodes")) as rafts:
         addrs = [raft.addr for raft in rafts]
-        plain = "wants TLS; give this side tls_cert"
+        plain = "wants TLS; set tls_cert"
         distrusted = "is not signed by a CA in tls_ca"
-        refused = "does not take this side's certificate"
+        refused = "rejected this side's certificate"
         mixed = other.issue("mixed", believes=[ca])
         for tls, reason in [(None, plain), (other.issue("client"), distrusted), (mixed, refused)]:
             async with RaftServiceClient.connect(*addrs, tls=tls) as client:
@@ -118,7 +118,7 @@ async def test_certificates_and_their_ca_are_replaced_while_the_cluster_works(tm
             assert (await rafts[again].read(lambda store: store.data))["step"] == str(step)
         # Once each node has read its files again, none of them trusts the old CA any more.
         late = old.issue("late", believes=[old, new])
-        with pytest.raises(TlsError, match="does not take this side's certificate"):
+        with pytest.raises(TlsError, match="rejected this side's certificate"):
             while True:
                 async with RaftServiceClient.connect(*peers.values(), tls=late) as client:
                     await client.propose(b"late=1")

@@ -80,10 +80,12 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_takes_no_calls(tmp_
         assert await nodes.rafts[1].propose(b"x") == b"2"
         old = await nodes.start(1, Before)
         events = old.events(timeout=30)
-        while not (old.status.error or "").startswith("version 2 of the state machine is in force"):
+        while not (old.status.error or "").startswith("version 2 of the state machine is active"):
             await asyncio.sleep(0.02)
         for call in (old.propose(b"x"), old.read(len)):
-            with pytest.raises(FormatTooNew, match=r"takes no calls.*knows version 1; start the new program") as caught:
+            with pytest.raises(
+                FormatTooNew, match=r"cannot serve requests.*supports version 1; run the new application"
+            ) as caught:
                 await call
             assert caught.value.committed is False
         del events
@@ -115,7 +117,7 @@ async def test_everybody_is_told_of_a_version_and_whoever_holds_it_up_is_named(t
         assert versions is not None and (versions.in_force, versions.known) == (2, {1: (1, 2)})
         assert versions.since_index == event.index
     async with Raft.build(1, addr, Before(), quick_config(tmp_path)) as raft:
-        assert "start the new program here" in (raft.status.error or "")
+        assert "run the new application on this node" in (raft.status.error or "")
     assert HeldBack(2, "x").version == 2
 
 

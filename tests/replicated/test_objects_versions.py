@@ -96,7 +96,7 @@ async def test_a_rolling_deploy_changes_nothing_until_somebody_says_so(tmp_path:
         await nodes.deploy(Old)
         assert [await raft.call(Old.deposit, "ann", 1) for raft in nodes.rafts.values()] == [6, 7, 8]
         with pytest.raises(
-            MembershipError, match="not know version 2 of the state machine; start the new program there"
+            MembershipError, match="not support version 2 of the state machine; run the new application"
         ):
             await nodes.rafts[1].set_version(2)
         await nodes.deploy(New)
@@ -135,11 +135,11 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_neither_serves_nor_
         old = await nodes.start(1, Old)
         for call in (old.call(Old.touch), old.call(Old.total), old.read(lambda store: store.balance)):
             with pytest.raises(
-                FormatTooNew, match="takes no calls: version 2 of the state machine is in force"
+                FormatTooNew, match="cannot serve requests: version 2 of the state machine is active"
             ) as caught:
                 await call
             assert caught.value.committed is False
-        assert old.status.error is not None and "start the new program here" in old.status.error
+        assert old.status.error is not None and "run the new application on this node" in old.status.error
         # Its vote and its disk still count: with it two of three are a majority.
         await nodes.rafts[3].close()
         served = nodes.rafts[2]
@@ -158,12 +158,12 @@ async def test_a_member_that_comes_back_with_the_old_program_goes_on_with_the_ne
         while nodes.rafts[1].status.peers[3].connected or (nodes.rafts[1].status.peers[3].last_seen or 0) < 1:
             await asyncio.sleep(0.05)
         # Nobody knows with which program it will come back.
-        with pytest.raises(MembershipError, match="node 3 will come back; start it, or remove the member"):
+        with pytest.raises(MembershipError, match="node 3 version is unknown; start it, or remove the member"):
             await nodes.rafts[1].set_version(2)
         await nodes.start(3, New)
         await switched(nodes.rafts[1])
         old = await nodes.start(3, Old)
-        with pytest.raises(FormatTooNew, match="version 2 of the state machine is in force since index"):
+        with pytest.raises(FormatTooNew, match="version 2 of the state machine is active since index"):
             await old.call(Old.total)
         again = await nodes.start(3, New)
         assert await again.call(New.total) == 5
@@ -173,7 +173,7 @@ async def test_a_node_joins_with_the_new_program_and_not_with_the_old_one(tmp_pa
     async with one_node(tmp_path, New(), trailing_entries=0) as raft:
         await raft.call(New.deposit, "ann", 5)
         await raft.snapshot()
-        with pytest.raises(MembershipError, match="knows version 1; start the new program there"):
+        with pytest.raises(MembershipError, match="supports version 1; run the new application"):
             await Raft.join_cluster(free_addrs(1)[0], Old(), quick_config(tmp_path), seeds=[raft.addr])
         new = await Raft.join_cluster(free_addrs(1)[0], New(), quick_config(tmp_path), seeds=[raft.addr])
         try:
@@ -198,7 +198,7 @@ async def test_a_class_without_the_one_before_does_not_serve_too_early(tmp_path:
     async with Raft.build(1, addr, Old(), config) as raft:
         await raft.call(Old.deposit, "ann", 5)
     async with Raft.build(1, addr, Alone(), config) as raft:
-        with pytest.raises(FormatTooNew, match=r"commands of version 1 of the state machine have to be .* `before=`"):
+        with pytest.raises(FormatTooNew, match=r"must apply commands of version 1 .* `before=`"):
             await raft.call(Alone.total)
 
 
@@ -336,7 +336,11 @@ async def test_two_set_versions_at_once_and_one_counts(tmp_path: Path) -> None:
         assert {await raft.read(lambda store: store.upgraded_at) for raft in nodes.rafts.values()} == {
             nodes.rafts[1].store.upgraded_at
         }
-        for version, said in ((1, "there is no way back"), (4, "the next one is 3"), (3, "not know version 3")):
+        for version, said in (
+            (1, "versions cannot be downgraded"),
+            (4, "the next one is 3"),
+            (3, "not support version 3"),
+        ):
             with pytest.raises(MembershipError, match=said):
                 await nodes.rafts[1].set_version(version)
 

@@ -51,7 +51,7 @@ async def switched(raft: Raft[Any], version: int = 2) -> None:
         try:
             return await raft.set_version(version)
         except MembershipError as error:
-            if "not know version" not in str(error) and "will come back" not in str(error):
+            if "not support version" not in str(error) and "version is unknown" not in str(error):
                 raise
             await asyncio.sleep(0.05)
 

@@ -182,6 +182,6 @@ fn log_lines_are_left_out_past_their_bound_and_counted_and_completions_never_are
         texts.push(String::from_utf8(data.to_vec()).unwrap());
     });
     let told = &texts[texts.len() - 2];
-    assert!(told.contains("5 log lines were left out") && told.contains("\"warning\""), "{told}");
+    assert!(told.contains("5 log lines were dropped") && told.contains("\"warning\""), "{told}");
     assert_eq!(queue.lock().log_lines, 0);
 }

@@ -103,8 +103,10 @@ impl Core {
     /// Returns the error for calls that need the state machine, if this node is held back.
     pub(crate) fn held_back(&self) -> Option<Error> {
         let why = self.program.held.as_ref()?;
-        let text =
-            format!("node {} stores and votes, and takes no calls: {why}; until then call another member", self.id);
+        let text = format!(
+            "node {} replicates and votes, but cannot serve requests: {why}; until then, use another member",
+            self.id
+        );
         Some(Error::not_done(ErrorCode::FormatTooNew, text))
     }
 
@@ -134,18 +136,20 @@ impl Core {
         let here = numbers(known);
         if known.iter().any(|one| one.number == number) {
             return format!(
-                "version {number} of the state machine is in force{since}, and means something else in this program; start the program of the \
-                 other members here"
+                "version {number} of the state machine is active{since}, but this application defines that \
+                 version differently; run the same application as the other members"
             );
         }
         if number > known.last().map_or(1, |newest| newest.number) {
             return format!(
-                "version {number} of the state machine is in force{since}, and this program knows version {here}; start the new program here"
+                "version {number} of the state machine is active{since}, but this application supports \
+                 version {here}; run the new application on this node"
             );
         }
         format!(
-            "commands of version {number} of the state machine have to be applied here, and this program knows version {here}; start one that \
-             knows version {number}, too (for a Python class, keep the old class and name it with `before=`)"
+            "this node must apply commands of version {number} of the state machine, but this application \
+             supports version {here}; run one that also supports version {number} (for a Python class, keep \
+             the old class and name it with `before=`)"
         )
     }
 
@@ -248,8 +252,8 @@ impl Core {
         };
         let peer = hello.node_id;
         let text = format!(
-            "version {number} of the state machine is in force, and node {peer} tells no versions: its program, or its release of this library, \
-             is older than that; start the new program there"
+            "version {number} of the state machine is active, but node {peer} announces no versions, because \
+             its application or raftify release is older; run the new application on that node"
         );
         (Verdict::Version, text)
     }
@@ -263,8 +267,8 @@ impl Core {
         }
         let (number, theirs) = (in_force.number, numbers(versions));
         Err(refused(format!(
-            "version {number} of the state machine is in force, and the program of node {id} knows version {theirs}; start the new program there, \
-             and let it join then"
+            "version {number} of the state machine is active, but node {id} supports version {theirs}; run \
+             the new application on that node, then join again"
         ))
         .lasting())
     }
@@ -294,10 +298,10 @@ impl Core {
         }
         let known = |id: &NodeId| self.peers.info(*id).map_or(&self.config.versions, |info| &info.versions);
         let named: Vec<String> =
-            heard().map(|id| format!("that of node {id} knows version {}", numbers(known(id)))).collect();
+            heard().map(|id| format!("node {id} supports version {}", numbers(known(id)))).collect();
         Some(format!(
-            "the initial members have no version of the state machine in common, so no cluster begins (this program knows version {}, {}); start \
-             the same program on all of them",
+            "cannot bootstrap the cluster: the initial members have no version of the state machine in common \
+             (this node supports version {}, {}); run the same application on all of them",
             numbers(&self.config.versions),
             named.join(", ")
         ))
@@ -316,8 +320,9 @@ impl Core {
         let present = self.cluster.machine_version();
         let next = present.number.saturating_add(1);
         if number != next && number != present.number {
-            let step = if number > next { format!("the next one is {next}") } else { "there is no way back".into() };
-            let text = format!("version {} of the state machine is in force, and not {number}: {step}", present.number);
+            let step =
+                if number > next { format!("the next one is {next}") } else { "versions cannot be downgraded".into() };
+            let text = format!("version {} of the state machine is active, not {number}: {step}", present.number);
             return Err(refused(text).lasting());
         }
         let of = |known: &[MachineVersion]| known.iter().find(|version| version.number == number).copied();
@@ -349,19 +354,20 @@ impl Core {
             if !older.is_empty() {
                 let does = if older.len() == 1 { "does" } else { "do" };
                 why.push(format!(
-                    "{} {does} not know version {number} of the state machine; start the new program there",
+                    "{} {does} not support version {number} of the state machine; run the new application there",
                     nodes(&older)
                 ));
             }
             if !others.is_empty() {
                 let (nodes, id) = (nodes(&others), self.id);
                 why.push(format!(
-                    "{nodes} and node {id} mean different things by version {number} of the state machine; start the same program on all members"
+                    "{nodes} and node {id} define version {number} of the state machine differently; run the \
+                     same application on all members"
                 ));
             }
             if !away.is_empty() {
                 why.push(format!(
-                    "nobody knows with which program {} will come back; start it, or remove the member",
+                    "cannot reach {}, so its version is unknown; start it, or remove the member",
                     nodes(&away)
                 ));
             }
@@ -413,7 +419,7 @@ impl Core {
         }
         if let Some(request) = request.filter(|_| version.number != self.cluster.machine_version().number) {
             let error = refused(format!(
-                "another change came first, and version {present} of the state machine stays in force"
+                "another change was committed first, so version {present} of the state machine stays active"
             ));
             self.complete(request, Err(error));
         }

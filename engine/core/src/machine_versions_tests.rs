@@ -80,13 +80,19 @@ fn s22_a_version_comes_into_force_only_where_every_member_is_there_and_knows_it(
     for (own, second, third, number, says) in [
         ("1,2", Some("1,2"), Some("2"), 2, ""),
         ("1,2:a", Some("1,2:a"), Some("1,2"), 2, ""),
-        ("1", Some("1,2"), Some("1,2"), 2, "node 1 does not know version 2"),
-        ("1,2", Some("1"), Some("1,2"), 2, "node 2 does not know version 2"),
-        ("1,2", Some(""), Some("1"), 2, "nodes 2, 3 do not know version 2"),
-        ("1,2", Some("1,2"), None, 2, "with which program node 3 will come back"),
-        ("1,2:a", Some("1,2:a"), Some("1,2:b"), 2, "node 3 and node 1 mean different things by version 2"),
+        ("1", Some("1,2"), Some("1,2"), 2, "node 1 does not support version 2"),
+        ("1,2", Some("1"), Some("1,2"), 2, "node 2 does not support version 2"),
+        ("1,2", Some(""), Some("1"), 2, "nodes 2, 3 do not support version 2"),
+        ("1,2", Some("1,2"), None, 2, "cannot reach node 3, so its version is unknown"),
+        (
+            "1,2:a",
+            Some("1,2:a"),
+            Some("1,2:b"),
+            2,
+            "node 3 and node 1 define version 2 of the state machine differently",
+        ),
         ("1,2,3", Some("1,2,3"), Some("1,2,3"), 3, "the next one is 2"),
-        ("1,2", Some("1,2"), Some("1,2"), 0, "there is no way back"),
+        ("1,2", Some("1,2"), Some("1,2"), 0, "versions cannot be downgraded"),
     ] {
         let mut core = with_program(leader(3, true), own);
         core.begin_turn(60_000_000, 1);
@@ -112,7 +118,7 @@ fn s22_a_learner_holds_a_version_up_like_a_voter() {
     greet(&mut core, 2, "1,2");
     greet(&mut core, 3, "1");
     let refused = refusal(&mut core, Request::SetVersion(2)).unwrap();
-    assert!(refused.message.contains("node 3 does not know version 2"), "{refused}");
+    assert!(refused.message.contains("node 3 does not support version 2"), "{refused}");
 }
 
 #[test]
@@ -171,7 +177,7 @@ fn s22_a_version_counts_as_set_where_nothing_is_left_to_be_done_and_members_are_
         core.submit(1, Request::SetVersion(2), None);
         let ended = core.poll().completions.into_iter().find(|end| end.token == 1).map(|end| end.result);
         match refused {
-            true => assert!(matches!(ended, Some(Err(error)) if error.message.contains("will come back"))),
+            true => assert!(matches!(ended, Some(Err(error)) if error.message.contains("version is unknown"))),
             false => assert!(!matches!(ended, Some(Err(_)))),
         }
     }
@@ -202,8 +208,9 @@ fn s22_no_cluster_begins_in_a_version_that_a_founder_does_not_know() {
         );
         let why = core.founders_without_version();
         assert_eq!(why.is_some(), begins.is_none(), "{own} {second} {third}: {why:?}");
-        assert!(why
-            .is_none_or(|why| why.contains("that of node 2 knows version") && why.contains("start the same program")));
+        assert!(
+            why.is_none_or(|why| why.contains("node 2 supports version") && why.contains("run the same application"))
+        );
     }
 }
 
@@ -236,10 +243,10 @@ fn changed(own: &str) -> Core {
 #[test]
 fn s22_a_node_whose_program_lacks_the_version_says_why_and_takes_no_calls() {
     for (own, why) in [
-        ("", "version 2 of the state machine is in force since index 11, and this program knows version 1"),
-        ("1", "start the new program here"),
-        ("2", "commands of version 1 of the state machine have to be applied here"),
-        ("1,3", "start"),
+        ("", "version 2 of the state machine is active since index 11, but this application supports version 1"),
+        ("1", "run the new application on this node"),
+        ("2", "must apply commands of version 1 of the state machine"),
+        ("1,3", "run "),
     ] {
         let mut core = changed(own);
         let actions = core.poll();
@@ -255,7 +262,7 @@ fn s22_a_node_whose_program_lacks_the_version_says_why_and_takes_no_calls() {
         for request in [Request::Read, Request::Propose("x".into()), Request::OpenSession] {
             let error = refusal(&mut core, request).unwrap();
             assert_eq!((error.code, error.committed), (ErrorCode::FormatTooNew, Committed::No));
-            assert!(error.message.contains(why) && error.message.contains("takes no calls"), "{error}");
+            assert!(error.message.contains(why) && error.message.contains("cannot serve requests"), "{error}");
         }
         assert!(core.status().error.unwrap().contains(why));
         assert!(run(&mut core).0.is_empty(), "{own}");

@@ -114,9 +114,9 @@ fn committed(log: &LogState, entries: &[Entry], machine_applied: Option<u64>) ->
         return Err(Error::not_done(
             ErrorCode::WrongDirectory,
             format!(
-                "the state machine has applied index {ahead}, but the log ends at index {}: it is not the log of this state \
-                 machine, or has lost entries; name the directory that belongs to it, or give an empty state machine, which \
-                 takes its state from the log",
+                "the state machine has applied index {ahead}, but the log ends at index {}, so the log \
+                 belongs to another state machine or has lost entries; use the matching directory, or an \
+                 empty state machine, which is then rebuilt from the log",
                 log.last_index
             ),
         ));
@@ -126,14 +126,15 @@ fn committed(log: &LogState, entries: &[Entry], machine_applied: Option<u64>) ->
     hard_state.commit = hard_state.commit.max(machine_applied.unwrap_or(0));
     if log.cluster.index.saturating_add(1) < log.first_index || snapshot_index.saturating_add(1) < log.first_index {
         return Err(corrupt(format!(
-            "the log starts at index {} but its snapshot ends at {snapshot_index} and its members are known at {}: entries are missing",
+            "the log starts at index {}, but its snapshot ends at {snapshot_index} and its membership is from \
+             index {}: entries are missing",
             log.first_index, log.cluster.index
         )));
     }
     let expected = log.last_index.saturating_sub(log.cluster.index);
     if entries.len() as u64 != expected {
         return Err(corrupt(format!(
-            "{} of {expected} entries after index {} could be read",
+            "only {} of {expected} entries after index {} could be read",
             entries.len(),
             log.cluster.index
         )));
@@ -210,7 +211,7 @@ impl Core {
         // Discard raft's own logging: everything important is reported as an event.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config(node_id, &config, log.cluster.index), log_cache, &logger)
-            .map_err(|e| Error::not_done(ErrorCode::InvalidConfig, format!("raft refuses this configuration: {e}")))?;
+            .map_err(|e| Error::not_done(ErrorCode::InvalidConfig, format!("raft rejected this configuration: {e}")))?;
         let snapshot_index = log.snapshot.as_ref().map_or(0, |s| s.index);
         let mut sessions = Sessions::decode(&sessions, config.max_sessions, snapshot_index)
             .map_err(|reason| corrupt(format!("the snapshot at index {snapshot_index} is damaged: {reason}")))?;

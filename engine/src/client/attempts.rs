@@ -150,8 +150,8 @@ impl Progress {
             let all = error.committed_after(self.earlier());
             if all != error.committed {
                 let more = match all {
-                    Committed::Yes => "it was carried out when it was sent before",
-                    _ => "it was sent before, and that may still be carried out",
+                    Committed::Yes => "an earlier attempt was applied",
+                    _ => "an earlier attempt may still be applied",
                 };
                 error.message = format!("{}; {more}", error.message);
                 error.committed = all;
@@ -356,7 +356,7 @@ async fn outcome(
 
 fn unanswered(addr: &str, patience: Duration, sent: &Sent, request: &Request) -> Error {
     let committed = if sent.get() && !changes_nothing(request) { Committed::Unknown } else { Committed::No };
-    Error::new(ErrorCode::Timeout, committed, format!("{addr} has not answered within {patience:?}"))
+    Error::new(ErrorCode::Timeout, committed, format!("{addr} has not replied within {patience:?}"))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub(super) async fn backup(
         _ = closing.wait_for(|closing| *closing) => "the client was closed",
         Ok(()) = withdrawn => "the request was withdrawn",
     };
-    Err(Error::not_done(ErrorCode::Closed, format!("{ended_by} before the backup was whole")))
+    Err(Error::not_done(ErrorCode::Closed, format!("{ended_by} before the backup was complete")))
 }
 
 async fn from_any(cluster: &Cluster, path: &Path, limit: Option<Duration>) -> Result<Reply> {
@@ -44,7 +44,8 @@ async fn from_any(cluster: &Cluster, path: &Path, limit: Option<Duration>) -> Re
     for addr in &cluster.addrs {
         let place = path.to_path_buf();
         let begun = tokio::task::spawn_blocking(move || BackupFile::begin(&place)).await;
-        let file = begun.map_err(|_| Error::not_done(ErrorCode::Internal, "the file's thread broke down"))??;
+        let file =
+            begun.map_err(|_| Error::not_done(ErrorCode::Internal, "the thread that writes the file failed"))??;
         let fetched = match cluster.connect_apart(addr).await {
             Ok(channel) => fetch(&cluster.client, addr, channel, limit, file).await,
             Err(error) => Err(NoBackup::There(error)),

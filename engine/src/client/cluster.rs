@@ -238,8 +238,9 @@ impl Cluster {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let (names, tls, client) = (self.names.clone(), self.tls.clone(), self.client.clone());
         let made = tokio::spawn(node.connected(addr.to_owned(), names, tls, number, client));
-        made.await
-            .unwrap_or_else(|_| Err(Error::not_done(ErrorCode::Closed, "the client was closed while it connected")))
+        made.await.unwrap_or_else(|_| {
+            Err(Error::not_done(ErrorCode::Closed, "the client was closed while it was connecting"))
+        })
     }
 
     /// Opens a dedicated connection to `addr`, for transfers that would delay other requests.

@@ -74,12 +74,12 @@ fn a_client_says_at_once_that_its_cluster_was_founded_anew_or_restored() {
             before.transport.shutdown().await;
             let after = scripted_at(&before.addr, vec![applied(2)], None).await;
             // It is no cluster yet, but no longer that of the client.
-            until_told(&mut asker, Request::Read, "belongs to no cluster yet").await;
+            until_told(&mut asker, Request::Read, "does not belong to a cluster yet").await;
             belongs(&after, OTHER, &[&after]);
             for request in [propose(), Request::Read, Request::Status] {
                 let error = asker.ask(request, Timeout::None).await.unwrap_err();
                 assert_eq!((error.code, error.committed), (ErrorCode::ClusterMismatch, Committed::No), "{error}");
-                assert!(error.message.contains("make a new client") && !error.retryable(), "{error}");
+                assert!(error.message.contains("create a new client") && !error.retryable(), "{error}");
             }
             assert!(lock(&after.asked).is_empty());
         }
@@ -126,7 +126,7 @@ fn s15_what_was_sent_to_a_node_that_turns_out_to_be_elsewhere_has_an_unknown_out
         let ended = asker.done.recv().await.unwrap();
         let error = ended.result.unwrap_err();
         assert_eq!((ended.token, error.code, error.committed), (1, ErrorCode::ConnectionFailed, Committed::Unknown));
-        assert!(error.message.contains("is another one than this client has used"), "{error}");
+        assert!(error.message.contains("differs from the one that this client has used"), "{error}");
     });
 }
 

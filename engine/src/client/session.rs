@@ -173,12 +173,12 @@ async fn open(session: Arc<Session>, cluster: Arc<Cluster>, opening: Arc<Opening
     };
     let result = match result {
         Ok(Reply::Session(number)) => Ok(Arc::new(Open::new(number))),
-        Ok(_) => Err(Error::not_done(ErrorCode::Internal, "what was answered is no session")),
+        Ok(_) => Err(Error::not_done(ErrorCode::Internal, "the reply is not a session id")),
         // Whether the session was opened may be unknown, but the command was certainly not sent.
         Err(error) => Err(Error { committed: Committed::No, ..error }),
     };
     let result = result.map_err(|error: Error| {
-        let message = format!("no session for this client: {}", error.message);
+        let message = format!("cannot open a session for this client: {}", error.message);
         Error { message, ..error }
     });
     *lock(&session.state) = match &result {

@@ -268,7 +268,7 @@ fn what_is_final_is_not_asked_again_in_a_session_either() {
     in_runtime(async {
         for error in [
             Error::new(ErrorCode::ApplyFailed, Committed::Yes, "raised"),
-            Error::new(ErrorCode::ResultLost, Committed::Yes, "not kept").lasting(),
+            Error::new(ErrorCode::ResultLost, Committed::Yes, "no longer stored").lasting(),
             Error::not_done(ErrorCode::ProposalTooLarge, "large"),
             unknown(ErrorCode::SessionExpired).lasting(),
         ] {
@@ -338,7 +338,7 @@ fn where_no_session_can_be_had_no_command_was_sent() {
             for result in completions(&mut asker, 10).await {
                 let error = result.unwrap_err();
                 assert_eq!((error.code, error.committed), (code, Committed::No), "{error}");
-                assert!(error.message.starts_with("no session for this client: "), "{error}");
+                assert!(error.message.starts_with("cannot open a session for this client: "), "{error}");
             }
             assert!(sequences(&node).is_empty());
         }

@@ -36,12 +36,14 @@ const CLEAN_FILE: &str = "clean";
 
 /// The advice appended to every corruption error.
 pub(crate) const REMEDY: &str =
-    "this node must not go on with it: remove it from the cluster, empty its directory and let it join again; an older copy of the directory lacks what the node has promised since, and is refused. If a majority has lost its data, keep the directory and see raftify_cli recover --help";
+    "this node must not continue with it: remove the node from the cluster, empty its directory and let it \
+     join again. An older copy of the directory is rejected, because it lacks later votes and \
+     acknowledgements. If a majority has lost its data, keep the directory and see raftify_cli recover --help";
 
 /// The advice for a log that is out of space. The node has already stopped, so it cannot take a snapshot.
 pub(crate) const FREE_SPACE: &str =
-    "free space on this disk or enlarge it, then start the node again; do not delete files in the node's directory";
-pub(crate) const RAISE_QUOTA: &str = "raise disk_quota, then start the node again";
+    "free space on this disk or enlarge it, then restart the node; do not delete files in the node's directory";
+pub(crate) const RAISE_QUOTA: &str = "raise disk_quota, then restart the node";
 
 pub(crate) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Error {
     Error::storage(ErrorCode::CorruptData, path, format_args!("{what}; {REMEDY}"))
@@ -74,7 +76,10 @@ pub(crate) fn write_error(path: &Path, attempted: &str, source: &std::io::Error)
 pub(crate) fn outcome_unknown(mut error: Error) -> Error {
     error.committed = Committed::Unknown;
     if error.code == ErrorCode::Storage {
-        error.message.push_str("; the node has stopped, because a failed write cannot be repeated safely (S10): check the disk and start the node again");
+        error.message.push_str(
+            "; the node has stopped, because a failed write cannot be retried safely: check the disk and restart \
+             the node",
+        );
     }
     error
 }
@@ -82,7 +87,7 @@ pub(crate) fn outcome_unknown(mut error: Error) -> Error {
 /// Checks that a file has not been unlinked. Call this after a sync and before acknowledging the write, because the
 /// content of an unlinked file is lost when the process exits.
 pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
-    let open = file.metadata().map_err(|e| write_error(path, "look at the file", &e))?;
+    let open = file.metadata().map_err(|e| write_error(path, "stat the file", &e))?;
     // Some file systems do not report link counts, so fall back to checking that the path still refers to this
     // file.
     if open.nlink() > 0
@@ -90,7 +95,9 @@ pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
     {
         return Ok(());
     }
-    let what = "was removed while the node used it, and what the node has acknowledged went with it; remove the node from the cluster and let it join again with an empty directory";
+    let what =
+        "was deleted while the node was using it, so acknowledged data is lost; remove the node from the cluster \
+         and let it join again with an empty directory";
     Err(Error { committed: Committed::Unknown, ..Error::storage(ErrorCode::WrongDirectory, path, what) })
 }
 
@@ -113,8 +120,8 @@ pub(crate) fn engine_of(log_dir: &Path) -> Result<LogEngine> {
     match (log_dir.join(DATA_FILE).is_file(), is_segment_log(log_dir)) {
         (true, false) => Ok(LogEngine::Lmdb),
         (false, true) => Ok(LogEngine::Segment),
-        (true, true) => Err(corrupt(log_dir, "an LMDB log and a segment log lie in the same directory")),
-        (false, false) => Err(corrupt(log_dir, "the file of the log is missing")),
+        (true, true) => Err(corrupt(log_dir, "the directory contains both an LMDB log and a segment log")),
+        (false, false) => Err(corrupt(log_dir, "the log file is missing")),
     }
 }
 
@@ -159,10 +166,10 @@ pub(crate) fn classify(directory: &Path) -> Result<Contents> {
     }
     foreign.sort();
     let found = match foreign.as_slice() {
-        _ if snapshots => "snapshots without the log that names them".to_string(),
+        _ if snapshots => "snapshots without their log".to_string(),
         [] => return Ok(Contents::Nothing),
         names if names.iter().any(|n| n == DATA_FILE) => {
-            "an LMDB database of another program or of an older library".to_string()
+            "an LMDB database of another application or of an older library".to_string()
         }
         [name] => format!("{name:?}"),
         [name, more @ ..] => format!("{name:?} and {} more", more.len()),
@@ -171,7 +178,7 @@ pub(crate) fn classify(directory: &Path) -> Result<Contents> {
         ErrorCode::WrongDirectory,
         directory,
         format_args!(
-            "not a node's directory: found {found}; nothing was changed; name another directory, or empty this one"
+            "not a node's directory: found {found}; nothing was changed; use another directory, or empty this one"
         ),
     ))
 }
@@ -199,7 +206,7 @@ fn make_directory_with(directory: &Path, create: fn(&Path) -> std::io::Result<()
     match create(directory) {
         Ok(()) => sync_parent(directory),
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
-        Err(e) => Err(Error::io(directory, "make the directory", &e)),
+        Err(e) => Err(Error::io(directory, "create the directory", &e)),
     }
 }
 
@@ -337,8 +344,8 @@ mod tests {
             (&["snapshots/"], None),
             (&["notes.txt"], Some("\"notes.txt\"")),
             (&["a", "b", "c"], Some("\"a\" and 2 more")),
-            (&["data.mdb", "lock.mdb"], Some("an LMDB database of another program")),
-            (&["lock", "snapshots/1"], Some("snapshots without the log")),
+            (&["data.mdb", "lock.mdb"], Some("an LMDB database of another application")),
+            (&["lock", "snapshots/1"], Some("snapshots without their log")),
         ];
         for (names, found) in table {
             let dir = tempfile::tempdir().unwrap();

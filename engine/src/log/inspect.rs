@@ -103,7 +103,7 @@ pub(crate) fn find(directory: &Path) -> Result<PathBuf> {
         Ok(listing) => listing,
         Err(e) if e.kind() == ErrorKind::NotFound => return wrong("there is no such directory"),
         Err(e) if e.kind() == ErrorKind::NotADirectory => {
-            return wrong("not a directory; name a node's directory, <log_dir>/node-<id>");
+            return wrong("not a directory; specify a node's directory, <log_dir>/node-<id>");
         }
         Err(e) => return Err(Error::io(directory, "list the directory", &e)),
     };
@@ -125,9 +125,11 @@ pub(crate) fn find(directory: &Path) -> Result<PathBuf> {
     found.sort();
     match found.as_slice() {
         [node] => Ok(directory.join(node).join(files::LOG_DIR)),
-        [] if empty => wrong("the directory is empty; name a node's directory, <log_dir>/node-<id>"),
-        [] => wrong("no log of this library lies there; name a node's directory, <log_dir>/node-<id>"),
-        several => wrong(&format!("several nodes lie there ({}); name one of them", several.join(", "))),
+        [] if empty => wrong("the directory is empty; specify a node's directory, <log_dir>/node-<id>"),
+        [] => wrong("the directory contains no raftify log; specify a node's directory, <log_dir>/node-<id>"),
+        several => {
+            wrong(&format!("the directory contains several nodes ({}); specify one of them", several.join(", ")))
+        }
     }
 }
 

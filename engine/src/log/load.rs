@@ -105,7 +105,7 @@ impl Loader {
         let bounds = self.bounds;
         let expected = self.entries.map_or(bounds.floor, |(_, last)| last.saturating_add(1));
         if index != expected || index > bounds.last {
-            return damaged(format!("found where entry {expected} of {} must be", bounds.last));
+            return damaged(format!("found instead of entry {expected} of {}", bounds.last));
         }
         let (head, size) = match value {
             Value::Here(bytes) => (bytes, bytes.len() as u64),
@@ -121,13 +121,13 @@ impl Loader {
                 record::check_payload(&header, &pages.far_value(page, size)?).map(|_| ())
             }
             Value::Far { .. } if size == header.value_len() => Ok(()),
-            Value::Far { .. } => Err(Fault::Damaged("not as long as its header says".into())),
+            Value::Far { .. } => Err(Fault::Damaged("its length does not match its header".into())),
         };
         if let Err(fault) = payload {
             return Ok(Err(fault));
         }
         if header.term < self.last_term || (index >= bounds.first && header.term < bounds.prev_term) {
-            return damaged(format!("its term {} is below the one before", header.term));
+            return damaged(format!("its term {} is below that of the previous entry", header.term));
         }
         if index >= bounds.first {
             if self.terms.last().is_none_or(|(_, term)| *term != header.term) {

@@ -35,7 +35,7 @@ impl DirectoryLock {
     /// Locks an existing directory without blocking. If it is already locked, fails with a `DirectoryInUse` error
     /// that names the directory and, if known, the process.
     pub fn acquire(directory: &Path) -> Result<Self> {
-        let meta = std::fs::metadata(directory).map_err(|e| Error::io(directory, "look at the directory", &e))?;
+        let meta = std::fs::metadata(directory).map_err(|e| Error::io(directory, "stat the directory", &e))?;
         let key = (meta.dev(), meta.ino());
         let path = directory.join(LOCK_FILE);
         let mut turn = turn();
@@ -56,7 +56,7 @@ impl DirectoryLock {
         Err(Error::storage(
             ErrorCode::Storage,
             directory,
-            "this process holds too many directories at once; stop some of its nodes",
+            "this process has too many directories open; stop some of its nodes",
         ))
     }
 
@@ -66,9 +66,9 @@ impl DirectoryLock {
         match (&self.file, self.path.parent()) {
             (Some((_, file)), Some(directory)) => take(file, directory).map_err(|mut error| {
                 if error.code == ErrorCode::DirectoryInUse {
-                    error
-                        .message
-                        .push_str("; this program gave it up by reading the file `lock`: leave that out of backups");
+                    error.message.push_str(
+                        "; this process lost the lock by reading the file `lock`: exclude that file from backups",
+                    );
                 }
                 error
             }),
@@ -111,7 +111,7 @@ fn in_use(directory: &Path, by: &str) -> Error {
     Error::storage(
         ErrorCode::DirectoryInUse,
         directory,
-        format_args!("the directory is in use {by}; stop that node, or give this one a log_dir or id of its own"),
+        format_args!("the directory is in use {by}; stop that node, or give this one its own log_dir or id"),
     )
 }
 

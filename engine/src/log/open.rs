@@ -108,7 +108,7 @@ fn create(directory: &Path, options: &LogOptions, new: &NewLog) -> Result<()> {
     }
     files::mark_clean(&fresh, FIRST_COMMIT)?;
     let log_dir = directory.join(files::LOG_DIR);
-    std::fs::rename(&fresh, &log_dir).map_err(|e| Error::io(&log_dir, "put the new log in place", &e))?;
+    std::fs::rename(&fresh, &log_dir).map_err(|e| Error::io(&log_dir, "move the new log into place", &e))?;
     files::sync_directory(directory)
 }
 

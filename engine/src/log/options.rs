@@ -60,7 +60,8 @@ impl LogOptions {
             ErrorCode::WrongDirectory,
             directory,
             format_args!(
-                "the directory belongs to node {}, not to node {}; nothing was changed; give each node a directory of its own",
+                "the directory belongs to node {}, not to node {}; nothing was changed; give each node its \
+                 own directory",
                 found.identity.node_id, self.node_id
             ),
         ))

@@ -75,7 +75,7 @@ impl PendingState {
         }
         if let Some(snapshot) = &write.snapshot {
             if self.snapshot.as_ref().is_some_and(|s| s.index > snapshot.index) {
-                return Err(format!("it names a snapshot at {}, older than the present one", snapshot.index));
+                return Err(format!("it names a snapshot at {}, older than the current one", snapshot.index));
             }
             if write.reset {
                 self.reset(snapshot);
@@ -125,7 +125,7 @@ impl PendingState {
             self.hard_state.commit = commit;
         }
         if self.terms.last().is_some_and(|(_, term)| *term > self.hard_state.term) {
-            return Err(format!("its entries are of a later term than {}", self.hard_state.term));
+            return Err(format!("its entries have a term later than {}", self.hard_state.term));
         }
         Ok(())
     }
@@ -186,7 +186,7 @@ impl PendingState {
         for (entry, expected) in entries.iter().zip(start..) {
             if entry.index != expected || entry.term < term {
                 return Err(format!(
-                    "entry {} of term {} cannot stand at {expected} after term {term}",
+                    "entry {} of term {} cannot be at {expected} after term {term}",
                     entry.index, entry.term
                 ));
             }

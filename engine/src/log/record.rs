@@ -454,7 +454,7 @@ pub(crate) fn stored_index(value: &[u8]) -> Option<u64> {
 pub(crate) fn decode_entry_header(index: u64, value: &[u8]) -> Result<EntryHeader, Fault> {
     let length = value.get(1).copied().map_or(0, usize::from);
     let Some(header) = value.get(..length).filter(|h| h.len() >= COMMON) else {
-        return damaged("the header of an entry is cut off");
+        return damaged("the header of an entry is truncated");
     };
     if u32_at(header, 4) != Some(crc_of(&entry_key(index), header)) {
         return damaged("the checksum of an entry's header does not match");
@@ -484,13 +484,13 @@ pub(crate) fn decode_entry_header(index: u64, value: &[u8]) -> Result<EntryHeade
 /// Checks the payload of an entry, given its whole value; returns context and data.
 pub(crate) fn check_payload<'v>(header: &EntryHeader, value: &'v [u8]) -> Result<(&'v [u8], &'v [u8]), Fault> {
     if value.len() as u64 != header.value_len() {
-        return damaged("an entry is not as long as its header says");
+        return damaged("an entry's length does not match its header");
     }
     let payload = value.get(ENTRY_HEADER..).unwrap_or_default();
     if checksum::crc32c(payload) != header.payload_crc {
         return damaged("the checksum of an entry's payload does not match");
     }
-    payload.split_at_checked(header.context_len as usize).ok_or_else(|| Fault::Damaged("an entry is cut off".into()))
+    payload.split_at_checked(header.context_len as usize).ok_or_else(|| Fault::Damaged("an entry is truncated".into()))
 }
 
 /// Returns the context and data of an entry. `value` must be complete and already validated.

@@ -255,7 +255,7 @@ fn a_log_that_was_removed_under_its_writer_acknowledges_nothing(engine: LogEngin
     for _ in 0..2 {
         let error = log.writer.write(&[range(5, 5, 1, 20)]).unwrap_err();
         assert_eq!((error.code, error.committed), (ErrorCode::WrongDirectory, Committed::Unknown), "{error}");
-        assert!(error.message.contains("was removed while the node used it"), "{error}");
+        assert!(error.message.contains("was deleted while the node was using it"), "{error}");
         assert!(error.path.as_ref().is_some_and(|path| path.starts_with(&node)), "{error:?}");
     }
 }
@@ -443,7 +443,7 @@ fn an_inspection_of_the_wrong_place_says_what_is_there(engine: LogEngine) {
     says(&dir.path().join("absent"), "no such directory");
     says(dir.path(), "is empty");
     std::fs::write(dir.path().join("file"), b"").unwrap();
-    says(dir.path(), "no log of this library");
+    says(dir.path(), "no raftify log");
     says(&dir.path().join("file"), "not a directory");
     for id in [1, 2] {
         open_or_create(&dir.path().join(format!("node-{id}")), &LogOptions { node_id: id, ..options(engine) }, || {
@@ -451,7 +451,7 @@ fn an_inspection_of_the_wrong_place_says_what_is_there(engine: LogEngine) {
         })
         .unwrap();
     }
-    says(dir.path(), "several nodes lie there (node-1, node-2)");
+    says(dir.path(), "contains several nodes (node-1, node-2)");
 }
 
 /// The log directory is a link to itself, which nobody can read. It stands for a directory that the

@@ -256,12 +256,13 @@ impl Driver {
         };
         let born = if opened.created { "a new directory" } else { "its directory" };
         driver.log(slog::Level::Info, "raft", || {
-            format!("node {} listens at {} with {born}", driver.options.node_id, driver.addr)
+            format!("node {} is listening on {} with {born}", driver.options.node_id, driver.addr)
         });
         if driver.options.config.accept_older_copy {
             driver.log(slog::Level::Warning, "raft", || {
-                "accept_older_copy is set: this node takes part even if its directory went back in time. If no member leads yet, it waits up to a \
-                 minute for all of them, since the newest copy has to lead. Leave the setting out at the next start"
+                "accept_older_copy is set: this node participates even if its directory is an older copy. If \
+                 there is no leader yet, it waits up to a minute for all members, because the newest copy \
+                 must lead. Remove the setting before the next start"
                     .into()
             });
         }
@@ -384,10 +385,7 @@ impl Driver {
         let what = what.unwrap_or_else(|| "no text".into());
         let error = Error::unknown(
             ErrorCode::Internal,
-            format!(
-                "node {} broke one of its invariants and has stopped: {what}; please report this",
-                self.options.node_id
-            ),
+            format!("node {} violated an invariant and has stopped: {what}; please report this", self.options.node_id),
         );
         self.log(slog::Level::Critical, "raft", || error.message.clone());
         let ended = catch_unwind(AssertUnwindSafe(|| {

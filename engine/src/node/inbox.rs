@@ -174,7 +174,7 @@ impl Inbox {
             self.door.taken(requests, bytes);
             return Err(Error::not_done(
                 ErrorCode::Overloaded,
-                format!("{queued} requests of {queued_bytes} bytes wait for this node already; try again later"),
+                format!("this node already has {queued} queued requests with {queued_bytes} bytes; try again later"),
             ));
         }
         self.send(input).inspect_err(|_| self.door.taken(requests, bytes))

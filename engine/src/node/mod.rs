@@ -91,7 +91,9 @@ impl Node {
         runtime.spawn(driver::run(parts, tell))?;
         match told.recv() {
             Ok(started) => started?,
-            Err(_) => return Err(Error::not_done(ErrorCode::Closed, "the runtime ended while the node was starting")),
+            Err(_) => {
+                return Err(Error::not_done(ErrorCode::Closed, "the runtime shut down while the node was starting"))
+            }
         }
         let bounds = Bounds { requests: config.max_pending_proposals, bytes: config.max_pending_bytes };
         let inbox = Inbox::new(inbox, Arc::clone(&shared.door), bounds);
@@ -104,7 +106,7 @@ impl Node {
         }
         Err(Error::not_done(
             ErrorCode::Forked,
-            "this node belongs to the parent process; start one of your own after fork",
+            "this node belongs to the parent process; start a new one after the fork",
         ))
     }
 
@@ -189,7 +191,8 @@ impl Node {
             return Err(Error::not_done(
                 ErrorCode::ProposalTooLarge,
                 format!(
-                    "{bytes} bytes are above max_proposal_size ({limit}); split the command or raise it on every node"
+                    "the command is {bytes} bytes, which exceeds max_proposal_size ({limit}); split the \
+                     command, or raise the limit on every node"
                 ),
             ));
         }

@@ -58,7 +58,7 @@ pub(super) struct Opened {
 /// Returns a random number from the operating system.
 pub(super) fn random() -> Result<u64> {
     getrandom::u64()
-        .map_err(|e| Error::not_done(ErrorCode::Internal, format!("the system gives no random numbers: {e}")))
+        .map_err(|e| Error::not_done(ErrorCode::Internal, format!("cannot get random numbers from the system: {e}")))
 }
 
 /// Returns the cluster that these options bootstrap in an empty directory. It has no members if the node waits to
@@ -70,12 +70,12 @@ fn founding(options: &NodeOptions) -> Result<ClusterState> {
         return Ok(ClusterState::founding(&initial));
     }
     if let Some(unknown) = learners.iter().find(|id| !initial.contains_key(id)) {
-        let text = format!("node {unknown} is none of the initial members; name it in peers as well, or leave it out");
+        let text = format!("node {unknown} is not an initial member; add it to peers, or leave it out");
         return Err(Error::config("initial_learners", text));
     }
     let founding = ClusterState::founding_with(&initial, learners);
     if founding.voters.is_empty() {
-        let text = "all initial members are learners, and nobody could ever lead them; one at least must be a voter";
+        let text = "all initial members are learners, so no leader can be elected; at least one must be a voter";
         return Err(Error::config("initial_learners", text));
     }
     Ok(founding)
@@ -103,7 +103,10 @@ fn initial_members(options: &NodeOptions) -> Result<BTreeMap<NodeId, String>> {
         if *peer != id && peer_addr == addr {
             return Err(Error::config(
                 "peers",
-                format!("{addr} is this node's own raft_addr, but belongs to node {peer} there and this is node {id}; correct one of them"),
+                format!(
+                    "{addr} is this node's own raft_addr, but peers assigns it to node {peer}, and this is node \
+                     {id}; correct one of them"
+                ),
             ));
         }
     }
@@ -111,11 +114,13 @@ fn initial_members(options: &NodeOptions) -> Result<BTreeMap<NodeId, String>> {
         None => Ok(BTreeMap::new()),
         Some(own) if own != addr => Err(Error::config(
             "peers",
-            format!("node {id} is at {own} there, but its raft_addr is {addr}; give the same address in both"),
+            format!("node {id} is listed at {own}, but its raft_addr is {addr}; use the same address in both"),
         )),
         Some(_) if port == 0 && peers.len() > 1 => Err(Error::config(
             "raft_addr",
-            format!("{host}:0 lets the system choose a port, which the other initial members cannot know; name a port"),
+            format!(
+                "{host}:0 lets the system choose a port, which the other initial members cannot know; specify a port"
+            ),
         )),
         Some(_) => Ok(peers.clone()),
     }
@@ -149,7 +154,7 @@ fn check_snapshot(snapshots: &SnapshotDir, state: &mut LogState) -> Result<Optio
         snapshots.list()?.into_iter().find(|older| state.goes_on_from(older) && snapshots.verify(older).is_ok());
     let Some(spare) = spare else {
         let message = format!(
-            "{} (the log names this snapshot, at index {}, and there is no older one that the log goes on from)",
+            "{} (the log needs this snapshot, at index {}, and cannot continue from an older one)",
             error.message, named.index
         );
         return Err(Error { message, ..error });
@@ -212,7 +217,10 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         return Err(Error::storage(
             ErrorCode::WrongDirectory,
             &dir,
-            format_args!("it belongs to cluster_id {born:?}, and the configuration says {given:?}; correct it, or name another log_dir"),
+            format_args!(
+                "it belongs to cluster_id {born:?}, but the configuration says {given:?}; correct it, or use \
+                 another log_dir"
+            ),
         ));
     }
     let fresh = state.identity.incarnation.is_none() && founder_is_fresh(&state.hard_state, state.last_index);
@@ -226,8 +234,9 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
             ErrorCode::WrongDirectory,
             &dir,
             format_args!(
-                "it was made with other initial members ({}) and has heard nothing of them yet; if their cluster runs, start the node with those \
-                 as peers, or with none; if it never did, remove the directory, and start the node again",
+                "it was created with different initial members ({}) and has not heard from them yet; if their \
+                 cluster is running, start the node with them as peers, or with no peers; if it never ran, \
+                 delete the directory and restart the node",
                 born_with.join(", ")
             ),
         ));
@@ -304,7 +313,7 @@ mod tests {
             (&[1, 2, 3], &[1, 3], Ok((&[2], &[1, 3]))),
             (&[1, 2, 3], &[1, 2, 3], Err("all initial members are learners")),
             (&[1], &[1], Err("all initial members are learners")),
-            (&[1, 2], &[2, 7], Err("node 7 is none of the initial members")),
+            (&[1, 2], &[2, 7], Err("node 7 is not an initial member")),
             // These peers are only contacts of a node that joins: the cluster tells it whether it
             // becomes a learner.
             (&[2, 3], &[3], Ok((&[], &[]))),

@@ -31,9 +31,10 @@ pub(super) fn refuse_to_forget(options: &NodeOptions, directory: &Path) -> Resul
         ErrorCode::WrongDirectory,
         old,
         format_args!(
-            "raftify-py kept this node's data here, and the node would begin without it; take it over: raftify_cli import {} {} --id {} {members}; \
-             then start the node with log_dir={:?}. Of a cluster that is done with one node's, which is started first; the others begin with \
-             nothing there, one after the other",
+            "this directory has the node's data from raftify-py, and the node would start without it; import \
+             it: raftify_cli import {} {} --id {} {members}; then start the node with log_dir={:?}. For a \
+             cluster, import one node's data and start that node first; then start the others one at a time, \
+             with empty directories",
             typed(old),
             typed(&new),
             options.node_id,

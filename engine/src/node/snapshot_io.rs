@@ -40,7 +40,7 @@ enum Making {
 impl Making {
     /// Takes the present value out. The caller puts the next one in its place.
     fn take(&mut self) -> Making {
-        std::mem::replace(self, Making::Failed("it broke down while it was written".into()))
+        std::mem::replace(self, Making::Failed("writing it failed".into()))
     }
 }
 
@@ -89,7 +89,7 @@ impl<F: FnOnce(Completed)> Outcome<F> {
 impl<F: FnOnce(Completed)> Drop for Outcome<F> {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
-            done(Err("the thread that completes the file could not be started, or broke down".into()));
+            done(Err("the thread that completes the file could not be started, or failed".into()));
         }
     }
 }
@@ -97,7 +97,7 @@ impl<F: FnOnce(Completed)> Drop for Outcome<F> {
 fn not_asked(id: u64) -> Error {
     Error::not_done(
         ErrorCode::InvalidArgument,
-        format!("request {id} is not open: it was answered already, or never made"),
+        format!("request {id} is not pending: it was already answered, or never made"),
     )
 }
 

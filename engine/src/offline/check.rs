@@ -34,7 +34,7 @@ const HEAD: u32 = 1 << 20;
 ///
 /// Fails with `WrongDirectory` if `path` is neither kind, or with `FormatTooNew` or `Storage`.
 pub fn check(path: &Path) -> Result<Json> {
-    let about = std::fs::metadata(path).map_err(|e| Error::io(path, "look at it", &e))?;
+    let about = std::fs::metadata(path).map_err(|e| Error::io(path, "stat the path", &e))?;
     match about.is_dir() {
         true => directory(path),
         false => backup(path),
@@ -74,7 +74,7 @@ pub(super) fn must_be_backup(path: &Path) -> Result<()> {
         Err(e) if e.kind() != ErrorKind::UnexpectedEof => Err(Error::io(path, "read the file", &e)),
         Ok(()) if begins_as_snapshot(&begins) => Ok(()),
         _ => {
-            let what = "this is no backup: it does not begin like one; give a file that `raftify_cli snapshot save` has written";
+            let what = "this file is not a backup; use a file written by `raftify_cli snapshot save`";
             Err(Error::storage(ErrorCode::WrongDirectory, path, what))
         }
     }
@@ -191,7 +191,7 @@ fn look(node: &Path, log_dir: &Path) -> Result<Seen> {
         seen.problems.push(error.message);
         if let Some(spare) = spare(node, &small, meta)? {
             notes.push(format!(
-                "the log goes on from an older snapshot, at index {}: the node starts with that",
+                "the node can start from an older snapshot, at index {}, and the log after it",
                 spare.index
             ));
         }

@@ -61,7 +61,7 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
     options.skip.map_or(Ok(()), |index| source.leave_out(index))?;
     if let Some(id) = options.members.keys().find(|id| source.known.is_removed(**id)) {
         let why =
-            format!("node {id} was removed from the cluster, and no id is used again; give that member another one");
+            format!("node {id} was removed from the cluster, and ids cannot be reused; give that member another id");
         return Err(Error::config("peers", why));
     }
     let number = number(&token, &source, &options.members);
@@ -103,7 +103,7 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
 fn check_members(options: &RebuildOptions) -> Result<()> {
     let members = &options.members;
     if members.is_empty() || members.contains_key(&0) {
-        return Err(Error::config("peers", "name every member with an id above 0, for instance 1=127.0.0.1:7001"));
+        return Err(Error::config("peers", "list every member with an id above 0, for example 1=127.0.0.1:7001"));
     }
     for (id, addr) in members {
         address::dialable("peers", addr, false)?;
@@ -116,7 +116,7 @@ fn check_members(options: &RebuildOptions) -> Result<()> {
         }
     }
     match options.only.filter(|id| !members.contains_key(id)) {
-        Some(id) => Err(Error::config("id", format!("node {id} is none of the members; name it in peers as well"))),
+        Some(id) => Err(Error::config("id", format!("node {id} is not a member; add it to peers"))),
         None => Ok(()),
     }
 }
@@ -143,7 +143,7 @@ impl Building {
     /// Creates the staging directory, clearing any leftovers from an earlier call.
     fn begin(into: &Path) -> Result<Self> {
         let name = into.file_name().ok_or_else(|| {
-            let what = "this cannot be the name of a new directory; name another one";
+            let what = "this is not a valid name for a new directory; choose another";
             Error::storage(ErrorCode::WrongDirectory, into, what)
         })?;
         let mut unfinished = name.to_owned();
@@ -152,7 +152,7 @@ impl Building {
         make_directory(&path)?;
         let lock = Some(DirectoryLock::acquire(&path)?);
         let building = Building { path, lock };
-        building.clear().map_err(|e| Error::io(&building.path, "remove what another call has left", &e))?;
+        building.clear().map_err(|e| Error::io(&building.path, "remove the files of an earlier attempt", &e))?;
         Ok(building)
     }
 
@@ -175,7 +175,7 @@ impl Building {
             .and_then(|()| std::fs::rename(&self.path, into));
         placed.map_err(|e| {
             let _ = std::fs::remove_dir_all(&self.path);
-            Error::io(into, "put the new directories in place", &e)
+            Error::io(into, "move the new directories into place", &e)
         })?;
         sync_parent(into)
     }
@@ -196,7 +196,7 @@ fn refuse_taken(place: &Path) -> Result<()> {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
         Err(e) if e.kind() != ErrorKind::NotADirectory => Err(Error::io(place, "list the directory", &e)),
         _ => {
-            let what = "there is something already, and nothing was changed; name a directory that does not exist yet";
+            let what = "the path already exists, and nothing was changed; specify a directory that does not exist yet";
             Err(Error::storage(ErrorCode::WrongDirectory, place, what))
         }
     }
@@ -294,7 +294,7 @@ fn copy_state(snapshots: &SnapshotDir, source: &mut Source, cluster: &ClusterSta
     match (meta.size, meta.crc) == (old.size, old.crc) {
         true => Ok(meta),
         false => {
-            let what = "the checksum of the whole snapshot does not match; use another backup or directory";
+            let what = "the snapshot's checksum does not match; use another backup or directory";
             Err(Error::storage(ErrorCode::CorruptData, state.path(), what))
         }
     }

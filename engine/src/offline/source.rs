@@ -43,7 +43,7 @@ pub(super) struct Source {
 impl Source {
     /// Opens the source of a cluster that is created at the time `now_us`.
     pub fn open(path: &Path, now_us: u64) -> Result<Self> {
-        let about = std::fs::metadata(path).map_err(|e| Error::io(path, "look at it", &e))?;
+        let about = std::fs::metadata(path).map_err(|e| Error::io(path, "stat the path", &e))?;
         match about.is_dir() {
             true => Self::directory(path, now_us).map_err(without_remedy),
             false => Self::backup(path, now_us),
@@ -54,7 +54,7 @@ impl Source {
         must_be_backup(path)?;
         let (meta, state) = open_backup(path)?;
         if meta.cluster.members().is_empty() {
-            return Err(Error::storage(ErrorCode::CorruptData, path, "the backup names no members"));
+            return Err(Error::storage(ErrorCode::CorruptData, path, "the backup lists no members"));
         }
         // Any durable state machine lags behind this index, so the backup replaces its state.
         let start = Numbering::new(now_us, meta.index, meta.term)?;
@@ -86,7 +86,8 @@ impl Source {
         let (Some(named), Some(lost), true) =
             (&small.snapshot, small.identity.incarnation, known.incarnation().is_some())
         else {
-            let what = "no cluster has begun there, so there is nothing to recover; begin a new one";
+            let what =
+                "no cluster was bootstrapped in this directory, so there is nothing to recover; start a new cluster";
             return Err(Error::storage(ErrorCode::WrongDirectory, node, what));
         };
         let mut snapshot = named.clone();
@@ -97,8 +98,8 @@ impl Source {
         let diverged = outcome_files::diverged_at(&log_dir).or(outcome_files::suspect(&log_dir));
         if let Some(index) = diverged.filter(|index| *index <= snapshot.index) {
             let what = format!(
-                "the state of this node diverged from that of the others at index {index}, and its snapshot has that state; recover from \
-                 another directory"
+                "the state of this node diverged from that of the others at index {index}, and its snapshot \
+                 contains that state; recover from another directory"
             );
             return Err(Error::storage(ErrorCode::StateDiverged, node, what).with_index(index));
         }
@@ -128,7 +129,8 @@ impl Source {
         let applied = self.applied;
         if index <= applied {
             let why = format!(
-                "the command at index {index} has been applied, like all up to index {applied}; name the one at which every node stops"
+                "the command at index {index} was applied, like all commands up to index {applied}; specify \
+                 the command at which every node stops"
             );
             return Err(Error::config("skip", why));
         }
@@ -136,7 +138,7 @@ impl Source {
         match entries.first().and_then(Context::of).map(|context| context.kind) {
             Some(EntryKind::Command | EntryKind::CommandInSession) => self.left_out = Some(index),
             _ => {
-                let why = format!("there is no command at index {index}; the log goes up to index {}", self.last);
+                let why = format!("there is no command at index {index}; the log ends at index {}", self.last);
                 return Err(Error::config("skip", why));
             }
         }
@@ -168,8 +170,10 @@ impl Source {
 /// omitted command, and the old cluster's records about its members, are replaced by empty entries.
 fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
     if is_too_new(&entry) {
-        let what =
-            format!("the entry at index {} is of a newer version of raftify; recover with that version", entry.index);
+        let what = format!(
+            "the entry at index {} was written by a newer version of raftify; recover with that version",
+            entry.index
+        );
         return Err(Error::not_done(ErrorCode::FormatTooNew, what).with_index(entry.index));
     }
     let counts = Context::of(&entry).is_some_and(|c| {

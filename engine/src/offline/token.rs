@@ -26,8 +26,9 @@ impl Token {
         if !given.is_empty() {
             return Self::parse(given, now_us);
         }
-        let random = getrandom::u64()
-            .map_err(|e| Error::not_done(ErrorCode::Internal, format!("the system gives no random numbers: {e}")))?;
+        let random = getrandom::u64().map_err(|e| {
+            Error::not_done(ErrorCode::Internal, format!("cannot get random numbers from the system: {e}"))
+        })?;
         Ok(Token { text: format!("{now_us:x}-{random:016x}"), created_us: now_us })
     }
 

@@ -75,7 +75,7 @@ impl BackupFile {
     /// checksum of all bytes as computed by the sender.
     pub fn finish(mut self, crc: u32) -> Result<SnapshotMeta> {
         if crc != self.crc {
-            let what = "what has arrived does not match its checksum; nothing of it was kept; try again";
+            let what = "the received data does not match its checksum, and was discarded; try again";
             return Err(Error::storage(ErrorCode::SnapshotFailed, &self.path, what));
         }
         self.out.sync().map_err(|e| unwritten(&self.unfinished, &e))?;
@@ -101,9 +101,9 @@ impl Drop for BackupFile {
 fn refuse_taken(path: &Path) -> Result<()> {
     match std::fs::symlink_metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(e) => Err(Error::io(path, "look at the place for the backup", &e)),
+        Err(e) => Err(Error::io(path, "stat the backup's destination", &e)),
         Ok(_) => {
-            let what = "there is something of that name, and a backup replaces nothing; name another file";
+            let what = "the file already exists, and a backup never overwrites a file; choose another name";
             Err(Error::storage(ErrorCode::WrongDirectory, path, what))
         }
     }
@@ -116,7 +116,7 @@ fn take(path: &Path) -> Result<File> {
         let opened = private::file().read(true).write(true).create(true).truncate(false).open(path);
         let file = opened.map_err(|e| unwritten(path, &e))?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK) {
-            let what = "another backup is being written there; wait for its end, or name another file";
+            let what = "another backup is being written to this path; wait for it to finish, or choose another name";
             return Err(Error::storage(ErrorCode::DirectoryInUse, path, what));
         }
         // The file may have been renamed or removed before we acquired the lock.
@@ -132,7 +132,9 @@ fn unwritten(path: &Path, error: &io::Error) -> Error {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Error::storage(
             ErrorCode::DiskFull,
             path,
-            format_args!("cannot write the backup: {error}; nothing of it was kept; free space there, or name a file on another disk"),
+            format_args!(
+                "cannot write the backup: {error}; the partial file was deleted; free space, or write to another disk"
+            ),
         ),
         _ => Error::io(path, "write the backup", error),
     }
@@ -170,7 +172,7 @@ impl SnapshotBytes {
         let full = || self.path.parent().and_then(disk_space).is_some_and(|(free, _)| free < about.len());
         if about.nlink() == 0 && full() {
             return Err(io::Error::other(
-                "a newer snapshot has taken its place, and the disk of this node has no room for both; try again",
+                "a newer snapshot has replaced it, and this node's disk has no room for both; try again",
             ));
         }
         self.file.read_at(buffer, offset)

@@ -73,10 +73,10 @@ impl HeaderBody {
         read_exact(file, path, &mut start, 0)?;
         let body_len = u32_at(&start, 12) as usize;
         if start.get(..8) != Some(&MAGIC) || body_len > MAX_BODY {
-            return Err(corrupt(path, "the file does not begin as a snapshot"));
+            return Err(corrupt(path, "the file has no snapshot header"));
         }
         if length_of(file, path)? < body_len as u64 {
-            return Err(corrupt(path, "the snapshot is cut off"));
+            return Err(corrupt(path, "the snapshot is truncated"));
         }
         let mut bytes = vec![0; HEADER_START + body_len + 4];
         read_exact(file, path, &mut bytes, 0)?;
@@ -159,7 +159,7 @@ impl Footer {
                 return Ok(footer);
             }
         }
-        Err(corrupt(path, "the snapshot is cut off, or its end is damaged"))
+        Err(corrupt(path, "the snapshot is truncated, or its end is damaged"))
     }
 }
 
@@ -187,12 +187,12 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 fn length_of(file: &File, path: &Path) -> Result<u64> {
-    Ok(file.metadata().map_err(|e| Error::io(path, "look at the file", &e))?.len())
+    Ok(file.metadata().map_err(|e| Error::io(path, "stat the file", &e))?.len())
 }
 
 fn read_exact(file: &File, path: &Path, buffer: &mut [u8], at: u64) -> Result<()> {
     file.read_exact_at(buffer, at).map_err(|e| match e.kind() {
-        std::io::ErrorKind::UnexpectedEof => corrupt(path, "the snapshot is cut off"),
+        std::io::ErrorKind::UnexpectedEof => corrupt(path, "the snapshot is truncated"),
         _ => Error::io(path, "read the snapshot", &e),
     })
 }

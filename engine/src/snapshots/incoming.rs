@@ -40,7 +40,8 @@ fn check_room(dir: &SnapshotDir, part: &Path, meta: &SnapshotMeta) -> Result<()>
             ErrorCode::DiskFull,
             &dir.path,
             format_args!(
-                "{free} bytes are free, and the snapshot that this node needs takes {needed} more: make room; it is sent again by itself"
+                "{free} bytes are free, but the incoming snapshot needs {needed} more; free space, and the \
+                 transfer is retried automatically"
             ),
         )
         .with_index(meta.index)),
@@ -64,7 +65,7 @@ impl IncomingSnapshot {
         // A larger client session table would be rejected on read.
         if meta.sessions > meta.size.min(MAX_SESSIONS) {
             let text = format_args!(
-                "the peer announced {} bytes of sessions in {} of its snapshot: refused",
+                "the peer announced {} bytes of sessions in a snapshot of {}, so it was rejected",
                 meta.sessions, meta.size
             );
             return Err(Error::storage(ErrorCode::SnapshotFailed, &path, text).with_index(meta.index));
@@ -102,7 +103,7 @@ impl IncomingSnapshot {
         let arrived = self.offset();
         let end = offset.checked_add(bytes.len() as u64);
         if offset > arrived || end.is_none_or(|end| end > self.meta.size) {
-            let what = format!("the peer sent bytes {offset} and on, {} of them", bytes.len());
+            let what = format!("the peer sent an unexpected chunk at offset {offset}, of {} bytes", bytes.len());
             return Err(self.refused(format_args!("{what}; {arrived} of {} have arrived", self.meta.size)));
         }
         let known = usize::try_from(arrived.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -131,13 +132,13 @@ impl IncomingSnapshot {
             }
             if crc != self.meta.crc {
                 self.throw_away()?;
-                return Err(
-                    self.refused(format_args!("what has arrived does not match its checksum; it is sent again"))
-                );
+                return Err(self.refused(format_args!(
+                    "the received data does not match its checksum; the transfer will be retried"
+                )));
             }
             chunks.finish(self.meta.sessions).inspect_err(|_| drop(self.throw_away()))?;
             let path = self.dir.path(&self.meta);
-            std::fs::rename(&self.path, &path).map_err(|e| Error::io(&path, "put the snapshot in place", &e))?;
+            std::fs::rename(&self.path, &path).map_err(|e| Error::io(&path, "move the snapshot into place", &e))?;
         }
         // S6 (snapshot before log): this sync is needed even if the file was complete before. An
         // earlier attempt may have renamed it and then failed before the sync.
@@ -162,7 +163,8 @@ impl IncomingSnapshot {
         match newest == self.number {
             true => Ok(()),
             false => Err(self.refused(format_args!(
-                "another transfer was begun after this one and goes on instead of it, or one as new is here already"
+                "a later transfer has superseded this one, or this node already has a snapshot that is at \
+                 least as new"
             ))),
         }
     }

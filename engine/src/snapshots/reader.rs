@@ -57,7 +57,7 @@ impl SnapshotReader {
             return Err(Error::storage(
                 ErrorCode::Internal,
                 path,
-                format_args!("the snapshot at {} has no file: there is no state in it", meta.index),
+                format_args!("the snapshot at {} has no file, because it contains no state", meta.index),
             ));
         }
         let reading = readers.begin(path);
@@ -69,7 +69,7 @@ impl SnapshotReader {
             && (footer.size, footer.sessions, footer.crc) == (meta.size, meta.sessions, meta.crc)
             && body.cluster.as_ref() == Some(&meta.cluster);
         if !same {
-            return Err(corrupt(path, "the file holds another snapshot than its name says"));
+            return Err(corrupt(path, "the snapshot in the file does not match the file's name"));
         }
         let path = path.to_path_buf();
         Ok(SnapshotReader {
@@ -100,7 +100,7 @@ impl SnapshotReader {
         while let Some(rest) = table.get_mut(filled..).filter(|rest| !rest.is_empty()) {
             let count = self.read_at(self.state_size().saturating_add(filled as u64), rest)?;
             if count == 0 {
-                return Err(corrupt(&self.path, "the table of client sessions is cut off"));
+                return Err(corrupt(&self.path, "the client session table is truncated"));
             }
             filled = filled.saturating_add(count);
         }
@@ -162,7 +162,7 @@ impl SnapshotReader {
             offset = offset.saturating_add(count as u64);
         }
         if (offset, crc) != (self.footer.size, self.footer.crc) {
-            return Err(corrupt(&self.path, "the checksum of the whole snapshot does not match"));
+            return Err(corrupt(&self.path, "the snapshot's checksum does not match"));
         }
         Ok(())
     }

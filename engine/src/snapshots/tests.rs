@@ -173,7 +173,7 @@ fn pruning_keeps_the_named_one_all_newer_and_the_newest_older_one_that_the_log_g
     prune(&dir, &metas[4], 41);
     assert_eq!(left(&dir), [70, 60, 50, 40]);
     prune(&dir, &metas[4], 42);
-    assert_eq!(left(&dir), [70, 60, 50], "entry 41 is gone: 40 is of no use any more");
+    assert_eq!(left(&dir), [70, 60, 50], "entry 41 is unreachable: 40 is of no use any more");
     let founding = SnapshotMeta { index: 65, has_file: false, ..metas[0].clone() };
     prune(&dir, &founding, 66);
     assert_eq!(left(&dir), [70]);
@@ -288,7 +288,7 @@ fn a_snapshot_that_the_disk_has_no_room_for_is_refused_before_any_of_it_is_sent(
     let header = SnapshotHeader { index: 9, term: 1, has_file: true, size: 1 << 60, ..SnapshotHeader::default() };
     let error = dir.receive(&header).unwrap_err();
     assert_eq!((error.code, error.index), (ErrorCode::DiskFull, Some(9)));
-    assert!(error.message.contains("make room; it is sent again by itself"), "{error}");
+    assert!(error.message.contains("free space, and the transfer is retried automatically"), "{error}");
     assert!(!dir.part_path(&header).exists());
 }
 
@@ -360,7 +360,10 @@ fn a_peer_that_announces_more_of_sessions_than_there_can_be_is_refused_before_a_
             Ok(incoming) => assert_eq!((taken, incoming.offset()), (true, 0), "{sessions}"),
             Err(error) => {
                 assert_eq!((taken, error.code, error.index), (false, ErrorCode::SnapshotFailed, Some(9)), "{sessions}");
-                assert!(error.message.contains(&format!("{sessions} bytes of sessions in 10")), "{error}");
+                assert!(
+                    error.message.contains(&format!("{sessions} bytes of sessions in a snapshot of 10")),
+                    "{error}"
+                );
             }
         }
     }

@@ -32,7 +32,7 @@ impl SnapshotWriter {
             .write(true)
             .create_new(true)
             .open(&path)
-            .map_err(|e| Error::io(&path, "begin the snapshot", &e))?;
+            .map_err(|e| Error::io(&path, "create the snapshot", &e))?;
         let chunks = ChunkWriter::begin(file, path.clone(), &body);
         match chunks {
             Ok(chunks) => Ok(SnapshotWriter { dir, body, chunks, unfinished: Some(path) }),
@@ -76,7 +76,7 @@ impl SnapshotWriter {
         };
         if let Some(unfinished) = self.unfinished.as_ref() {
             let path = self.dir.path(&meta);
-            std::fs::rename(unfinished, &path).map_err(|e| Error::io(&path, "put the snapshot in place", &e))?;
+            std::fs::rename(unfinished, &path).map_err(|e| Error::io(&path, "move the snapshot into place", &e))?;
         }
         self.unfinished = None;
         self.dir.sync()?;

@@ -38,8 +38,8 @@ async fn bind_within(config: &TransportConfig, patience: Duration) -> Result<Bou
     let (host, port) = address::split(field, addr)?;
     let found = look_up(addr, patience).await.map_err(|e| {
         let text = format!(
-            "{addr:?}: this machine knows no address for {host} ({e}); have the name added to DNS or /etc/hosts, or let listen_addr say where \
-             to listen, for example 0.0.0.0:{port}"
+            "{addr:?}: cannot resolve {host} ({e}); add the name to DNS or /etc/hosts, or set listen_addr, \
+             for example to 0.0.0.0:{port}"
         );
         Error::config(field, text)
     })?;
@@ -98,8 +98,8 @@ fn only_here(host: &str, port: u16, found: &[SocketAddr]) -> Option<String> {
     let is_name = host.trim_matches(['[', ']']).parse::<IpAddr>().is_err();
     let first = found.first().filter(|_| is_name && !named_so && found.iter().all(|a| a.ip().is_loopback()))?;
     Some(format!(
-        "listens on {} alone, which is what {host} stands for on this machine (see /etc/hosts): other machines cannot reach this node; \
-         set listen_addr to 0.0.0.0:{port}, or to this machine's own address",
+        "this node is listening only on {}, because {host} resolves to that on this machine (see /etc/hosts), so other \
+         machines cannot reach this node; set listen_addr to 0.0.0.0:{port}, or to this machine's own address",
         first.ip()
     ))
 }
@@ -108,21 +108,22 @@ fn only_here(host: &str, port: u16, found: &[SocketAddr]) -> Option<String> {
 fn open_to_others(secured: bool, listens: &[IpAddr]) -> Option<String> {
     let open = listens.iter().find(|ip| !secured && !ip.is_loopback())?;
     Some(format!(
-        "listens on {open} without certificates: everybody who reaches this port can read and change all data. Keep it within a network that \
-         you trust, or make certificates: raftify_cli tls init"
+        "this node is listening on {open} without TLS: anyone who can reach this port can read and change all data. \
+         Keep it on a trusted network, or create certificates: raftify_cli tls init"
     ))
 }
 
 fn refusal(field: &str, addr: &str, e: &io::Error) -> Error {
     let remedy = match e.kind() {
         ErrorKind::AddrInUse => {
-            "another process, or another node of this one, listens there; stop it or take another port"
+            "another process, or another node in this process, is listening there; stop it or use another port"
         }
         ErrorKind::AddrNotAvailable => {
-            "no interface of this machine has this address; let listen_addr name one that it has, or 0.0.0.0"
+            "no interface of this machine has this address; set listen_addr to one of its addresses, or to \
+             0.0.0.0"
         }
-        ErrorKind::PermissionDenied => "not permitted; take a port from 1024 on",
-        _ => "check host and port",
+        ErrorKind::PermissionDenied => "permission denied; use a port from 1024 up",
+        _ => "check the host and port",
     };
     Error::config(field, format!("cannot listen on {addr:?}: {e}: {remedy}"))
 }

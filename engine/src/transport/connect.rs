@@ -176,7 +176,7 @@ pub async fn connect(
             // and would not wait for the other side's first bytes, so a request that was never accepted would get
             // an unknown outcome. The caller opens a new connection instead.
             if !once.swap(false, Ordering::Relaxed) {
-                return Err(Unreachable::from(format!("{to}: the connection is gone")));
+                return Err(Unreachable::from(format!("{to}: the connection was lost")));
             }
             let socket = open_socket(tcp, uri, &to, tls.as_ref()).await?;
             let (first_word, heard) = oneshot::channel();

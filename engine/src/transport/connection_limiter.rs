@@ -95,9 +95,7 @@ impl SpareSlot {
 }
 
 pub fn full(limit: usize) -> String {
-    format!(
-        "this node has {limit} connections, as many as it takes; close some (one client is enough for a whole program)"
-    )
+    format!("this node has reached its limit of {limit} connections; close some (one client per process is enough)")
 }
 
 #[cfg(test)]
@@ -130,7 +128,7 @@ mod tests {
         };
         let limiter = ConnectionLimiter::new(8);
         let called = spare(&limiter);
-        assert!(called.refusal().unwrap().1.contains("this node has 8 connections") && called.is_refused());
+        assert!(called.refusal().unwrap().1.contains("limit of 8 connections") && called.is_refused());
         let kept = spare(&limiter);
         kept.keep();
         assert!(!kept.waits());

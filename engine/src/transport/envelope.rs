@@ -104,12 +104,14 @@ pub(super) fn open(src: &mut impl Buf) -> Result<Bytes, Status> {
     }
     let format = src.get_u8();
     if format != FORMAT {
-        return Err(Status::invalid_argument(format!("message format {format} is not known here; known: {FORMAT}")));
+        return Err(Status::invalid_argument(format!(
+            "unknown message format {format}; this node supports format {FORMAT}"
+        )));
     }
     let crc = src.get_u32_le();
     let body = src.copy_to_bytes(src.remaining());
     if checksum::crc32c(&body) != crc {
-        return Err(Status::data_loss("checksum of a message is wrong: it was damaged on its way"));
+        return Err(Status::data_loss("the message was corrupted in transit: its checksum does not match"));
     }
     Ok(body)
 }

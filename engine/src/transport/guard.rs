@@ -67,7 +67,7 @@ impl Guard {
                 end.as_mut().reset(soon);
             }
             if end.as_mut().poll(cx).is_ready() {
-                return Err(io::Error::new(ErrorKind::ConnectionAborted, "the node has no place for it"));
+                return Err(io::Error::new(ErrorKind::ConnectionAborted, "the node has no free connection slot"));
             }
         }
         Ok(())
@@ -80,7 +80,7 @@ impl Guard {
             if self.read >= PREFACE {
                 self.greeting = None;
             } else if self.greeting.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
-                return Err(io::Error::new(ErrorKind::TimedOut, "nothing was said on the connection"));
+                return Err(io::Error::new(ErrorKind::TimedOut, "the connection was idle for too long"));
             }
         }
         Ok(())

@@ -54,9 +54,9 @@ impl HostNames {
             Err(answer) => answer,
         };
         let outcome = match timeout(patience, answer.wait_for(Option::is_some)).await {
-            Ok(Ok(outcome)) => outcome.clone().unwrap_or_else(|| Err("the look-up has ended".into())),
-            Ok(Err(_)) => Err("the look-up has ended".into()),
-            Err(_) => Err(format!("no answer from the name servers within {patience:?}; they are asked on")),
+            Ok(Ok(outcome)) => outcome.clone().unwrap_or_else(|| Err("the lookup was cancelled".into())),
+            Ok(Err(_)) => Err("the lookup was cancelled".into()),
+            Err(_) => Err(format!("no response from the name servers within {patience:?}; the lookup continues")),
         };
         outcome.or_else(|why| {
             let before = lock(&self.0).get(host).and_then(|name| name.found.as_ref().map(|(_, found)| found.clone()));
@@ -121,7 +121,7 @@ mod tests {
         lock(&names.0).insert("node-1".into(), Name { found: None, under_way: Some(answer) });
         let patience = Duration::from_millis(20);
         let gave_up = names.look_up("node-1", patience).await.unwrap_err();
-        assert!(gave_up.contains("asked on"), "{gave_up}");
+        assert!(gave_up.contains("lookup continues"), "{gave_up}");
         tell.send_replace(Some(Ok(vec![addr("10.0.0.1")])));
         assert_eq!(names.look_up("node-1", patience).await, Ok(vec![addr("10.0.0.1")]));
         // Long after that, while no name server answers.

@@ -116,7 +116,7 @@ async fn secure(
             Ok(Ok(stream)) => Ok(Some(stream)),
             // A caller that disconnects before the handshake was only checking whether the port is open.
             Ok(Err(e)) => handshake(&e, Side::Taken).map_or(Ok(None), Err),
-            Err(_) => Err(format!("it showed no certificate within {patience:?}")),
+            Err(_) => Err(format!("it presented no certificate within {patience:?}")),
         }
     };
     let stream = tokio::select! {

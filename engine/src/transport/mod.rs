@@ -241,7 +241,7 @@ impl Transport {
             return refuse("no such peer");
         };
         if lock(&self.sending).contains_key(&to) {
-            return refuse("another snapshot is on its way there");
+            return refuse("another snapshot is already being sent to that node");
         }
         let (cancel, cancelled) = oneshot::channel();
         lock(&self.sending).insert(to, cancel);

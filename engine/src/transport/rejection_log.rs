@@ -24,14 +24,14 @@ impl RejectionLog {
     pub fn line(&self, from: SocketAddr, reason: String, now: Instant) -> Option<String> {
         let mut told = lock(&self.told);
         let over = |at: Instant| now.saturating_duration_since(at) >= PAUSE;
-        let line = format!("a caller at {from} was turned away: {reason}");
+        let line = format!("rejected a connection from {from}: {reason}");
         let key = (from.ip(), reason);
         if let Some((at, untold)) = told.get_mut(&key) {
             if !over(*at) {
                 *untold = untold.saturating_add(1);
                 return None;
             }
-            let line = format!("{line} ({untold} more times since this was last told)");
+            let line = format!("{line} (repeated {untold} times since it was last logged)");
             (*at, *untold) = (now, 0);
             return Some(line);
         }
@@ -56,10 +56,10 @@ mod tests {
         let line = |host: u8, reason: &str, after: u64| {
             rejections.line(([10, 0, 0, host], 7).into(), reason.into(), start + Duration::from_secs(after))
         };
-        assert_eq!(line(1, "a", 0).as_deref(), Some("a caller at 10.0.0.1:7 was turned away: a"));
+        assert_eq!(line(1, "a", 0).as_deref(), Some("rejected a connection from 10.0.0.1:7: a"));
         assert!(line(2, "a", 1).is_some() && line(1, "b", 1).is_some(), "another host, another reason");
         assert_eq!((line(1, "a", 1), line(1, "a", 59)), (None, None));
-        assert!(line(1, "a", 60).unwrap().ends_with("a (2 more times since this was last told)"));
+        assert!(line(1, "a", 60).unwrap().ends_with("a (repeated 2 times since it was last logged)"));
         let lines = (0..=255).filter(|host| line(*host, "c", 61).is_some()).count();
         assert_eq!(lines, KINDS - 1, "those told a minute ago made room");
         assert!(line(9, "d", 62).is_none() && line(9, "d", 200).is_some());

@@ -262,7 +262,7 @@ enum Method {
 
 async fn stream(shared: Arc<TransportShared>, request: http::Request<Body>, method: Method) -> HttpAnswer {
     let Ok(slot) = Arc::clone(&shared.streams).try_acquire_owned() else {
-        return Status::resource_exhausted("this node has as many streams as it takes").into_http();
+        return Status::resource_exhausted("this node has reached its limit of streams").into_http();
     };
     let open = Arc::new(AtomicBool::new(false));
     let standing = request.extensions().get::<SpareSlot>().cloned().unwrap_or_default();
@@ -339,7 +339,7 @@ impl Inbound {
             Ok(Ok(Some(hello))) => hello,
             Ok(Ok(None)) => return Ok(()),
             Ok(Err(status)) => return Err(status),
-            Err(_) => return Err(Status::deadline_exceeded("no greeting in time")),
+            Err(_) => return Err(Status::deadline_exceeded("timed out waiting for the handshake")),
         };
         let hello = match method {
             Method::Peer => limits::decode::<Hello>(&hello)?,
@@ -347,14 +347,14 @@ impl Inbound {
         };
         let kind = StreamKind::try_from(hello.kind).map_err(|_| Status::invalid_argument("unknown kind of stream"))?;
         if hello.node_id == 0 || (kind == StreamKind::Snapshot) != (method == Method::Snapshot) {
-            return Err(Status::invalid_argument("the greeting makes no sense here"));
+            return Err(Status::invalid_argument("invalid handshake"));
         }
         let peer = hello.node_id;
         let (answer, answered) = oneshot::channel();
         let closing = || Status::unavailable("the node is closing");
         self.shared.incoming.send(Incoming::Hello { hello, kind, answer }).map_err(|_| closing())?;
         let welcome = tokio::select! {
-            welcome = answered => welcome.map_err(|_| Status::unavailable("the node does not answer greetings now"))?,
+            welcome = answered => welcome.map_err(|_| Status::unavailable("the node is not accepting handshakes now"))?,
             () = self.answers.closed() => return Ok(()),
         };
         let accepted = welcome.verdict == i32::from(Verdict::Accepted);
@@ -380,7 +380,7 @@ impl Inbound {
     /// Sends a message to the peer without waiting. Such messages are rare, so a peer that does not read them is
     /// disconnected.
     pub fn say(&self, message: Vec<u8>) -> Result<(), Status> {
-        self.answers.try_send(Ok(message.into())).map_err(|_| Status::aborted("the answers are not read"))
+        self.answers.try_send(Ok(message.into())).map_err(|_| Status::aborted("the client is not reading its replies"))
     }
 
     async fn frames(&mut self, from: NodeId, lane: Lane, mut registration: Registration) -> Result<(), Status> {
@@ -394,7 +394,7 @@ impl Inbound {
             // Check `replaced` first: once the newer stream can deliver frames, this one must not.
             let message = tokio::select! {
                 biased;
-                _ = &mut registration.replaced => return Err(Status::aborted("a newer stream took its place")),
+                _ = &mut registration.replaced => return Err(Status::aborted("a newer stream replaced it")),
                 message = self.stream.message() => message?,
                 () = self.answers.closed() => return Ok(()),
             };
@@ -407,7 +407,7 @@ impl Inbound {
             let cost = u32::try_from(cost.min(capacity)).unwrap_or(u32::MAX);
             let permit = tokio::select! {
                 biased;
-                _ = &mut registration.replaced => return Err(Status::aborted("a newer stream took its place")),
+                _ = &mut registration.replaced => return Err(Status::aborted("a newer stream replaced it")),
                 permit = Arc::clone(&budget).acquire_many_owned(cost) => permit,
             };
             let permit = Permit(permit.map_err(|_| Status::unavailable("closing"))?);

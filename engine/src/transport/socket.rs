@@ -53,7 +53,7 @@ impl Socket {
     /// Interprets the first read, for both the dialling code and the reader.
     fn first(&self, read: io::Result<&[u8]>) -> io::Result<()> {
         match (read?, &self.carrier) {
-            ([], _) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it hung up")),
+            ([], _) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection")),
             (bytes, Carrier::Plain(_)) if reason::is_alert(bytes) => Err(io::Error::other(reason::Expected)),
             _ => Ok(()),
         }

@@ -249,7 +249,7 @@ fn nothing_goes_to_a_listener_that_the_driver_does_not_want() {
             }
         };
         let reason = beside(&mut b, unwanted).await;
-        assert!(reason.contains("does not want to send"), "{reason}");
+        assert!(reason.contains("no longer sends"), "{reason}");
     });
 }
 
@@ -306,7 +306,7 @@ fn a_node_whose_places_are_taken_refuses_calls_by_name_and_lets_members_in() {
                     let asked = ask(&addr, connection, &Request::Status, None, &Sent::default()).await;
                     let error = asked.expect_err("it has no place");
                     assert_eq!((error.code, error.committed), (ErrorCode::ConnectionFailed, Committed::No), "{error}");
-                    if error.message.contains("this node has 8 connections") {
+                    if error.message.contains("limit of 8 connections") {
                         break;
                     }
                 }

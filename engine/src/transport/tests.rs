@@ -379,10 +379,10 @@ fn an_address_that_cannot_be_listened_on_names_field_value_and_remedy() {
         let held = Host::start(settings(1, "127.0.0.1:0")).await;
         let used = held.transport.local_addr();
         let table = [
-            ("", used.as_str(), "raft_addr", "take another port"),
-            (used.as_str(), "127.0.0.1:1", "listen_addr", "take another port"),
-            ("", "nonsense", "raft_addr", "write host:port"),
-            ("nonsense", "127.0.0.1:1", "listen_addr", "write host:port"),
+            ("", used.as_str(), "raft_addr", "use another port"),
+            (used.as_str(), "127.0.0.1:1", "listen_addr", "use another port"),
+            ("", "nonsense", "raft_addr", "use host:port"),
+            ("nonsense", "127.0.0.1:1", "listen_addr", "use host:port"),
             ("", "0.0.0.0:7", "raft_addr", "listen_addr"),
             ("", "203.0.113.7:7", "raft_addr", "listen_addr"),
         ];

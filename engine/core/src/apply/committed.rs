@@ -68,7 +68,8 @@ impl Core {
     /// applied, so the node resumes there after an upgrade.
     pub(crate) fn stop_at_newer(&mut self, index: u64) {
         let message = format!(
-            "the entry at index {index} is of a newer version of raftify, which this one cannot apply; update this node and start it again"
+            "the entry at index {index} was written by a newer version of raftify, and this version cannot \
+             apply it; upgrade this node and restart it"
         );
         self.fail(Error::unknown(ErrorCode::FormatTooNew, message).with_index(index));
     }
@@ -98,7 +99,8 @@ impl Core {
                 }
                 let error = Error::not_done(
                     ErrorCode::LeadershipLost,
-                    "leadership was lost and another leader's entry took its place: it was not done, send it again",
+                    "leadership was lost and the entry was overwritten, so it was not committed; retry the \
+                     request",
                 );
                 self.complete(request, Err(error.with_index(index).with_leader(self.leader_hint())));
             }
@@ -186,7 +188,7 @@ impl Core {
                     let error = Error::new(
                         ErrorCode::Membership,
                         Committed::Yes,
-                        format!("raft refused the change: {refused}; the members are as before"),
+                        format!("raft rejected the change: {refused}; the membership is unchanged"),
                     );
                     self.complete(request, Err(error));
                 }

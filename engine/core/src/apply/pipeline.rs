@@ -438,7 +438,7 @@ impl Core {
     fn machine_out_of_turn(&mut self, id: u64) {
         self.fail(Error::unknown(
             ErrorCode::MachineFailed,
-            format!("the state machine answered request {id}, which is not the one it was asked next; answer each once, in order"),
+            format!("the state machine replied to request {id} out of order; reply to each request once, in order"),
         ));
     }
 
@@ -562,21 +562,20 @@ fn not_applied_reply(index: u64, verdict: SessionVerdict) -> Result<Reply, Error
             return applied_reply(index, term, result.map(Vec::from))
         }
         SessionVerdict::Again(EarlierApply::Lost { index } | EarlierApply::Pending { index }) => {
-            let text = "it was applied when it was sent before, and what it returned then is not kept any more";
+            let text = "an earlier attempt was applied, but its result is no longer stored";
             Error::new(ErrorCode::ResultLost, Committed::Yes, text).with_index(index).lasting()
         }
         SessionVerdict::Again(EarlierApply::Rejected(rejection)) => rejection.error().with_index(index),
         SessionVerdict::Expired => {
-            let text = "the cluster does not know this session (any more): it was closed, or others were used since; the client's next command opens another";
+            let text = "the client's session was closed or evicted; its next command opens a new session";
             Error::not_done(ErrorCode::SessionExpired, text).with_index(index).lasting()
         }
         SessionVerdict::Past | SessionVerdict::Apply => {
-            let text = "its client has said that it waits for this command no longer: the outcome is unknown";
+            let text = "the client has abandoned this command: the outcome is unknown";
             Error::unknown(ErrorCode::SessionExpired, text).with_index(index).lasting()
         }
         SessionVerdict::Beyond => {
-            let text =
-                "more commands of this session are under way than the cluster keeps apart; wait for the oldest one";
+            let text = "this session has too many commands in flight; wait for the oldest one";
             Error::not_done(ErrorCode::Overloaded, text).with_index(index)
         }
     })

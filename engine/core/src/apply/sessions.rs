@@ -384,10 +384,10 @@ impl Sessions {
     pub fn decode(bytes: &[u8], most: u64, at: u64) -> Result<Self, String> {
         let mut sessions = Sessions::new(most, at);
         sessions.must_have_room(bytes)?;
-        let table = Table::decode(bytes).map_err(|e| format!("its table of client sessions cannot be read: {e}"))?;
+        let table = Table::decode(bytes).map_err(|e| format!("its client session table cannot be read: {e}"))?;
         (sessions.passed, sessions.passed_from) = (table.passed.into(), table.passed_from);
         let whole = table.sessions.into_iter().try_for_each(|record| sessions.take(record));
-        whole.ok_or("its table of client sessions contradicts itself")?;
+        whole.ok_or("its client session table is inconsistent")?;
         Ok(sessions)
     }
 
@@ -409,11 +409,11 @@ impl Sessions {
             }
             _ => Ok(()),
         });
-        counted.map_err(|_| "its table of client sessions cannot be read")?;
+        counted.map_err(|_| "its client session table cannot be read")?;
         // An index takes at most ten bytes in the file.
         if open > self.most || commands > COMMANDS || passed > PASSED.saturating_mul(10) {
             return Err(format!(
-                "its table of {open} client sessions with {commands} commands is larger than any can be"
+                "its client session table exceeds the limits, with {open} sessions and {commands} commands"
             ));
         }
         Ok(())

@@ -218,7 +218,7 @@ fn a_table_of_more_than_there_can_be_is_refused_before_anything_is_made_of_it() 
         ("the same one by one", [0x10, 1].repeat(10 * PASSED + 1)),
     ] {
         let read = crate::types::memory::bounded(4096, || Sessions::decode(&table, 4096, 9));
-        assert!(read.unwrap_err().contains("larger than any can be"), "{story}");
+        assert!(read.unwrap_err().contains("exceeds the limits"), "{story}");
     }
 }
 

@@ -228,7 +228,7 @@ impl Core {
                 self.step_down();
                 return self.diverged(
                     index,
-                    "a majority of the voters came to another outcome than this node, which led them",
+                    "this node was the leader, and a majority of the voters computed a different outcome",
                 );
             }
             let agrees = |voter: &NodeId| *voter == self.id || peers.get(voter).is_some_and(|p| p.agrees_at(index));
@@ -257,7 +257,7 @@ impl Core {
         }
         self.divergence.upto = self.divergence.upto.max(answer.upto.min(self.result_digest.applied()));
         if answer.diverged_at != 0 {
-            self.diverged(answer.diverged_at, "the majority of the voters came to another outcome than this node");
+            self.diverged(answer.diverged_at, "a majority of the voters computed a different outcome");
         } else if let Some(sum) = self.result_digest.sum_at(answer.details_for).filter(|_| answer.details_for != 0) {
             let (details_from, details) = self.result_digest.details(answer.details_for);
             let report = DigestReport {
@@ -277,11 +277,11 @@ impl Core {
     fn diverged(&mut self, index: u64, what: &str) {
         self.out.events.push(Event::StateDiverged { node_id: self.id, index });
         let languages = self.languages().map_or_else(String::new, |them| {
-            format!(". The reason may be that {them}: start all members with the same version")
+            format!(". A possible cause is that {them}: start all members with the same version")
         });
         let text = format!(
-            "{what} for the command at index {index}: its state is not the others' any more. Find out what `apply` depends on beside the \
-             command and the state (time, chance, a file, a version), then {}{languages}",
+            "{what} for the command at index {index}, so this node's state has diverged. Find out why `apply` \
+             is not deterministic (time, randomness, a file, a version), then {}{languages}",
             remedy(index, self.snapshot_index(), self.pipeline.is_durable())
         );
         self.fail(Error::new(ErrorCode::StateDiverged, Committed::Unknown, text).with_index(index));

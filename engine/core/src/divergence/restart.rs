@@ -18,8 +18,8 @@ pub(crate) fn may_restart(diverged_at: u64, (applied, durable): (u64, bool), sna
         return Ok(());
     }
     let text = format!(
-        "the command at index {diverged_at} came to something else here than on the majority, and what this node would go on from (index \
-         {begins}) has that in it; {}",
+        "the command at index {diverged_at} had a different outcome here than on the majority, and the state \
+         that this node would start from (index {begins}) already includes it; {}",
         remedy(diverged_at, snapshot, durable)
     );
     Err(Error::new(ErrorCode::StateDiverged, Committed::No, text).with_index(diverged_at))
@@ -31,9 +31,10 @@ pub(crate) fn remedy(diverged_at: u64, snapshot: u64, durable: bool) -> &'static
         (true, true) => "remove this member, and let it join again with an empty directory and an empty store",
         (true, false) => "remove this member, and let it join again with an empty directory",
         (false, true) => {
-            "start it again with an empty store (one whose applied_index is 0): it takes its state from the snapshot and the log that it has"
+            "restart it with an empty store (one whose applied_index is 0), which it rebuilds from its \
+             snapshot and log"
         }
-        (false, false) => "start it again: it makes its state anew from the snapshot and the log that it has",
+        (false, false) => "restart it, which rebuilds its state from its snapshot and log",
     }
 }
 

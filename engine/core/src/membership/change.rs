@@ -124,7 +124,7 @@ pub struct AwaitedGoals {
 pub fn bounded(change: &Change) -> Result<()> {
     let count = change.steps.len();
     if count > MAX_CHANGES {
-        let text = format!("{count} membership changes in one request; at most {MAX_CHANGES}");
+        let text = format!("{count} membership changes in one request; the limit is {MAX_CHANGES}");
         return Err(Error::not_done(ErrorCode::InvalidArgument, text));
     }
     Ok(())

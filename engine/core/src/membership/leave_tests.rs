@@ -64,7 +64,7 @@ fn a_join_that_this_nodes_own_leave_overtakes_says_so_however_it_learns_of_it() 
         if told_by_the_log {
             core.note_removed("an entry removed it".into());
         } else {
-            core.abandon(JOIN, Error::not_done(ErrorCode::Membership, "id 4 is spent"));
+            core.abandon(JOIN, Error::not_done(ErrorCode::Membership, "id 4 cannot be reused"));
         }
         let error = outcome(&mut core, JOIN).unwrap();
         assert_eq!(error.code, ErrorCode::Removed, "{error}");
@@ -79,8 +79,8 @@ fn a_join_that_fails_for_another_reason_keeps_it() {
     core.abandon(JOIN, Error::not_done(ErrorCode::WrongDirectory, "wiped"));
     assert_eq!(outcome(&mut core, JOIN).unwrap().code, ErrorCode::WrongDirectory);
     let mut core = joining();
-    core.abandon(JOIN, Error::not_done(ErrorCode::Membership, "id 4 is spent"));
-    assert_eq!(outcome(&mut core, JOIN).unwrap().message, "id 4 is spent");
+    core.abandon(JOIN, Error::not_done(ErrorCode::Membership, "id 4 cannot be reused"));
+    assert_eq!(outcome(&mut core, JOIN).unwrap().message, "id 4 cannot be reused");
 }
 
 #[test]
@@ -103,8 +103,8 @@ fn a_join_that_comes_after_the_leave_is_one_of_its_own() {
     let mut core = joining();
     core.submit(LEAVE, Request::Leave, None);
     core.become_member(LATE, &ticket(), Timeout::None);
-    core.abandon(LATE, Error::not_done(ErrorCode::Membership, "id 4 is spent"));
-    assert_eq!(outcome(&mut core, LATE).unwrap().message, "id 4 is spent");
+    core.abandon(LATE, Error::not_done(ErrorCode::Membership, "id 4 cannot be reused"));
+    assert_eq!(outcome(&mut core, LATE).unwrap().message, "id 4 cannot be reused");
 }
 
 /// Returns the second in which a join ends that is never granted. The leader is heard each second up to `led`.

@@ -36,7 +36,7 @@ fn refuse<T>(message: String) -> Result<T> {
 fn names_each_once(change: &Change, cluster: &ClusterState) -> Result<()> {
     for (at, Step { id, .. }) in change.steps.iter().enumerate() {
         if *id == 0 {
-            return refuse("id 0 is not a node; use an id above 0".into());
+            return refuse("0 is not a valid node id; use an id above 0".into());
         }
         if let Some(why) = too_high(*id).filter(|_| cluster.member(*id).is_none()) {
             return refuse(why);
@@ -60,12 +60,12 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn step(&mut self, step: &Step) -> Result<()> {
         let (id, cluster) = (step.id, self.cluster);
-        let no_member = |remedy: &str| refuse(format!("node {id} is no member{remedy}"));
+        let no_member = |remedy: &str| refuse(format!("node {id} is not a member{remedy}"));
         match (step.kind(), cluster.member(id)) {
             (StepKind::AddVoter | StepKind::AddLearner, present) => {
                 if cluster.is_removed(id) {
                     return refuse(format!(
-                        "id {id} was removed before and is spent; take one that no member ever had"
+                        "id {id} belonged to a removed member and cannot be reused; choose a new id"
                     ));
                 }
                 address::dialable("addr", &step.addr, false)?;
@@ -102,7 +102,7 @@ impl Plan<'_> {
                 );
             }
             (StepKind::Unknown, _) => {
-                return refuse(format!("this node does not know membership change number {}; upgrade it", step.kind));
+                return refuse(format!("this node does not support membership change type {}; upgrade it", step.kind));
             }
         }
         Ok(())
@@ -125,8 +125,8 @@ impl Plan<'_> {
                 // In a manual change, that would be an unrequested removal.
                 if step.directory.is_empty() {
                     return refuse(format!(
-                        "{} is the address of member {}; name that member in the same change (remove or replace it), or give another \
-                         address",
+                        "{} is the address of member {}; remove or replace that member in the same change, or \
+                         use another address",
                         step.addr, old.id
                     ));
                 }
@@ -147,14 +147,15 @@ impl Plan<'_> {
         if !step.directory.is_empty() && !recorded.is_empty() && *recorded != step.directory {
             return Err(Error::not_done(
                 ErrorCode::WrongDirectory,
-                format!("node {id} is known with another directory: {WIPED}"),
+                format!("node {id} is recorded with a different directory: {WIPED}"),
             ));
         }
         // In a manual change, a different address most likely means a mistyped id, and would redirect all
         // peers away from a running node. (A joining node supplies its own address.)
         if step.directory.is_empty() && member.addr != step.addr && !member.addr.is_empty() {
             return refuse(format!(
-                "node {id} is a member at {}; to move it to {} update its address, or add another id",
+                "node {id} is already a member at {}; to move it to {}, update its address, or else use \
+                 another id",
                 member.addr, step.addr
             ));
         }
@@ -176,7 +177,8 @@ impl Plan<'_> {
         let (cluster, voters) = (self.cluster, &self.voters_after);
         if let Some((addr, one, other)) = self.shared_address() {
             return refuse(format!(
-                "{addr} would be the address of the members {one} and {other}; give each its own, or remove one of them in the same change"
+                "members {one} and {other} would both have the address {addr}; use different addresses, or \
+                 remove one of them in the same change"
             ));
         }
         if voters.is_empty() {
@@ -188,7 +190,8 @@ impl Plan<'_> {
             voters.iter().copied().filter(|id| cluster.recorded_directory(*id).is_none()).collect();
         if cluster.incarnation().is_some() && absent.len().saturating_mul(2) >= voters.len() {
             return refuse(format!(
-                "of the voters {voters:?} this would leave, {absent:?} have never joined, so that no majority could elect; start them first, or remove them too"
+                "the remaining voters would be {voters:?}, but {absent:?} have never joined, so no majority \
+                 could elect a leader; start them first, or remove them too"
             ));
         }
         Ok(())
@@ -212,9 +215,9 @@ impl Plan<'_> {
 
 /// Advice for a node whose directory differs from the recorded one.
 pub(crate) const WIPED: &str =
-    "its data was wiped or moved; name the log_dir that it was moved to, or let it join anew, either with a ticket that was asked for \
-     without an address (it takes the member's place), or once you have removed the member. Both need a leader: if a majority has lost \
-     its data, see raftify_cli recover --help";
+    "its data was wiped or moved. If it was moved, set log_dir to the new location. Otherwise join again, \
+     either with a ticket that was requested without an address (which replaces the member), or after you \
+     remove the member. Both need a leader: if a majority has lost its data, see raftify_cli recover --help";
 
 #[cfg(test)]
 mod tests {
@@ -239,8 +242,11 @@ mod tests {
         let mut cluster = three();
         cluster.drop_member(9);
         let table: Vec<(Vec<MemberChange>, &str)> = vec![
-            (vec![MemberChange::Add { id: 9, addr: "h:9".into(), learner: false }], "id 9 was removed before"),
-            (vec![MemberChange::Add { id: 0, addr: "h:9".into(), learner: false }], "id 0 is not a node"),
+            (
+                vec![MemberChange::Add { id: 9, addr: "h:9".into(), learner: false }],
+                "id 9 belonged to a removed member",
+            ),
+            (vec![MemberChange::Add { id: 0, addr: "h:9".into(), learner: false }], "0 is not a valid node id"),
             (
                 vec![MemberChange::Add { id: u64::MAX, addr: "h:9".into(), learner: false }],
                 "id 18446744073709551615 is above",
@@ -254,11 +260,11 @@ mod tests {
             ),
             (
                 vec![MemberChange::UpdateAddress { id: 2, addr: "h:1".into() }],
-                "h:1 would be the address of the members 1 and 2",
+                "members 1 and 2 would both have the address h:1",
             ),
             (
                 [8, 7].map(|id| MemberChange::Add { id, addr: "h:9".into(), learner: true }).to_vec(),
-                "h:9 would be the address of the members 8 and 7",
+                "members 8 and 7 would both have the address h:9",
             ),
             (vec![MemberChange::Demote { id: 8 }], "node 8 is no member; the members are [1, 2, 3]"),
             (
@@ -278,7 +284,7 @@ mod tests {
     fn a_step_that_only_a_newer_version_knows_is_refused() {
         let change = Change { steps: vec![Step { kind: 7, ..Step::new(StepKind::Remove, 2, "") }] };
         let sent = Change::decode(change.encode_to_vec().as_slice()).unwrap();
-        assert!(plan(&sent, &three()).unwrap_err().message.contains("membership change number 7; upgrade it"));
+        assert!(plan(&sent, &three()).unwrap_err().message.contains("membership change type 7; upgrade it"));
     }
 
     #[test]
@@ -332,7 +338,7 @@ mod tests {
         cluster.member_mut(1).unwrap().directory = vec![7; 16];
         let moved = |addr| plan(&Change::join(1, addr, &[7; 16], false), &cluster);
         assert!(moved("h:9").unwrap().is_some());
-        assert!(moved("h:2").unwrap_err().message.starts_with("h:2 would be the address of the members 2 and 1"));
+        assert!(moved("h:2").unwrap_err().message.starts_with("members 2 and 1 would both have the address h:2"));
     }
 
     /// The plans for a member that is added once more, moved, promoted or demoted. Node 3 is a

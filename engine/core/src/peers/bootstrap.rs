@@ -120,7 +120,8 @@ impl Core {
         let patience = self.config.founding_wait.as_secs_f64();
         (!awaited.is_empty()).then(|| {
             format!(
-                "a majority of the initial members is there, and waits up to {patience} s for {}, which may have the data of a cluster",
+                "a majority of the initial members is present; waiting up to {patience} s for {}, which may \
+                 have data from an existing cluster",
                 awaited.join(", ")
             )
         })

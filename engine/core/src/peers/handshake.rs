@@ -73,8 +73,8 @@ impl Core {
         named.sort_unstable();
         let [(one, its), (other, others)] = named;
         format!(
-            "node {one} has the cluster_id {its:?} and node {other} has {others:?}, but one is given the other's address: start both with the same \
-             cluster_id, or with peers of their own"
+            "node {one} has the cluster_id {its:?} and node {other} has {others:?}, but one lists the other \
+             as a peer; use the same cluster_id on both, or separate their peers"
         )
     }
 
@@ -83,8 +83,8 @@ impl Core {
     fn other_founding(&self) -> String {
         let members: Vec<String> = self.initial.iter().map(|(id, addr)| format!("{id} at {addr}")).collect();
         format!(
-            "the initial members, their roles or the cluster_id differ: give every initial member the same peers, letter by letter, and the same \
-             cluster_id. Node {} was given {}",
+            "the initial members, their roles or the cluster_id differ: every initial member needs exactly \
+             the same peers and the same cluster_id. Node {} was given {}",
             self.id,
             members.join(", ")
         )
@@ -108,7 +108,7 @@ impl Core {
         let directory = Uid::from_bytes(&hello.directory);
         if hello.version < PROTOCOL_VERSION {
             let text = format!(
-                "protocol version {} is older than {PROTOCOL_VERSION}, the oldest that this node speaks",
+                "protocol version {} is older than {PROTOCOL_VERSION}, the oldest that this node supports",
                 hello.version
             );
             return (Verdict::Version, text);
@@ -119,13 +119,14 @@ impl Core {
         if peer == 0 || peer == self.id {
             return (
                 Verdict::WrongNode,
-                format!("node {peer} is this node's own id; every node needs an id of its own"),
+                format!("node {peer} has the same id as this node; every node needs a unique id"),
             );
         }
         if theirs.is_some_and(|theirs| self.cluster.was_recovered_from(theirs)) {
             let text = format!(
-                "a majority of this cluster was lost, and it was recovered without this directory of node {peer}. What only that directory holds \
-                 is lost to the cluster: keep a copy of it, then let the node begin with an empty one"
+                "this cluster lost a majority, and was recovered without this directory of node {peer}. Data \
+                 that exists only in that directory is not part of the cluster: keep a copy of it, then start \
+                 the node with an empty directory"
             );
             return (Verdict::Removed, text);
         }
@@ -138,49 +139,50 @@ impl Core {
             let id = self.id;
             let text = if self.initial.len() > 1 {
                 format!(
-                    "node {peer} belongs to cluster {cluster}, which records node {id} with another directory: {WIPED}"
+                    "node {peer} belongs to cluster {cluster}, which records node {id} with a different \
+                     directory: {WIPED}"
                 )
             } else {
                 format!(
-                    "node {peer} belongs to cluster {cluster}, which this node {id} founded from another directory: that was wiped or moved, and \
-                     starting without it began a new cluster. Name the log_dir that it was moved to; or remove node {id} from the old cluster and join that again, from an \
-                     empty directory; or, to keep the new one, stop the members of the old or give the new another cluster_id"
+                    "node {peer} belongs to cluster {cluster}, which this node ({id}) bootstrapped from a \
+                     different directory. That directory was wiped or moved, so this node started a new \
+                     cluster. Set log_dir to its new location; or remove node {id} from the old cluster and \
+                     join it again with an empty directory; or, to keep the new cluster, stop the old one's \
+                     members or give the new one another cluster_id"
                 )
             };
             self.fail(Error::not_done(ErrorCode::WrongDirectory, text.clone()));
             return (Verdict::ClusterMismatch, text);
         }
         match (self.identity.incarnation, theirs) {
-            (Some(ours), Some(theirs)) if ours != theirs => {
-                (Verdict::ClusterMismatch, format!("this node belongs to cluster {ours}, node {peer} to cluster {theirs}"))
-            }
+            (Some(ours), Some(theirs)) if ours != theirs => (
+                Verdict::ClusterMismatch,
+                format!("this node belongs to cluster {ours}, node {peer} to cluster {theirs}"),
+            ),
             (Some(_), theirs) => match (self.cluster.member(peer), self.cluster.recorded_directory(peer)) {
-                (Some(_), Some(recorded)) if Some(recorded) != directory => (
-                    Verdict::WrongDirectory,
-                    format!("node {peer} is recorded with another directory: {WIPED}"),
-                ),
+                (Some(_), Some(recorded)) if Some(recorded) != directory => {
+                    (Verdict::WrongDirectory, format!("node {peer} is recorded with a different directory: {WIPED}"))
+                }
                 (Some(_), Some(_)) if theirs.is_some() => (Verdict::Accepted, String::new()),
-                (Some(_), Some(_)) => (Verdict::Later, "recorded; take over the cluster's number first".into()),
+                (Some(_), Some(_)) => (Verdict::Later, "recorded; adopt the cluster's id first".into()),
                 // The bootstrap entry is in our log but not applied yet. Accept the nodes that it lists now:
                 // no directory can be recorded until they have elected a leader and committed the entry. (The
                 // peer may have lost that entry in a crash.)
-                (Some(_), None) if self.is_named_by_founding(peer, directory) => {
-                    (Verdict::Accepted, String::new())
-                }
+                (Some(_), None) if self.is_named_by_founding(peer, directory) => (Verdict::Accepted, String::new()),
                 // Never record a node that was started to bootstrap another cluster, or it would count as one
                 // of our members (S11, who founds).
                 (Some(_), None) if theirs.is_none() && self.is_named_otherwise(hello) => {
                     (Verdict::ClusterMismatch, self.other_name(hello))
                 }
                 (Some(_), None)
-                    if theirs.is_none()
-                        && hello.digest != 0
-                        && self.digest() != 0
-                        && hello.digest != self.digest() =>
+                    if theirs.is_none() && hello.digest != 0 && self.digest() != 0 && hello.digest != self.digest() =>
                 {
                     (
                         Verdict::ClusterMismatch,
-                        format!("node {peer} was started as an initial member with other peers or another cluster_id: give it the same, or peers without itself if it is to join"),
+                        format!(
+                            "node {peer} was started as an initial member with different peers or a different \
+                             cluster_id; use the same values, or leave it out of its own peers so that it joins"
+                        ),
                     )
                 }
                 // The peer was recorded by an entry that this node has not received yet.
@@ -202,8 +204,8 @@ impl Core {
                     } else if other_founding && hello.digest != 0 {
                         let id = self.id;
                         let text = format!(
-                            "node {id} has voted for founding another cluster since it was recorded; remove node {id}, and let it join anew from \
-                             an empty directory"
+                            "node {id} has voted to bootstrap another cluster since it was recorded; remove \
+                             node {id}, and let it join again with an empty directory"
                         );
                         return (Verdict::ClusterMismatch, text);
                     }
@@ -217,12 +219,11 @@ impl Core {
                     (Verdict::Later, format!("node {} is not a member of that cluster yet", self.id))
                 }
             }
-            (None, None) if self.identity.digest == 0 => (Verdict::Later, format!("node {} waits to be joined", self.id)),
-            (None, None) if hello.digest == 0 => (Verdict::Later, format!("node {peer} waits to be joined")),
-            (None, None) if hello.digest != self.identity.digest => (
-                Verdict::ClusterMismatch,
-                self.other_founding(),
-            ),
+            (None, None) if self.identity.digest == 0 => {
+                (Verdict::Later, format!("node {} is waiting to be added", self.id))
+            }
+            (None, None) if hello.digest == 0 => (Verdict::Later, format!("node {peer} is waiting to be added")),
+            (None, None) if hello.digest != self.identity.digest => (Verdict::ClusterMismatch, self.other_founding()),
             (None, None) => (Verdict::Accepted, String::new()),
         }
     }
@@ -236,7 +237,7 @@ impl Core {
         self.hear_versions(hello);
         let (verdict, reason) = match self.check_hello(hello) {
             (Verdict::Accepted, _) if self.is_to_be_called(hello) => {
-                (Verdict::Later, format!("this start of node {} is not in the log yet", hello.node_id))
+                (Verdict::Later, format!("this start of node {} is not recorded in the log yet", hello.node_id))
             }
             other => other,
         };
@@ -264,7 +265,7 @@ impl Core {
             self.meet(peer, hello);
         }
         let Some(hello) = welcome.hello.as_ref().filter(|h| h.node_id == peer) else {
-            self.refuse_peer(peer, format!("another node answers at its address: {}", welcome.reason));
+            self.refuse_peer(peer, format!("a different node responds at its address: {}", welcome.reason));
             return false;
         };
         self.learn_remaining_members(hello, &welcome.members);
@@ -311,7 +312,7 @@ impl Core {
                 false
             }
             Ok(Verdict::WrongDirectory) if self.identity.incarnation.is_none() => {
-                let text = format!("node {peer} refuses this directory: {}", welcome.reason);
+                let text = format!("node {peer} rejects this directory: {}", welcome.reason);
                 self.fail(Error::not_done(ErrorCode::WrongDirectory, text));
                 false
             }
@@ -353,18 +354,22 @@ impl Core {
         let incarnation = u128::from_str_radix(&ticket.incarnation, 16).map(Uid).map_err(|_| {
             Error::not_done(
                 ErrorCode::InvalidArgument,
-                "the ticket names no cluster; ask for a new one with request_id",
+                "the ticket has no cluster id; request a new one with request_id",
             )
         })?;
         match self.identity.incarnation {
             Some(ours) if ours != incarnation => Err(Error::not_done(
                 ErrorCode::ClusterMismatch,
-                format!("this directory belongs to cluster {ours}, the ticket to cluster {incarnation}; use the directory of that cluster, or an empty one"),
+                format!(
+                    "this directory belongs to cluster {ours}, but the ticket is for cluster {incarnation}; use \
+                     the directory of that cluster, or an empty one"
+                ),
             )),
             Some(_) => Ok(()),
             None if self.identity.digest != 0 && !self.is_barred() => Err(Error::not_done(
                 ErrorCode::Membership,
-                "this node was started as an initial member; a node that joins is started without itself in peers",
+                "this node was started as an initial member; to join a cluster, start it without listing it \
+                 in its own peers",
             )
             .lasting()),
             None => {

@@ -518,7 +518,7 @@ fn s11_until_the_entry_that_founds_is_applied_those_that_it_names_are_listened_t
     core.receive_hello(&Hello { to: 1, digest: 1, ..stranger(3, None) });
     assert!(!core.listens_to(3));
     core.receive_hello(&Hello { to: 1, digest: 1, directory: Uid(22).to_bytes(), ..stranger(2, None) });
-    assert!(!core.listens_to(2), "with another directory");
+    assert!(!core.listens_to(2), "with a different directory");
 }
 
 /// Node 1 leads, and no entry records the directory of node 3.
@@ -797,9 +797,9 @@ fn s12_a_node_that_hears_of_its_removal_lets_everybody_know_and_is_quiet() {
 fn s11_a_founder_whose_directory_was_wiped_stops_where_it_is_told_so() {
     let mut core = fresh_founder(3, &[]);
     let hello = Some(Hello { to: 1, digest: core.hello(2).digest, ..stranger(2, Some(INCARNATION)) });
-    let reason = "node 1 is recorded with another directory".into();
+    let reason = "node 1 is recorded with a different directory".into();
     core.receive_welcome(2, &Welcome { verdict: Verdict::WrongDirectory as i32, hello, reason, ..Welcome::default() });
     let error = core.poll().stop.unwrap().unwrap_err();
     assert_eq!(error.code, ErrorCode::WrongDirectory);
-    assert!(error.message.contains("recorded with another directory"), "{error}");
+    assert!(error.message.contains("recorded with a different directory"), "{error}");
 }

@@ -196,13 +196,13 @@ impl Core {
             let (peer, Rival { addr, hearsay, .. }) = rivals().find(|(_, r)| !r.hearsay).or(rivals().next())?;
             return Some(if *hearsay {
                 format!(
-                    "there is a cluster already, which node {peer} at {addr} has found where its peers are. Node {id} waits to be added \
-                     to it; raftify_cli status {addr} shows the command"
+                    "a cluster already exists: node {peer} at {addr} found it at the address of a peer. Node \
+                     {id} is waiting to be added to it; raftify_cli status {addr} shows the command"
                 )
             } else {
                 format!(
-                    "there is a cluster already, to which node {peer} at {addr} belongs. Node {id} waits to be added to it: \
-                     raftify_cli member add {addr} {id} {own_addr}"
+                    "a cluster already exists, and node {peer} at {addr} belongs to it. Node {id} is waiting \
+                     to be added to it: raftify_cli member add {addr} {id} {own_addr}"
                 )
             });
         }
@@ -211,24 +211,32 @@ impl Core {
             self.expected_at(**id).is_some() && rival.heard_at.saturating_add(PATIENCE) > self.now
         };
         let (peer, Rival { cluster, addr, elder, .. }) = self.peers.rivals.iter().find(is_there)?;
-        let back = "To have that back, stop all members of the new cluster, and start them from the directories in which they ran before";
+        let back = "To get that data back, stop all members of the new cluster, and start them with their previous \
+             directories";
         match elder {
-            Some(Elder::Theirs) => return Some(format!(
-                "there are two clusters: node {id} was started without the data that it had, and with others like it has founded cluster {ours}; node \
-                 {peer} at {addr} still has that of cluster {cluster}. {back}. If these are lost for good, stop all nodes and run \
-                 raftify_cli recover on the directory of node {peer}"
-            )),
-            Some(Elder::Ours) => return Some(format!(
-                "there are two clusters: node {peer} at {addr} was started without the data that it had, and belongs to the new cluster {cluster}; node \
-                 {id} still has that of cluster {ours}. {back}. If these are lost for good, so is the majority of this cluster: stop all nodes \
-                 and run raftify_cli recover on the directory of node {id}"
-            )),
+            Some(Elder::Theirs) => {
+                return Some(format!(
+                    "there are two clusters: node {id} and others were started without their data, and \
+                 bootstrapped cluster {ours}; node {peer} at {addr} still has the data of cluster {cluster}. \
+                 {back}. If those are permanently lost, stop all nodes and run raftify_cli recover on the \
+                 directory of node {peer}"
+                ))
+            }
+            Some(Elder::Ours) => {
+                return Some(format!(
+                    "there are two clusters: node {peer} at {addr} was started without its data, and belongs to \
+                 the new cluster {cluster}; node {id} still has the data of cluster {ours}. {back}. If those \
+                 are permanently lost, this cluster has lost its majority: stop all nodes and run raftify_cli \
+                 recover on the directory of node {id}"
+                ))
+            }
             None => {}
         }
         Some(format!(
-            "there are two clusters: node {peer} at {addr} belongs to {cluster}, and node {id} to {ours}; clients that know both write to whichever \
-             answers. If they are meant to be one, keep the one that has your data: stop the nodes of the other, put their directories aside, and \
-             start them again. If node {peer} is gone for good, remove it from this one"
+            "there are two clusters: node {peer} at {addr} belongs to {cluster}, and node {id} to {ours}. \
+             Clients that know both may write to either. If they should be one cluster, keep the one that has \
+             your data: stop the nodes of the other, move their directories away, and restart them. If node \
+             {peer} is permanently gone, remove it from this cluster"
         ))
     }
 

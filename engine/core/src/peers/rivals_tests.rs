@@ -67,7 +67,7 @@ fn s11_a_founder_that_hears_of_a_cluster_where_its_peers_are_founds_none() {
         core.begin_turn(10_002_000, 1);
         core.expire();
         let late = core.poll().completions.remove(0).result.unwrap_err();
-        assert!(late.message.contains("there is a cluster already"), "{late}");
+        assert!(late.message.contains("a cluster already exists"), "{late}");
     }
 }
 
@@ -198,8 +198,8 @@ fn s11_a_mere_majority_of_founders_gives_the_others_time_to_speak_and_a_complete
 #[test]
 fn s11_of_two_clusters_members_say_which_has_the_data_of_before() {
     for (story, recorded, directory, says) in [
-        ("it lost its directory", Uid(1), Uid(22), "node 2 at h:2 was started without the data that it had"),
-        ("this node lost its own", Uid(11), Uid(2), "node 1 was started without the data that it had"),
+        ("it lost its directory", Uid(1), Uid(22), "node 2 at h:2 was started without"),
+        ("this node lost its own", Uid(11), Uid(2), "node 1 and others were started without"),
         ("both were others once", Uid(11), Uid(22), "keep the one that has your data"),
     ] {
         let mut core = lone_founder(Some(Uid(9)), &[2]);

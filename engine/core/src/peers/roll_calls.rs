@@ -29,9 +29,9 @@ use crate::Core;
 
 /// Advice for the operator of a directory that is an older copy.
 const REJOIN: &str =
-    "empty the directory and let it join again, either with a ticket that was asked for without an address (it takes the member's \
-     place), or once you have removed the member. Both need a leader: if a majority has lost its data, keep the directory and see \
-     raftify_cli recover --help";
+    "empty the directory and join again, either with a ticket that was requested without an address (which \
+     replaces the member), or after you remove the member. Both need a leader: if a majority has lost its \
+     data, keep the directory and see raftify_cli recover --help";
 
 #[derive(Default)]
 pub(crate) struct RollCalls {
@@ -142,19 +142,19 @@ impl Core {
             let (id, last) = (self.id, ours.last);
             let lost = if call.acknowledged > last {
                 format!(
-                    "has acknowledged the log up to index {}, as node {peer} knows, and here it ends at {last}",
+                    "acknowledged the log up to index {}, according to node {peer}, but its log ends at {last}",
                     call.acknowledged
                 )
             } else {
-                format!("was started since, as node {peer} knows, and this directory knows nothing of that")
+                format!("had a later start, according to node {peer}, but this directory has no record of it")
             };
             let text = self.stop_as_older_copy(&format!("node {id} {lost}"));
             return (Verdict::Later, text);
         }
         if ours.newest_call(peer).is_some_and(|call| theirs.has_lost(call)) {
             let text = format!(
-                "node {peer} came back with an older copy of its directory, or its disk has lost what it had synced: it has forgotten what it \
-                 promised, and takes part no more; {REJOIN}"
+                "node {peer} restarted with an older copy of its directory, or its disk lost synced data. It \
+                 has forgotten votes and acknowledgements, so it can no longer participate; {REJOIN}"
             );
             return (Verdict::WentBack, text);
         }
@@ -166,9 +166,10 @@ impl Core {
     /// restart (S10, first failure is the last).
     pub(crate) fn stop_as_older_copy(&mut self, lost: &str) -> String {
         let text = format!(
-            "{lost}: this is an older copy of its directory, or the disk has lost what it had synced; the node has forgotten what it promised, \
-             and takes part no more: {REJOIN}. (Only where there is no majority without such members, so that nobody can remove them: start all \
-             members once with accept_older_copy, within a minute. What the newest of their directories lacks is lost.)"
+            "{lost}: this is an older copy of its directory, or the disk lost synced data. The node has \
+             forgotten votes and acknowledgements, so it can no longer participate: {REJOIN}. (If no majority \
+             is possible without such members, start all members once with accept_older_copy, within a minute \
+             of each other. Anything missing from the newest of their directories is lost.)"
         );
         if self.failed.is_none() {
             self.identity.past.went_back.clone_from(&text);
@@ -196,16 +197,18 @@ impl Core {
             let (id, last) = (self.id, self.raw.raft.raft_log.committed);
             let others: Vec<String> = parted.iter().map(NodeId::to_string).collect();
             let text = format!(
-                "history was lost: node {id} holds entries up to index {last} that were committed, and a majority has gone on without some of \
-                 them (node {}), because members came back with older copies of their directories. Nothing was changed here. Keep a copy of \
-                 this directory, which raftify_cli debug persisted shows; then, to go on with what the majority has, {REJOIN}",
+                "history was lost: node {id} holds committed entries up to index {last}, but a majority (node \
+                 {}) continued without some of them, because members restarted with older copies of their \
+                 directories. Nothing was changed on this node. Keep a copy of this directory, which you can \
+                 inspect with raftify_cli debug persisted. Then, to continue with the majority's data, \
+                 {REJOIN}",
                 others.join(", node ")
             );
             self.fail(Error::unknown(ErrorCode::HistoryLost, text).with_index(last));
         }
         format!(
-            "what node {peer} and node {} know to be committed contradicts each other: a member came back with an older copy of its directory, and \
-             history was lost; they listen to each other no more",
+            "the committed entries of node {peer} and node {} conflict: a member restarted with an older copy \
+             of its directory, and history was lost. The two nodes now ignore each other",
             self.id
         )
     }

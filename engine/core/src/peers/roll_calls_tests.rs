@@ -93,13 +93,13 @@ fn s21_what_members_have_acknowledged_is_noted_now_and_then_while_there_is_more_
 fn s21_a_directory_that_lacks_what_another_log_says_of_it_stops_and_is_marked() {
     for (story, call, means_us, says) in [
         ("a start that it knows", call(1, 6, 10, (3, 12)), true, None),
-        ("a start that it does not know", call(1, 9, 0, (3, 12)), true, Some("was started since, as node 2 knows")),
+        ("a start that it does not know", call(1, 9, 0, (3, 12)), true, Some("had a later start, according to node 2")),
         ("one before what it has committed", call(1, 9, 0, (3, 9)), true, None),
         (
             "more than it holds",
             call(1, 7, 11, (3, 12)),
             true,
-            Some("up to index 11, as node 2 knows, and here it ends at 10"),
+            Some("up to index 11, according to node 2, but its log ends at 10"),
         ),
         ("another directory, which was wiped", call(1, 9, 11, (3, 12)), false, None),
     ] {
@@ -121,7 +121,8 @@ fn s21_a_directory_that_lacks_what_another_log_says_of_it_stops_and_is_marked() 
                 Some(says) => {
                     let error = actions.stop.unwrap().unwrap_err();
                     assert_eq!((error.code, error.index), (ErrorCode::CorruptData, Some(11)), "{story}: {error}");
-                    for part in ["node 1", "older copy", "takes part no more", "join again", "removed the member", says]
+                    for part in
+                        ["node 1", "older copy", "can no longer participate", "join again", "remove the member", says]
                     {
                         assert!(error.message.contains(part), "{story}: {error}");
                     }

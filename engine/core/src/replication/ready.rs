@@ -36,7 +36,10 @@ impl Core {
             Err(index) => {
                 return self.fail(Error::unknown(
                     ErrorCode::Internal,
-                    format!("what entry {index} says was not kept until raft handed it over; the node has stopped before it wrote it; please report this"),
+                    format!(
+                        "the data of entry {index} was released before it was written, so the node has stopped; \
+                         please report this"
+                    ),
                 ));
             }
         };

@@ -43,14 +43,17 @@ impl Core {
             if self.identity.incarnation.is_some() && self.may_take_part() {
                 let (id, last) = (self.id, self.raw.raft.raft_log.last_index());
                 self.stop_as_older_copy(&format!(
-                    "node {id} has acknowledged the log up to index {index} to node {from}, and here it ends at {last}"
+                    "node {id} acknowledged the log up to index {index} to node {from}, but its log ends at \
+                     {last}"
                 ));
                 return;
             }
             // This node's directory was wiped, which its handshakes will reveal (S11, who founds). The
             // message was already in flight before that (seed 228012079).
-            return self
-                .refuse_peer(from, format!("a message of kind {kind} was dropped: its commit lies beyond our log"));
+            return self.refuse_peer(
+                from,
+                format!("a message of kind {kind} was dropped: its commit index is beyond the end of the local log"),
+            );
         }
         if !self.may_take_part()
             && !matches!(MessageType::from_i32(kind), Some(MessageType::MsgAppend | MessageType::MsgHeartbeat))

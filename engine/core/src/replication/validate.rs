@@ -39,7 +39,7 @@ pub fn check(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) ->
         MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
             if at.leads && message.term == at.term {
                 if message.index > at.last_index && !message.reject {
-                    return Err("it acknowledges what was never sent");
+                    return Err("it acknowledges entries that were never sent");
                 }
                 if message.reject && (message.reject_hint > message.index || message.index > at.last_index) {
                     return Err("its hint lies beyond what was sent");
@@ -64,7 +64,7 @@ pub fn check(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) ->
         | MessageType::MsgUnreachable
         | MessageType::MsgSnapStatus
         | MessageType::MsgCheckQuorum
-        | MessageType::MsgTransferLeader => Err("its kind never comes over the wire"),
+        | MessageType::MsgTransferLeader => Err("its kind is never sent over the network"),
     }
 }
 
@@ -80,13 +80,13 @@ pub fn acknowledged_and_lost(message: &Message, at: &RaftPosition<'_>) -> Option
 pub fn check_snapshot(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) -> Result<(), &'static str> {
     let message = &received.head;
     if check_any(received, from, at)? != MessageType::MsgSnapshot {
-        return Err("its kind is not that of a snapshot");
+        return Err("it is not a snapshot message");
     }
     if at.leads && message.term == at.term {
         return Err("two leaders in one term");
     }
     let Some(named) = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref()) else {
-        return Err("it names no snapshot");
+        return Err("it has no snapshot");
     };
     if named.index == 0 || named.index > LAST_INDEX {
         return Err("its snapshot's index is impossible");
@@ -98,7 +98,7 @@ pub fn check_snapshot(received: &IncomingMessage, from: NodeId, at: &RaftPositio
         return Err("its snapshot contradicts a committed entry");
     }
     if !named.conf_state.as_ref().is_some_and(restorable) {
-        return Err("its snapshot's members are no configuration");
+        return Err("its snapshot has an invalid membership");
     }
     Ok(())
 }
@@ -123,7 +123,7 @@ fn restorable(conf: &ConfState) -> bool {
 fn check_any(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) -> Result<MessageType, &'static str> {
     let message = &received.head;
     if message.from != from {
-        return Err("it names another sender than its stream");
+        return Err("its sender differs from the sender of its stream");
     }
     if message.to != at.id {
         return Err("it is for another node");
@@ -140,7 +140,7 @@ fn check_any(received: &IncomingMessage, from: NodeId, at: &RaftPosition<'_>) ->
         return Err("its index is impossible");
     }
     if message.request_snapshot != 0 {
-        return Err("it asks for a snapshot in a way that no node of ours does");
+        return Err("it has an unsupported snapshot request");
     }
     let Some(kind) = MessageType::from_i32(message.msg_type) else { return Err("its kind is unknown") };
     let only_append =

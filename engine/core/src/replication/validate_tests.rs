@@ -66,14 +66,14 @@ fn s16_what_no_leader_sends_is_dropped_and_told() {
         assert_eq!(dropped(follower(), 2, good.clone()), None, "{good:?}");
     }
     for (reason, message) in [
-        ("another sender", Message { from: 3, ..heartbeat() }),
+        ("sender differs", Message { from: 3, ..heartbeat() }),
         ("for another node", Message { to: 3, ..heartbeat() }),
         ("its term is impossible", Message { term: 0, ..heartbeat() }),
         ("its term is impossible", Message { term: u64::MAX, ..heartbeat() }),
         ("its log term is above its term", Message { log_term: 4, ..append(vec![]) }),
         ("its index is impossible", Message { index: u64::MAX, ..append(vec![]) }),
         ("its index is impossible", Message { commit: u64::MAX, ..append(vec![]) }),
-        ("asks for a snapshot", Message { request_snapshot: 1, ..append(vec![]) }),
+        ("snapshot request", Message { request_snapshot: 1, ..append(vec![]) }),
         ("its kind is unknown", Message { msg_type: 99, ..heartbeat() }),
         ("it carries entries", Message { entries: vec![entry(10, 3)], ..heartbeat() }),
         ("its read context is malformed", Message { entries: context(23), ..of(MessageType::MsgReadIndexResp) }),
@@ -158,7 +158,7 @@ fn s16_kinds_that_are_local_never_come_over_the_wire() {
     ] {
         for (core, from) in [(follower(), 2), (leader(3, true), 3)] {
             let told = dropped(core, from, message(kind, from, 3)).unwrap_or_default();
-            assert!(told.contains("never comes over the wire"), "{kind:?} from {from}: {told:?}");
+            assert!(told.contains("never sent over the network"), "{kind:?} from {from}: {told:?}");
         }
     }
 }
@@ -178,7 +178,7 @@ fn s16_what_no_follower_sends_is_dropped_and_told() {
     }
     for (reason, message) in [
         ("two leaders in one term", Message { index: 10, log_term: 3, ..of(MessageType::MsgAppend) }),
-        ("it acknowledges what was never sent", answer(11, false, 0)),
+        ("it acknowledges entries that were never sent", answer(11, false, 0)),
         ("its hint lies beyond what was sent", answer(10, true, 11)),
         ("its hint lies beyond what was sent", answer(11, true, 9)),
         ("its term is impossible", question(3, 24)),

@@ -153,7 +153,7 @@ impl Core {
             } else if self.requests.is_forwarded(request, term) {
                 let error = Error::unknown(
                     ErrorCode::ConnectionFailed,
-                    "it was sent to the leader, who has not answered: the outcome is unknown",
+                    "it was forwarded to the leader, which has not replied: the outcome is unknown",
                 );
                 self.complete(request, Err(error.with_leader(self.leader_hint())));
             }
@@ -237,7 +237,10 @@ impl Core {
         if size > self.config.max_proposal_size {
             return Err(Error::not_done(
                 ErrorCode::ProposalTooLarge,
-                format!("{size} bytes are above the leader's max_proposal_size ({})", self.config.max_proposal_size),
+                format!(
+                    "the command is {size} bytes, which exceeds the leader's max_proposal_size ({})",
+                    self.config.max_proposal_size
+                ),
             ));
         }
         Ok(())
@@ -256,7 +259,7 @@ impl Core {
             if bytes > self.config.max_uncommitted_size || behind > self.config.max_unapplied_entries {
                 return Err(Error::not_done(
                     ErrorCode::Overloaded,
-                    "the leader has too much in progress; try again later",
+                    "the leader has too many requests in progress; try again later",
                 ));
             }
             match EntryKind::from_number(proposal.kind) {
@@ -308,7 +311,7 @@ impl Core {
                 _ => {
                     return Err(Error::not_done(
                         ErrorCode::InvalidArgument,
-                        "the leader does not know this kind of proposal; upgrade it",
+                        "the leader does not support this kind of proposal; upgrade it",
                     ))
                 }
             }
@@ -406,7 +409,7 @@ impl Core {
         match here {
             Some(here) if here != term => {
                 let error =
-                    Error::not_done(ErrorCode::LeadershipLost, "another leader's entry took its place; send it again");
+                    Error::not_done(ErrorCode::LeadershipLost, "a new leader overwrote the entry; retry the request");
                 self.complete(request, Err(error));
             }
             Some(_) => {
@@ -432,15 +435,18 @@ impl Core {
             Some(_) | None => false,
         };
         let error = if known_bugs::on(Bug::OvertakenMeansNotDone) && !committed {
-            Error::not_done(ErrorCode::LeadershipLost, "a snapshot overtook it")
+            Error::not_done(ErrorCode::LeadershipLost, "this node skipped it by installing a snapshot")
         } else if committed {
             Error::new(
                 ErrorCode::ResultLost,
                 crate::Committed::Yes,
-                "it is committed, but a snapshot overtook its result",
+                "it is committed, but its result is unavailable because this node installed a snapshot",
             )
         } else {
-            Error::unknown(ErrorCode::LeadershipLost, "a snapshot overtook it: the outcome is unknown")
+            Error::unknown(
+                ErrorCode::LeadershipLost,
+                "this node installed a snapshot while it waited: the outcome is unknown",
+            )
         };
         self.complete(request, Err(error.with_index(index)));
     }

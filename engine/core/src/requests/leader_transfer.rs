@@ -37,7 +37,7 @@ impl Core {
         let refuse = |message: String| Err(Error::not_done(ErrorCode::Membership, message).lasting());
         let target = if to != 0 { to } else { self.successor(&[])? };
         if !self.cluster.is_voter(target) {
-            return refuse(format!("node {target} is no voter; leadership can only go to a voter"));
+            return refuse(format!("node {target} is not a voter; leadership can only be transferred to a voter"));
         }
         if target != self.id {
             // If a transfer to the same node is in progress, raft continues it.
@@ -57,8 +57,10 @@ impl Core {
         let progress = |id: &NodeId| self.raw.raft.prs().get(*id).map(|p| (p.recent_active, p.matched, *id));
         match self.cluster.voters.iter().filter(stays).filter_map(progress).max() {
             Some((true, _, id)) => Ok(id),
-            Some(_) => Err(refuse("no other voter has been heard of lately; leadership stays here")),
-            None => Err(refuse("there is no other voter to hand over to; add or promote one first").lasting()),
+            Some(_) => Err(refuse("no other voter has responded recently, so this node stays the leader")),
+            None => {
+                Err(refuse("there is no other voter to transfer leadership to; add or promote one first").lasting())
+            }
         }
     }
 
@@ -117,13 +119,16 @@ impl Core {
                 Err(match told {
                     true => Error::unknown(
                         ErrorCode::Membership,
-                        format!("{message}; it may still be done, or have been: look who leads before you ask again"),
+                        format!(
+                            "{message}; the transfer may have happened or may still happen, so check the leader \
+                             before you retry"
+                        ),
                     ),
                     false => Error::not_done(ErrorCode::Membership, message),
                 })
             };
             let result = if leader == 0 || leader == transfer.from {
-                refuse(format!("node {} did not hand over in time", transfer.from))
+                refuse(format!("node {} did not transfer leadership in time", transfer.from))
             } else if transfer.target == 0 || transfer.target == leader {
                 Ok(Reply::Leader(leader))
             } else {
@@ -184,8 +189,8 @@ mod tests {
     #[test]
     fn a_transfer_is_certainly_not_done_only_where_nobody_was_told_to_take_over() {
         for (told, end, why) in [
-            (false, patience_ends as fn(&mut Core), "did not hand over in time"),
-            (true, patience_ends, "did not hand over in time"),
+            (false, patience_ends as fn(&mut Core), "did not transfer leadership in time"),
+            (true, patience_ends, "did not transfer leadership in time"),
             (false, other_leads, "leadership went to node 2, not to node 3"),
             (true, other_leads, "leadership went to node 2, not to node 3"),
         ] {

@@ -194,7 +194,7 @@ impl Core {
                         Ok(Reply::Done)
                     }
                     Err(e) => {
-                        let text = format!("this is no raft message: {}", e.message());
+                        let text = format!("not a valid raft message: {}", e.message());
                         Err(Error::not_done(ErrorCode::InvalidArgument, text))
                     }
                 };
@@ -202,7 +202,7 @@ impl Core {
             }
             Request::Status => {
                 let text = serde_json::to_string(&self.status())
-                    .map_err(|e| Error::unknown(ErrorCode::Internal, format!("cannot write the status: {e}")));
+                    .map_err(|e| Error::unknown(ErrorCode::Internal, format!("cannot encode the status: {e}")));
                 self.answer(token, text.map(Reply::Text));
             }
         }
@@ -295,7 +295,7 @@ impl Core {
     pub fn withdraw(&mut self, gone: &HashSet<Token>) {
         for request in self.requests.of(gone) {
             let committed = self.requests.pending.get(request).map_or(Committed::No, fate);
-            self.end(request, Err(Error::new(ErrorCode::Closed, committed, "its caller has given it up")));
+            self.end(request, Err(Error::new(ErrorCode::Closed, committed, "the caller cancelled it")));
         }
     }
 
@@ -313,7 +313,7 @@ impl Core {
         let calls = self.requests.pending.iter().filter(|(_, pending)| is_call(pending.token) && waits(pending));
         let calls: Vec<u64> = calls.map(|(request, _)| request).collect();
         for request in calls {
-            let message = format!("node {} knows no leader; {}", self.id, self.why_no_leader());
+            let message = format!("node {} has no leader; {}", self.id, self.why_no_leader());
             self.complete(request, Err(Error::not_done(ErrorCode::NoLeader, message)));
         }
     }
@@ -324,11 +324,12 @@ impl Core {
             return why;
         }
         if !self.cluster.members().is_empty() {
-            return "a majority of the voters must be running and reach each other".into();
+            return "a majority of the voters must be running and able to reach each other".into();
         }
         format!(
-            "it belongs to no cluster yet: let it join one with a ticket (raft.join; in C raftify_join), or add it at any member: raftify_cli \
-             member add ADDR {} {}; one that is to begin a cluster is given peers that name it",
+            "it does not belong to a cluster yet. Join one with a ticket (raft.join, or raftify_join in C), \
+             or add it through any member: raftify_cli member add ADDR {} {}. To bootstrap a new cluster, \
+             list the node in its own peers",
             self.id, self.addr
         )
     }
@@ -343,7 +344,7 @@ impl Core {
     pub(crate) fn left_while_joining(&self) -> Error {
         Error::unknown(
             ErrorCode::Removed,
-            format!("node {} has left: leave() was called while its join() was under way", self.id),
+            format!("node {} has left: leave() was called while its join() was in progress", self.id),
         )
     }
 
@@ -515,10 +516,10 @@ impl Core {
                 Error::not_done(ErrorCode::NoLeader, format!("no leader was found in time for {operation}; {why}"))
             } else {
                 let known = match never_sent && self.is_leader() && self.writes.hung() {
-                    true => "the disk of this node, which leads, does not answer",
+                    true => "this node is the leader, and its disk is not responding",
                     false => why_late(pending, committed),
                 };
-                Error::new(ErrorCode::Timeout, committed, format!("{operation} was not done in time: {known}"))
+                Error::new(ErrorCode::Timeout, committed, format!("{operation} timed out: {known}"))
             };
             self.end(request, Err(error.with_leader(self.leader_hint())));
         }
@@ -566,7 +567,7 @@ impl Core {
             for request in given_up {
                 let error = Error::unknown(
                     ErrorCode::LeadershipLost,
-                    format!("the leader of term {term} was lost before it answered: the outcome is unknown"),
+                    format!("the leader of term {term} was lost before it replied: the outcome is unknown"),
                 );
                 self.complete(request, Err(error.with_leader(self.leader_hint())));
             }
@@ -608,7 +609,8 @@ impl Core {
             let error = Error::new(
                 ErrorCode::Membership,
                 Committed::Yes,
-                "it was done, and another membership change has overtaken it; look at the members and ask again if need be",
+                "it was applied, but a later membership change superseded it; check the members, and retry if \
+                 necessary",
             );
             self.complete(request, Err(error));
         }
@@ -657,19 +659,21 @@ pub(super) fn fate(pending: &Pending) -> Committed {
 fn why_late(pending: &Pending, committed: Committed) -> &'static str {
     match (&pending.operation, committed) {
         (Operation::Query(_), _) if pending.state == RequestState::AwaitingEffect => {
-            "the program of this node has it, and has not answered"
+            "this node's application received it, but has not replied"
         }
         (Operation::Read | Operation::Query(_), _) => {
-            "the leader has not confirmed it, or this node not applied what it confirmed"
+            "the leader has not confirmed it, or this node has not applied the confirmed index yet"
         }
-        (Operation::Watch(_), _) => "the program of this node has not answered, or not come as far as the caller was",
+        (Operation::Watch(_), _) => {
+            "this node's application has not replied, or has not reached the index that the caller last saw"
+        }
         (Operation::SetVersion(_), Committed::Yes) => {
-            "it is in force, and this node's state machine has not come to it yet"
+            "it is active, but this node's state machine has not reached it yet"
         }
-        (Operation::Snapshot, _) => "the state machine has not given it, or it is being written",
-        (Operation::BecomeMember { .. }, _) => "this node is no voter yet (or learner, if it asked for that)",
+        (Operation::Snapshot, _) => "the state machine has not produced it yet, or it is still being written",
+        (Operation::BecomeMember { .. }, _) => "this node is not a voter yet (or a learner, if it asked to be one)",
         (Operation::Change(_), Committed::Yes) => {
-            "it is committed, and goes on by itself: a new voter learns until it has caught up"
+            "it is committed, and will complete automatically: a new voter stays a learner until it has caught up"
         }
         (_, Committed::Yes) => "it is committed, and not yet applied here",
         (_, Committed::No) => "it was not sent to a leader",

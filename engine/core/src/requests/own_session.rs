@@ -291,8 +291,8 @@ impl Core {
         }
         if all != error.committed {
             let more = match all {
-                Committed::Yes => "it was carried out when it was sent before",
-                _ => "it was sent before, and that may still be carried out",
+                Committed::Yes => "an earlier attempt was applied",
+                _ => "an earlier attempt may still be applied",
             };
             error.message = format!("{}; {more}", error.message);
             error.committed = all;

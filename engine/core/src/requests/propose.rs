@@ -77,7 +77,8 @@ impl Core {
             return Err(Error::not_done(
                 ErrorCode::ProposalTooLarge,
                 format!(
-                    "{bytes} bytes are above max_proposal_size ({}); split the command or raise it",
+                    "the command is {bytes} bytes, which exceeds max_proposal_size ({}); split the command or \
+                     raise the limit",
                     config.max_proposal_size
                 ),
             ));
@@ -171,7 +172,10 @@ impl Core {
         for request in refused {
             let error = Error::not_done(
                 ErrorCode::Overloaded,
-                format!("{} bytes wait for a majority to store them; try again later", self.requests.uncommitted_bytes),
+                format!(
+                    "{} bytes are waiting for a majority to store them; try again later",
+                    self.requests.uncommitted_bytes
+                ),
             );
             self.complete(request, Err(error));
         }
@@ -186,8 +190,7 @@ impl Core {
                     // Unreachable: a leader that accepts proposals accepts these. If it does happen, they
                     // were definitely not appended, and their payloads are gone.
                     for request in requests {
-                        let error =
-                            Error::not_done(ErrorCode::LeadershipLost, "raft refused the proposal; send it again");
+                        let error = Error::not_done(ErrorCode::LeadershipLost, "raft rejected the proposal; retry it");
                         self.complete(request, Err(error));
                     }
                 }
@@ -362,8 +365,8 @@ impl Core {
         Err(Error::not_done(
             ErrorCode::Membership,
             format!(
-                "of the voters {voters:?} this would leave, {down:?} cannot be reached, so that there would be no majority and no leader any \
-                 more; remove or replace those first, or start them"
+                "the remaining voters would be {voters:?}, but {down:?} cannot be reached, so there would be \
+                 no majority and no leader; remove, replace or start those voters first"
             ),
         ))
     }

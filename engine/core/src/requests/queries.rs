@@ -122,8 +122,8 @@ impl Core {
             return Err(Error::not_done(
                 ErrorCode::InvalidArgument,
                 format!(
-                    "the program of node {} answers no queries: its state machine needs a function for them (a method `query`, or in C the \
-                     setting answers_queries); ask another node if only this one lacks it",
+                    "node {} does not support queries: its state machine needs a `query` method (in C, the \
+                     setting answers_queries); if other nodes support them, use one of those",
                     self.id
                 ),
             ));
@@ -202,7 +202,8 @@ impl Core {
             Ok(data) if data.len() > MAX_ANSWER => Err(Error::not_done(
                 ErrorCode::ResultLost,
                 format!(
-                    "the query was answered with {} bytes, and an answer has at most {MAX_ANSWER}; ask for less at a time",
+                    "the query result is {} bytes, which exceeds the limit of {MAX_ANSWER}; request less data \
+                     at a time",
                     data.len()
                 ),
             )

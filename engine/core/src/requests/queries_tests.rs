@@ -88,7 +88,7 @@ fn a_query_ends_by_its_deadline_whatever_the_program_does() {
     let told = serve(&mut core).told;
     let [(1, Err(error))] = told.as_slice() else { panic!("{told:?}") };
     assert_eq!((error.code, error.committed), (ErrorCode::Timeout, Committed::No));
-    assert!(error.message.contains("the program of this node has it, and has not answered"), "{error}");
+    assert!(error.message.contains("this node's application received it, but has not replied"), "{error}");
 }
 
 #[test]

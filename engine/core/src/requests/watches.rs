@@ -148,7 +148,7 @@ impl Watches {
     pub fn check(&self, bytes: u64) -> Result<()> {
         if self.watchers >= MAX_WATCHERS || self.bytes.saturating_add(bytes) > MAX_WATCHED_BYTES {
             return overloaded(format!(
-                "{} callers watch queries of {} bytes on this node already",
+                "this node already has {} watches, with {} bytes of queries",
                 self.watchers, self.bytes
             ));
         }
@@ -384,7 +384,7 @@ impl Core {
         let watchers = self.watches.queries.values().flat_map(|watched| watched.watchers.keys());
         let is_call = |request: &&u64| self.requests.pending.get(**request).is_some_and(|p| is_call(p.token));
         let calls: Vec<u64> = watchers.filter(is_call).copied().collect();
-        let text = format!("node {} does not hear from a leader what is committed; watch on another node", self.id);
+        let text = format!("node {} is not receiving commits from a leader; watch on another node", self.id);
         for request in calls {
             self.complete(request, Err(Error::not_done(ErrorCode::NoLeader, text.clone())));
         }

@@ -237,7 +237,7 @@ impl Core {
                 Some(meta) => Ok(Reply::Snapshot(info(meta))),
                 None => Err(Error::not_done(
                     ErrorCode::SnapshotFailed,
-                    "nothing has been applied yet: there is nothing to take a snapshot of",
+                    "cannot take a snapshot: nothing has been applied yet",
                 )),
             };
             self.complete(request, result);
@@ -387,7 +387,8 @@ impl Core {
                 peer: *peer,
                 index: *index,
                 reason: format!(
-                    "it took so long that the log after it reached its limit and now begins after index {compact_to}; a newer one follows"
+                    "it took so long that the log reached its limit, and now starts after index {compact_to}; \
+                     a newer snapshot will be taken"
                 ),
             });
         }
@@ -444,7 +445,7 @@ impl Core {
     /// otherwise resend the same snapshot forever.
     pub fn accepts_snapshot(&mut self, from: NodeId, index: u64) -> Result<(), String> {
         if !self.listens_to(from) {
-            return Err(format!("node {from} is not listened to here"));
+            return Err(format!("messages from node {from} are ignored"));
         }
         let commit = self.raw.raft.raft_log.committed;
         if index < commit {
@@ -462,7 +463,7 @@ impl Core {
                 // Raft ignores a snapshot below its commit index, and responds with its position.
                 let _ = self.raw.step(message);
             }
-            return Err(format!("the log here goes on from index {commit} already"));
+            return Err(format!("this node's log has already reached index {commit}"));
         }
         Ok(())
     }
@@ -490,7 +491,7 @@ impl Core {
             (m.index, m.term) == (meta.index, meta.term) && m.conf_state.as_ref() == Some(&meta.cluster.conf_state())
         });
         if !agrees {
-            self.refuse_peer(from, "its snapshot is not the one its message names".into());
+            self.refuse_peer(from, "its snapshot does not match its message".into());
             return;
         }
         if let Err(error) = self.check_own_format(&meta.cluster) {
@@ -514,7 +515,7 @@ impl Core {
         let Some((meta, sessions)) = self.snapshots.received.take().filter(|(m, _)| m.index == index) else {
             self.fail(Error::unknown(
                 ErrorCode::Internal,
-                format!("raft took a snapshot at {index} that was never received"),
+                format!("raft accepted a snapshot at {index} that was never received"),
             ));
             return None;
         };

@@ -6,7 +6,7 @@ use crate::types::error::{Error, Result};
 /// what to write instead.
 pub fn split<'a>(field: &str, addr: &'a str) -> Result<(&'a str, u16)> {
     let refuse = |why: &str| {
-        Err(Error::config(field, format!("{addr:?} {why}; write host:port, for example 127.0.0.1:7001 or [::1]:7001")))
+        Err(Error::config(field, format!("{addr:?} {why}; use host:port, for example 127.0.0.1:7001 or [::1]:7001")))
     };
     if let Some((scheme, _)) = addr.split_once("://") {
         return refuse(&format!("begins with {scheme}://, which is not part of an address"));
@@ -43,12 +43,16 @@ pub fn dialable<'a>(field: &str, addr: &'a str, port_zero: bool) -> Result<(&'a 
         return Err(Error::config(
             field,
             format!(
-                "{addr:?} is a wildcard, which nobody can dial; put it into listen_addr and name this machine here"
+                "{addr:?} is a wildcard, which other nodes cannot connect to; put it in listen_addr, and use \
+                 this machine's address here"
             ),
         ));
     }
     if port == 0 && !port_zero {
-        return Err(Error::config(field, format!("{addr:?} has port 0, which nobody can dial; name the port")));
+        return Err(Error::config(
+            field,
+            format!("{addr:?} has port 0, which other nodes cannot connect to; specify a port"),
+        ));
     }
     Ok((host, port))
 }

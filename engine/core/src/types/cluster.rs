@@ -17,7 +17,7 @@ pub const MAX_ID: NodeId = NodeId::MAX / 2;
 
 /// Returns the reason why a new member may not have this id, if the id is too high.
 pub fn too_high(id: NodeId) -> Option<String> {
-    (id > MAX_ID).then(|| format!("id {id} is above {MAX_ID}: no id would be left above it; use a smaller one"))
+    (id > MAX_ID).then(|| format!("id {id} is above the maximum of {MAX_ID}; use a smaller one"))
 }
 
 /// The number of ids that a rebuilt cluster skips. The lost cluster may have assigned that many after the

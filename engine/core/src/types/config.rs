@@ -264,7 +264,7 @@ impl Default for Config {
 }
 
 fn number(name: &str, value: &str) -> Result<u64> {
-    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not a whole number of 0 or more")))
+    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not a non-negative integer")))
 }
 
 fn format_number(name: &str, value: &str) -> Result<u32> {
@@ -300,9 +300,7 @@ fn boolean(name: &str, value: &str) -> Result<bool> {
 fn ids(name: &str, value: &str) -> Result<BTreeSet<NodeId>> {
     let id = |text: &str| {
         let id = text.trim().parse().ok().filter(|id| *id > 0);
-        id.ok_or_else(|| {
-            Error::config(name, format!("{text:?} is no node id; use ids above 0, with commas between them"))
-        })
+        id.ok_or_else(|| Error::config(name, format!("{text:?} is not a node id; use comma-separated ids above 0")))
     };
     if value.trim().is_empty() {
         return Ok(BTreeSet::new());
@@ -325,7 +323,7 @@ fn seconds(name: &str, value: &str) -> Result<Duration> {
         .parse::<f64>()
         .ok()
         .and_then(|s| Duration::try_from_secs_f64(s).ok())
-        .ok_or_else(|| Error::config(name, format!("{value:?} is not a number of seconds of 0 or more")))
+        .ok_or_else(|| Error::config(name, format!("{value:?} is not a non-negative number of seconds")))
 }
 
 impl Config {
@@ -355,7 +353,7 @@ impl Config {
             "pre_vote" => self.pre_vote = boolean(name, value)?,
             "priority" => {
                 self.priority =
-                    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not a whole number")))?;
+                    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not an integer")))?;
             }
             "request_timeout" => self.request_timeout = seconds(name, value)?,
             "conf_change_request_timeout" => self.conf_change_request_timeout = seconds(name, value)?,
@@ -400,7 +398,7 @@ impl Config {
             "answers_queries" => self.answers_queries = boolean(name, value)?,
             "language" => self.language = language(name, value)?,
             "accept_older_copy" => self.accept_older_copy = boolean(name, value)?,
-            _ => return Err(Error::config(name, "there is no setting of this name")),
+            _ => return Err(Error::config(name, "unknown setting")),
         }
         Ok(())
     }
@@ -415,7 +413,8 @@ impl Config {
             return Err(Error::config(
                 name,
                 format!(
-                    "it cannot change while the node runs; start the node again with {value:?}. These can: {}",
+                    "it cannot be changed while the node is running; restart the node with {value:?}. These \
+                     settings can be changed: {}",
                     CHANGEABLE.join(", ")
                 ),
             ));
@@ -430,10 +429,7 @@ impl Config {
     pub fn validate_without_tls(&self) -> Result<()> {
         let refuse = |field: &str, message: String| Err(Error::config(field, message));
         if self.log_dir.as_os_str().is_empty() {
-            return refuse(
-                "log_dir",
-                "it is empty; name a directory, or . for the one that the program runs in".into(),
-            );
+            return refuse("log_dir", "it is empty; specify a directory, or . for the working directory".into());
         }
         if self.tick_interval < Duration::from_millis(1) || self.tick_interval > Duration::from_secs(60) {
             return refuse("tick_interval", format!("{:?} is outside 1 ms to 60 s", self.tick_interval));
@@ -448,7 +444,7 @@ impl Config {
             return refuse(
                 "election_tick",
                 format!(
-                    "{} is not above heartbeat_tick ({}); use at least {}, better ten times heartbeat_tick",
+                    "{} is not above heartbeat_tick ({}); use at least {}, or preferably ten times heartbeat_tick",
                     self.election_tick,
                     self.heartbeat_tick,
                     self.heartbeat_tick.saturating_add(1)
@@ -466,7 +462,7 @@ impl Config {
             return refuse("max_election_tick", format!("{high} is not above min_election_tick ({low})"));
         }
         if self.max_size_per_msg == 0 {
-            return refuse("max_size_per_msg", "0 means one entry a message; use 64 KiB or more".into());
+            return refuse("max_size_per_msg", "0 would mean one entry per message; use 64 KiB or more".into());
         }
         if self.max_inflight_msgs == 0 || self.max_inflight_msgs > 1 << 20 {
             return refuse("max_inflight_msgs", format!("{} is outside 1 to 1048576", self.max_inflight_msgs));
@@ -495,7 +491,7 @@ impl Config {
             ("max_committed_size_per_ready", self.max_committed_size_per_ready),
         ] {
             if value == 0 {
-                return refuse(name, "0 would refuse everything; use 1 or more".into());
+                return refuse(name, "0 would reject every request; use 1 or more".into());
             }
         }
         self.timeouts()
@@ -510,7 +506,7 @@ impl Config {
             if value.is_zero() {
                 return Err(Error::config(
                     name,
-                    "0 ends every call before it has begun; use the seconds that one may take",
+                    "0 would time out every call immediately; use a positive number of seconds",
                 ));
             }
         }
@@ -569,10 +565,10 @@ mod tests {
             ("tick_interval", "0", "tick_interval: 0ns is outside"),
             ("max_inflight_msgs", "0", "max_inflight_msgs: 0 is outside"),
             ("max_uncommitted_size", "1", "max_uncommitted_size: 1 is below max_proposal_size"),
-            ("max_size_per_msg", "0", "max_size_per_msg: 0 means one entry"),
-            ("request_timeout", "0", "request_timeout: 0 ends every call before it has begun"),
-            ("conf_change_request_timeout", "0.0", "conf_change_request_timeout: 0 ends"),
-            ("log_dir", "", "log_dir: it is empty; name a directory"),
+            ("max_size_per_msg", "0", "max_size_per_msg: 0 would mean one entry"),
+            ("request_timeout", "0", "request_timeout: 0 would time out every call immediately"),
+            ("conf_change_request_timeout", "0.0", "conf_change_request_timeout: 0 would"),
+            ("log_dir", "", "log_dir: it is empty; specify a directory"),
         ];
         for (name, value, says) in table {
             let mut config = Config::default();
@@ -592,10 +588,10 @@ mod tests {
         assert_eq!((config.request_timeout, config.snapshot_entries), (Duration::from_secs(7), 7));
         let before = config.clone();
         for (name, value, says) in [
-            ("request_timeout", "0", "0 ends every call"),
-            ("trailing_entries", "many", "\"many\" is not a whole number"),
-            ("tick_interval", "0.5", "it cannot change while the node runs"),
-            ("nonsense", "1", "there is no setting of this name"),
+            ("request_timeout", "0", "0 would time out every call"),
+            ("trailing_entries", "many", "\"many\" is not a non-negative integer"),
+            ("tick_interval", "0.5", "it cannot be changed while the node is running"),
+            ("nonsense", "1", "unknown setting"),
         ] {
             let error = config.change(name, value).unwrap_err();
             assert!(error.message.contains(says), "{}", error.message);

@@ -220,13 +220,14 @@ impl Error {
                 ErrorCode::DiskFull,
                 path,
                 format_args!(
-                    "cannot {attempted}: {source}; free space on this disk, and start the node again if it has ended"
+                    "cannot {attempted}: {source}; free space on this disk, and restart the node if it has \
+                     stopped"
                 ),
             ),
             std::io::ErrorKind::FileTooLarge => Self::storage(
                 ErrorCode::Storage,
                 path,
-                format_args!("cannot {attempted}: {source}; raise the limit of a file's size (ulimit -f)"),
+                format_args!("cannot {attempted}: {source}; raise the file size limit (ulimit -f)"),
             ),
             _ => Self::storage(ErrorCode::Storage, path, format_args!("cannot {attempted}: {source}")),
         }

@@ -58,18 +58,16 @@ pub fn parse(field: &str, text: &str) -> Result<Vec<MachineVersion>> {
     for one in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
         let (number, hash) = one.split_once(':').map_or((one, Ok(0)), |(n, h)| (n, u64::from_str_radix(h, 16)));
         let (Ok(number @ 1..), Ok(hash)) = (number.parse(), hash) else {
-            return refuse(format!("{one:?} is no version; use numbers from 1 on, with commas between them"));
+            return refuse(format!("{one:?} is not a version; use comma-separated numbers from 1"));
         };
         if known.last().is_some_and(|last| last.number >= number) {
-            return refuse(format!(
-                "{text:?} has {number} in the wrong place; name each version once, the oldest first"
-            ));
+            return refuse(format!("{text:?} has {number} out of order; list each version once, oldest first"));
         }
         known.push(MachineVersion { number, hash, since: 0 });
     }
     if known.len() > MAX_KNOWN {
         return refuse(format!(
-            "{} versions are above {MAX_KNOWN}; leave out those that no log needs any more",
+            "{} versions exceed the limit of {MAX_KNOWN}; remove versions that no log needs any more",
             known.len()
         ));
     }

@@ -66,7 +66,7 @@ pub fn bounded<T>(most: usize, work: impl FnOnce() -> T) -> T {
     let (now, peak) = HELD.get();
     HELD.set((now, outer.max(peak)));
     let taken = usize::try_from(peak.wrapping_sub(before)).unwrap_or_default();
-    assert!(taken <= most, "{taken} bytes were held at a time: more than the {most} that are stated");
+    assert!(taken <= most, "peak memory use was {taken} bytes, above the stated limit of {most}");
     result
 }
 

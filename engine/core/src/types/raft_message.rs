@@ -133,7 +133,7 @@ pub fn encode_entries<'e>(entries: impl Iterator<Item = &'e Entry> + Clone) -> E
 }
 
 /// The error for a message that contains a protobuf group. The transport's `limits` reject such frames too.
-const GROUP: &str = "message holds a group, which no version writes";
+const GROUP: &str = "message contains a protobuf group, which no version writes";
 
 /// A field of a message.
 enum Field<'b> {
@@ -227,7 +227,7 @@ pub fn decode_message(bytes: &Bytes, frame: usize) -> Result<IncomingMessage, Un
     }
     if beside > MAX_HEAD {
         return Err(Unreadable::new(format!(
-            "message with {beside} bytes beside its entries: no more than {MAX_HEAD} are taken"
+            "message has {beside} bytes outside its entries; the limit is {MAX_HEAD}"
         )));
     }
     if count.saturating_mul(size_of::<Entry>()) > bytes.len().saturating_mul(4).saturating_add(ROOM) {
@@ -387,6 +387,6 @@ mod tests {
         };
         let read = |message: &Message| decode_message(&message.encode_to_vec().into(), 0);
         assert_eq!(read(&members(1000)).unwrap(), IncomingMessage::from(members(1000)));
-        assert!(read(&members(1_000_000)).err().unwrap().message().contains("beside its entries"));
+        assert!(read(&members(1_000_000)).err().unwrap().message().contains("outside its entries"));
     }
 }

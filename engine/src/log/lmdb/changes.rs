@@ -115,7 +115,7 @@ impl Walk<'_> {
         self.pages.read_at(self.page, number)?;
         let links = self.pages.links(number, self.page)?;
         if links.children.is_empty() != (height == 1) {
-            return Err(self.pages.fault(number, "stands at the wrong depth of its tree"));
+            return Err(self.pages.fault(number, "is at the wrong depth of its tree"));
         }
         Ok(links)
     }
@@ -133,7 +133,7 @@ impl Walk<'_> {
         }
         self.crc = checksum::crc32c_append(self.crc, &head);
         if self.payloads && !self.is_whole(first, count, value)? {
-            return Err(self.pages.fault(first, "an entry is not what its header says"));
+            return Err(self.pages.fault(first, "an entry does not match its header"));
         }
         Ok(())
     }
@@ -163,8 +163,7 @@ impl Walk<'_> {
     }
 
     fn meet(&mut self, count: u64, number: u64) -> Result<()> {
-        self.left =
-            self.left.checked_sub(count).ok_or_else(|| self.pages.fault(number, "the tree leads in circles"))?;
+        self.left = self.left.checked_sub(count).ok_or_else(|| self.pages.fault(number, "the tree has a cycle"))?;
         Ok(())
     }
 }

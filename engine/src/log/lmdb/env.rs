@@ -86,7 +86,8 @@ pub(crate) fn translate(path: &Path, attempted: &str, error: heed::Error) -> Err
         }
         heed::Error::Mdb(MdbError::MapFull) => storage(
             ErrorCode::DiskFull,
-            &"the log has reached the size of its map; set disk_quota above the log's size, which enlarges the map, and start the node again",
+            &"the log has reached its map size; set disk_quota above the log's size, which enlarges the map, \
+                 and restart the node",
         ),
         heed::Error::Mdb(MdbError::VersionMismatch) => too_new(path, 2),
         heed::Error::Mdb(

@@ -20,7 +20,7 @@ use super::page::{Links, Page, Value};
 /// writes there, followed by the proof area at `PROOF_AT`.
 const SECTOR: usize = 512;
 const PROOF_AT: usize = 192;
-const _: () = assert!(PAGE_HEADER + META_SIZE <= PROOF_AT, "the proof would lie in what LMDB writes");
+const _: () = assert!(PAGE_HEADER + META_SIZE <= PROOF_AT, "the proof would overlap LMDB's own data");
 
 /// How many times to attempt a read that races with the writer. An attempt succeeds if it takes less time than two
 /// commits.
@@ -77,7 +77,7 @@ impl PageFile {
 
     /// Returns the number of whole pages in the file.
     pub(crate) fn page_count(&self) -> Result<u64> {
-        let length = self.file.metadata().map_err(|e| Error::io(&self.path, "look at the file", &e))?.len();
+        let length = self.file.metadata().map_err(|e| Error::io(&self.path, "stat the file", &e))?.len();
         Ok(length / self.page_size as u64)
     }
 
@@ -93,10 +93,10 @@ impl PageFile {
         let possible =
             |offset: &u64| offset.checked_add(buffer.len() as u64).is_some_and(|end| i64::try_from(end).is_ok());
         let Some(offset) = page.checked_mul(self.page_size as u64).filter(possible) else {
-            return Err(self.fault(page, "there is no page of this number"));
+            return Err(self.fault(page, "there is no page with this number"));
         };
         self.file.read_exact_at(buffer, offset).map_err(|e| match e.kind() {
-            std::io::ErrorKind::UnexpectedEof => self.fault(page, "lies beyond the end of the file"),
+            std::io::ErrorKind::UnexpectedEof => self.fault(page, "is beyond the end of the file"),
             _ => Error::io(&self.path, "read the file", &e),
         })
     }
@@ -157,7 +157,7 @@ impl PageFile {
     pub(crate) fn read_root(&self, slot: u64) -> Result<Root> {
         let mut bytes = [0; PAGE_HEADER + META_SIZE];
         self.read_at(&mut bytes, slot)?;
-        Root::parse(&bytes).ok_or_else(|| self.fault(slot, "not a meta page of LMDB"))
+        Root::parse(&bytes).ok_or_else(|| self.fault(slot, "not an LMDB meta page"))
     }
 
     /// Returns the two newest committed states, in LMDB's order. Fails unless both meta pages are intact and
@@ -165,7 +165,7 @@ impl PageFile {
     pub(crate) fn roots(&self) -> Result<Roots> {
         let (even, odd) = (self.read_root(0)?, self.read_root(1)?);
         if even.free.pad != odd.free.pad || even.free.pad as usize != self.page_size {
-            return Err(self.fault(1, "the meta pages name different page sizes"));
+            return Err(self.fault(1, "the meta pages have different page sizes"));
         }
         // Transaction N writes meta page N % 2, so the two ids are consecutive. They are both 0 only in a file with
         // no commits.
@@ -208,9 +208,9 @@ impl PageFile {
         let branch = match page_flags(bytes) {
             Some(1) => true,
             Some(2) => false,
-            flags => return Err(self.fault(number, format_args!("flags {flags:?} of no tree page"))),
+            flags => return Err(self.fault(number, format_args!("flags {flags:?} are invalid for a tree page"))),
         };
-        Links::of(bytes, branch).ok_or_else(|| self.fault(number, "its nodes do not fit together"))
+        Links::of(bytes, branch).ok_or_else(|| self.fault(number, "its nodes are inconsistent"))
     }
 
     /// Returns the number of pages of a value whose first page is in `bytes`, read from page
@@ -231,12 +231,12 @@ impl PageFile {
         let kind = match page_flags(&bytes) {
             Some(1) => PageKind::Branch,
             Some(2) => PageKind::Leaf,
-            flags => return Err(self.fault(number, format_args!("flags {flags:?} of no tree page"))),
+            flags => return Err(self.fault(number, format_args!("flags {flags:?} are invalid for a tree page"))),
         };
         if word_at(&bytes, 0) != Some(number) {
-            return Err(self.fault(number, "carries another page's number"));
+            return Err(self.fault(number, "has another page's number"));
         }
-        Page::parse(kind, bytes).ok_or_else(|| self.fault(number, "its nodes do not fit together"))
+        Page::parse(kind, bytes).ok_or_else(|| self.fault(number, "its nodes are inconsistent"))
     }
 
     /// Reads the first overflow page of a value, and checks that the value has enough pages. Returns the page count

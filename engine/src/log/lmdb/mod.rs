@@ -49,7 +49,7 @@ use writer::LmdbWriter;
 /// the directory entries are not.
 pub(crate) fn create(fresh: &Path, records: &[(Meta, Vec<u8>)], bounds: Bounds, hard_state: &HardState) -> Result<()> {
     files::prepare_lmdb_lock(fresh)?;
-    let failed = |e| translate(fresh, "make the log", e);
+    let failed = |e| translate(fresh, "create the log", e);
     let db = env::open(fresh, 0)?;
     let mut txn = db.env.write_txn().map_err(failed)?;
     for (meta, value) in records {

@@ -34,7 +34,7 @@ pub(crate) fn check(pages: &PageFile, root: &Root, visit: &mut Visit<'_>) -> Res
     let mut free = Vec::new();
     walker.tree(&root.free, None, &mut |key, value| {
         if word_at(key, 0).is_none_or(|txn| txn > root.txn) {
-            return Err(pages.fault(0, "pages freed by a transaction that never was"));
+            return Err(pages.fault(0, "pages freed by a transaction that does not exist"));
         }
         free.push(pages.whole(value)?.into_owned());
         Ok(ControlFlow::Continue(()))
@@ -45,7 +45,7 @@ pub(crate) fn check(pages: &PageFile, root: &Root, visit: &mut Visit<'_>) -> Res
     }
     // The file may end before the last page only if all pages beyond its end are free.
     if root.last_page.saturating_add(1).saturating_sub(file_pages) != seen.beyond.len() as u64 {
-        return Err(pages.fault(root.last_page, "the file has been cut off"));
+        return Err(pages.fault(root.last_page, "the file is truncated"));
     }
     Ok(())
 }
@@ -182,7 +182,7 @@ impl<'a> Walker<'a> {
             entries: tree.entries,
         };
         if self.seen.is_some() && self.counts != said {
-            return Err(self.pages.fault(0, "a tree does not hold what its meta page says"));
+            return Err(self.pages.fault(0, "a tree does not match its meta page"));
         }
         Ok(())
     }
@@ -207,7 +207,7 @@ impl<'a> Walker<'a> {
         let page = self.pages.tree_page(number)?;
         let damaged = |what: &str| self.pages.fault(number, what);
         if (page.kind == PageKind::Leaf) != (level == tree.depth) {
-            return Err(damaged("stands at the wrong depth of its tree"));
+            return Err(damaged("is at the wrong depth of its tree"));
         }
         let numbers = self.keys == Keys::Numbers;
         // LMDB allows pages with too few nodes only in the free tree, because a commit may come
@@ -252,7 +252,7 @@ impl<'a> Walker<'a> {
             if self.keys == Keys::Databases {
                 skip |= !page.is_tree(n);
             } else if page.is_tree(n) {
-                return Err(damaged("a database where a record must be"));
+                return Err(damaged("found a database instead of a record"));
             }
             let flow = match page.value(n) {
                 Some(_) if skip => continue,

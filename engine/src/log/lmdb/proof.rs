@@ -72,9 +72,10 @@ impl Newest {
             None if pages.proof(0)?.is_empty() && pages.proof(1)?.is_empty() => Err(Error::storage(
                 ErrorCode::WrongDirectory,
                 pages.path(),
-                "an LMDB database, but not of this library; nothing was changed; name another directory",
+                "an LMDB database that does not belong to this library; nothing was changed; use another \
+                 directory",
             )),
-            None => Err(pages.fault(older.txn % 2, "neither of the two last commits is proven")),
+            None => Err(pages.fault(older.txn % 2, "neither of the last two commits has a valid proof")),
         }
     }
 
@@ -123,7 +124,9 @@ impl Prover {
         let txn = self.last.txn.saturating_add(1);
         let root = self.pages.read_root(txn % 2)?;
         if root.txn != txn {
-            return Err(self.pages.fault(txn % 2, format_args!("transaction {} where {txn} was written", root.txn)));
+            return Err(self
+                .pages
+                .fault(txn % 2, format_args!("found transaction {} where {txn} was written", root.txn)));
         }
         let pages = self.changes.checksum(&self.pages, &self.last, &root)?;
         let proof = Proof { txn, pages, before: self.last.crc, bounds, hard_state: hard_state.clone() };

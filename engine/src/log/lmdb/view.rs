@@ -53,7 +53,7 @@ impl LmdbView {
             Error::storage(
                 ErrorCode::Overloaded,
                 pages.path(),
-                "the node writes too fast to be read beside it; try again",
+                "the running node changes the log faster than it can be read; try again",
             )
         })
     }

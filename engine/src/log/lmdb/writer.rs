@@ -186,8 +186,8 @@ impl LmdbWriter {
         self.room = 0;
         let path = &self.shared.data_path;
         let db = &self.shared.db;
-        let txn = db.env.read_txn().map_err(|e| self.failed("look at the log", e))?;
-        let stat = db.records.stat(&txn).map_err(|e| self.failed("look at the log", e))?;
+        let txn = db.env.read_txn().map_err(|e| self.failed("stat the log", e))?;
+        let stat = db.records.stat(&txn).map_err(|e| self.failed("stat the log", e))?;
         drop(txn);
         let page = u64::from(stat.page_size);
         let pages = (stat.branch_pages as u64).saturating_add(stat.leaf_pages as u64);
@@ -198,7 +198,9 @@ impl LmdbWriter {
             return Ok(Some(Error::storage(
                 ErrorCode::DiskFull,
                 path,
-                format_args!("the log takes {used} of {quota} bytes allowed and {data} more do not fit; {RAISE_QUOTA}"),
+                format_args!(
+                    "the log uses {used} of the {quota} bytes allowed, and {data} more do not fit; {RAISE_QUOTA}"
+                ),
             )));
         }
         // LMDB first reuses free pages inside the file. Only half of them are counted, because a
@@ -211,7 +213,7 @@ impl LmdbWriter {
             return Ok(Some(Error::storage(
                 ErrorCode::DiskFull,
                 path,
-                format_args!("{free} bytes are free on this disk and {data} more of log do not fit; {FREE_SPACE}"),
+                format_args!("{free} bytes are free on this disk, and the log needs {data} more; {FREE_SPACE}"),
             )));
         }
         self.room = (allowed.min(spare) / 4).min(UNLOOKED);

@@ -77,7 +77,7 @@ pub(crate) fn frames(
                     });
                     continue;
                 }
-                "a frame that does not continue the one before it".into()
+                "a frame does not follow from the previous one".into()
             }
         };
         return Ok(end.map(|end| End { why: why.clone(), ..end }).ok_or(why));
@@ -101,7 +101,7 @@ impl Chain {
         }
         free.sort_by_key(|(claim, _)| claim.map_or(0, |claim| claim.generation));
         let newest = take(&mut free, |_| true)?
-            .ok_or_else(|| corrupt(log_dir, "none of its segments begins with a whole frame"))?;
+            .ok_or_else(|| corrupt(log_dir, "none of its segments begins with an intact frame"))?;
         let end = match frames(&newest.file, |_, _| Ok(()))? {
             Ok(end) => end,
             Err(why) => return Err(fault(&newest.file, 0, why)),

@@ -134,7 +134,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Frame<'_>, Fault> {
     };
     let whole = header.first >= 1 && header.last.checked_add(1).is_some_and(|next| header.first <= next);
     if !whole || header.oldest > header.generation || header.previous >= header.generation {
-        return damaged("the numbers of the frame contradict each other");
+        return damaged("the frame's fields are inconsistent");
     }
     Ok(Frame { header, crc, body })
 }
@@ -187,7 +187,7 @@ impl<'b> Iterator for Records<'b> {
         if self.rest.is_empty() {
             return None;
         }
-        let record = self.take().ok_or_else(|| Fault::Damaged("the records of a frame do not fit together".into()));
+        let record = self.take().ok_or_else(|| Fault::Damaged("the frame's records are inconsistent".into()));
         if record.is_err() {
             self.rest = &[];
         }

@@ -100,7 +100,7 @@ fn replay(log_dir: &Path, write: bool, mut replay: Replay) -> Result<Found> {
                 && link.first.number > end.last.number
                 && link.first.directory == end.last.directory;
             if !follows {
-                return Err(fault(file, end.offset, format_args!("{}, but the log goes on behind it", end.why)));
+                return Err(fault(file, end.offset, format_args!("{}, but the log continues after it", end.why)));
             }
         }
         let newest = chain.links.last().is_some_and(|last| last.first.generation == link.first.generation);
@@ -165,7 +165,7 @@ impl Found {
         for (file, from) in tail.into_iter().chain(self.chain.free.iter().map(|file| (file, 0))) {
             if let Some((found, later)) = Walk::new(file).successor(from, directory, self.number())? {
                 let path = file.path().display();
-                let what = format_args!("commit {later} stands at offset {found} of {path}");
+                let what = format_args!("commit {later} is at offset {found} of {path}");
                 return Ok(Some((later, self.ends_too_early(log_dir, what))));
             }
         }
@@ -252,7 +252,7 @@ fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bo
     let Chain { mut links, free } = chain;
     let Some(old) = links.pop() else { return Err(corrupt(log_dir, "it holds no segment")) };
     let Some(generation) = old.first.generation.checked_add(1) else {
-        return Err(corrupt(log_dir, "it has used all numbers of segments"));
+        return Err(corrupt(log_dir, "it has run out of segment numbers"));
     };
     let mut pending = PendingState::new(&loaded);
     pending.bounds.number = pending.bounds.number.saturating_add(1);

@@ -271,7 +271,8 @@ impl Pool {
                 ErrorCode::DiskFull,
                 &self.log_dir,
                 format_args!(
-                    "the log takes {} of {quota} bytes allowed and a segment of {by} more does not fit; {RAISE_QUOTA}",
+                    "the log uses {} of the {quota} bytes allowed, and another segment of {by} does not fit; \
+                     {RAISE_QUOTA}",
                     self.held
                 ),
             ));
@@ -281,7 +282,8 @@ impl Pool {
                 ErrorCode::DiskFull,
                 &self.log_dir,
                 format_args!(
-                    "{free} bytes are free on this disk, and a segment of {by} and the {} that the log leaves free do not fit; {FREE_SPACE}",
+                    "{free} bytes are free on this disk, which is not enough for a segment of {by} and the \
+                     log's reserve of {}; {FREE_SPACE}",
                     disk_reserve(size)
                 ),
             )),

@@ -98,7 +98,7 @@ impl Block {
         let header = record::decode_entry_header(index, header).map_err(damage)?;
         let len = header.value_len();
         if at.saturating_add(len) > file.len() {
-            return Err(damage(Fault::Damaged("it would reach beyond the end of its segment".into())));
+            return Err(damage(Fault::Damaged("it would extend beyond the end of its segment".into())));
         }
         self.bytes(file, at, len)
     }

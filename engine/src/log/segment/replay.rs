@@ -89,7 +89,7 @@ impl Replay {
                 || header.first < old.first
                 || header.oldest < old.oldest
         }) {
-            return damaged("the frame goes back behind the one before it");
+            return damaged("the frame is older than the previous one");
         }
         Ok(())
     }
@@ -115,10 +115,10 @@ impl Replay {
     fn entries(&mut self, block: &[u8], at: u64, segment: u32, known: &mut bool) -> Result<(), Fault> {
         let mut rest = block;
         while !rest.is_empty() {
-            let Some(index) = record::stored_index(rest) else { return damaged("an entry is cut off") };
+            let Some(index) = record::stored_index(rest) else { return damaged("an entry is truncated") };
             let header = record::decode_entry_header(index, rest)?;
             let split = usize::try_from(header.value_len()).ok().and_then(|len| rest.split_at_checked(len));
-            let Some((value, behind)) = split else { return damaged(format!("entry {index} is cut off")) };
+            let Some((value, behind)) = split else { return damaged(format!("entry {index} is truncated")) };
             if self.deep {
                 record::check_payload(&header, value)?;
             }
@@ -127,11 +127,14 @@ impl Replay {
                 *known = true;
             }
             if index != self.locations.next() {
-                return damaged(format!("entry {index} stands where entry {} must be", self.locations.next()));
+                return damaged(format!("found entry {index} instead of entry {}", self.locations.next()));
             }
             let term = self.terms.last().map_or(0, |(_, term)| *term);
             if header.term < term {
-                return damaged(format!("the term {} of entry {index} is below the one before", header.term));
+                return damaged(format!(
+                    "the term {} of entry {index} is below that of the previous entry",
+                    header.term
+                ));
             }
             if header.term > term || self.terms.is_empty() {
                 self.terms.push((index, header.term));
@@ -155,7 +158,7 @@ impl Replay {
             return damaged("one of the log's own records is missing");
         };
         if u128::from(header.directory) != identity.directory.0 & u128::from(u64::MAX) {
-            return damaged("the frames are of another directory than the identity");
+            return damaged("the frames belong to a different directory than the identity record");
         }
         let held = self.locations.first();
         if held > header.first && header.first <= header.last {

@@ -38,7 +38,7 @@ impl SegmentFile {
         let unfinished = log_dir.join(format!("{slot:08}{UNFINISHED}"));
         let made = Self::fill(&unfinished, len, throttle).and_then(|file| {
             let path = log_dir.join(format!("{slot:08}{SUFFIX}"));
-            std::fs::rename(&unfinished, &path).map_err(|e| Error::io(&path, "put a new segment in place", &e))?;
+            std::fs::rename(&unfinished, &path).map_err(|e| Error::io(&path, "move a new segment into place", &e))?;
             let directory = retry_while_out_of_descriptors(|| File::open(log_dir));
             let synced = directory.and_then(|directory| directory.sync_all());
             synced.map_err(|e| Error::io(log_dir, "sync the directory", &e))?;

@@ -299,8 +299,8 @@ fn s9_an_inspection_finds_the_damage_that_a_node_finds() {
     let flip = |image: &mut Image| image.get_mut(&name).unwrap()[middle] ^= 1;
     for (what, says) in [
         ("a flipped bit", "was durable here"),
-        ("a flipped bit, and no side file", "stands at offset"),
-        ("a flipped bit, and a side file from before it", "stands at offset"),
+        ("a flipped bit, and no side file", "is at offset"),
+        ("a flipped bit, and a side file from before it", "is at offset"),
         ("a cut segment", "was durable here"),
         ("a missing segment", "was durable here"),
     ] {
@@ -513,7 +513,7 @@ fn s9_a_frame_goes_on_from_the_one_before_it_in_every_respect() {
         ("the first of its segment", FrameHeader { first_of_segment: true, ..next }, false),
         ("with a gap", FrameHeader { number: 9, ..next }, false),
         ("with the number of the one before", FrameHeader { number: 7, ..next }, false),
-        ("of another directory", FrameHeader { directory: 10, ..next }, false),
+        ("to a different directory", FrameHeader { directory: 10, ..next }, false),
         ("behind another one", FrameHeader { before: crc ^ 1, ..next }, false),
         ("behind another segment", FrameHeader { previous: 3, ..next }, false),
     ] {
@@ -546,7 +546,7 @@ fn s9_a_frame_that_is_damaged_at_the_end_of_a_segment_is_missed_by_the_next_one(
     bytes[at + claim.len as usize / 2] ^= 1;
     let error = open(put(&image).path()).unwrap_err();
     assert_eq!(error.code, ErrorCode::CorruptData);
-    assert!(error.message.contains("but the log goes on behind it"), "{error}");
+    assert!(error.message.contains("but the log continues after it"), "{error}");
 }
 
 #[test]

@@ -64,7 +64,7 @@ impl<'f> Walk<'f> {
         let Some(claim) = self.claim(offset)? else { return Ok(Err("no frame begins there".into())) };
         let path = self.file.path();
         let Some(bytes) = self.bytes(offset, claim.len)? else {
-            return Ok(Err("it would reach beyond the end of the segment".into()));
+            return Ok(Err("it would extend beyond the end of the segment".into()));
         };
         match frame::decode(bytes) {
             Ok(frame) => Ok(Ok(frame)),

@@ -53,7 +53,7 @@ impl Driver {
             Input::QueryAnswered(id, outcome) => self.core.query_answered(id, outcome),
             Input::SnapshotWhole { id, result } => {
                 let sessions = self.core.snapshot_sessions(id);
-                let result = result.and_then(|()| sessions.ok_or_else(|| "nobody waits for it any more".into()));
+                let result = result.and_then(|()| sessions.ok_or_else(|| "the caller is no longer waiting".into()));
                 let inbox = self.inbox.clone();
                 self.shared.files.complete(id, result, move |result| {
                     // A node that has ended needs no snapshot, so a failed send does not matter.
@@ -68,7 +68,7 @@ impl Driver {
                 if self.core.snapshot_damaged(index) {
                     let reason = without_remedy(error).message;
                     self.log(slog::Level::Error, "storage", || {
-                        format!("the snapshot at index {index} is damaged: {reason}; a new one takes its place with the next entry")
+                        format!("the snapshot at index {index} is damaged: {reason}; it will be replaced after the next entry")
                     });
                 }
             }
@@ -100,8 +100,8 @@ impl Driver {
         let changed = self.options.config.change(name, value);
         let level = if name == "machine_paused" { slog::Level::Debug } else { slog::Level::Info };
         self.log(level, "raft", || match &changed {
-            Ok(()) => format!("the setting {name} is {value} from now on"),
-            Err(error) => format!("the setting {name} stays as it is: {}", error.message),
+            Ok(()) => format!("the setting {name} is now {value}"),
+            Err(error) => format!("the setting {name} was not changed: {}", error.message),
         });
         self.core.set_config(self.options.config.clone());
     }

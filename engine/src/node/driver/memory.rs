@@ -50,11 +50,11 @@ pub(super) async fn remember(
     let writes = write(lock, move || mark_diverged(&log_dir, index));
     let written = match tokio::time::timeout(patience, writes).await {
         Ok(written) => written,
-        Err(_) => Err(Error::unknown(ErrorCode::Storage, format!("the disk did not answer for {patience:?}"))),
+        Err(_) => Err(Error::unknown(ErrorCode::Storage, format!("the disk did not respond for {patience:?}"))),
     };
     if let Err(failure) = written {
         let text = format!(
-            ". This could not be written into its directory, and a start would not know of it: do that first ({})",
+            ". This could not be recorded in its directory, so a restart would not detect it: do that first ({})",
             failure.message
         );
         error.message.push_str(&text);

@@ -67,7 +67,7 @@ impl Outages {
             if peer.connected {
                 if link.gone {
                     // Use the same level as the disconnect message, so that a log shows both or neither.
-                    said.push((Level::Warning, format!("node {id} ({}) is back", peer.addr)));
+                    said.push((Level::Warning, format!("node {id} ({}) has reconnected", peer.addr)));
                 } else if !link.known {
                     said.push((Level::Info, format!("node {id} ({}) is connected", peer.addr)));
                 }
@@ -79,7 +79,7 @@ impl Outages {
                 link.gone = true;
                 said.push((
                     Level::Warning,
-                    format!("node {id} ({}) is gone: {}", peer.addr, reason(status, *id, peer)),
+                    format!("node {id} ({}) is unreachable: {}", peer.addr, reason(status, *id, peer)),
                 ));
             }
             // Only the leader logs this: other nodes would repeat it, and the remedy needs a leader.
@@ -140,7 +140,7 @@ impl Outages {
 fn reason(status: &Status, id: NodeId, peer: &PeerStatus) -> String {
     let talks = status.role == Role::Leader || status.leader_id == Some(id);
     match peer.last_seen.filter(|silent| talks && *silent >= SILENT) {
-        Some(silent) => format!("no answer for {silent:.0} s"),
+        Some(silent) => format!("no response for {silent:.0} s"),
         None => "connection closed".into(),
     }
 }
@@ -148,8 +148,9 @@ fn reason(status: &Status, id: NodeId, peer: &PeerStatus) -> String {
 fn absent(status: &Status, id: NodeId, peer: &PeerStatus, away: Duration) -> String {
     let (own, minutes) = (&status.addr, away.as_secs() / 60);
     format!(
-        "node {id} ({}) has been away for {minutes} minutes, and counts as a voter: start it again. If it is lost, replace it: raftify_cli member \
-         replace {own} {id} NEW-ID NEW-ADDR, or remove it: raftify_cli member remove {own} {id}",
+        "node {id} ({}) has been unreachable for {minutes} minutes, and still counts as a voter: restart it. \
+         If it is lost, replace it: raftify_cli member replace {own} {id} NEW-ID NEW-ADDR, or remove it: \
+         raftify_cli member remove {own} {id}",
         peer.addr
     )
 }
@@ -229,11 +230,11 @@ mod tests {
         assert_eq!(texts(lines(&mut outages, 9, &both)), ["node 2 (n:2) is connected", "node 3 (n:3) is connected"]);
         assert!(outages.look(&one, Duration::from_millis(100)).is_empty(), "it may only greet anew");
         assert!(lines(&mut outages, 9, &both).is_empty());
-        assert_eq!(texts(lines(&mut outages, 9, &one)), ["node 3 (n:3) is gone: connection closed"]);
-        assert_eq!(texts(lines(&mut outages, 9, &both)), ["node 3 (n:3) is back"]);
+        assert_eq!(texts(lines(&mut outages, 9, &one)), ["node 3 (n:3) is unreachable: connection closed"]);
+        assert_eq!(texts(lines(&mut outages, 9, &both)), ["node 3 (n:3) has reconnected"]);
         let mut hung = status(Role::Leader, 3, &[2]);
         hung.peers.get_mut(&3).unwrap().last_seen = Some(7.2);
-        assert_eq!(texts(lines(&mut outages, 9, &hung)), ["node 3 (n:3) is gone: no answer for 7 s"]);
+        assert_eq!(texts(lines(&mut outages, 9, &hung)), ["node 3 (n:3) is unreachable: no response for 7 s"]);
     }
 
     #[test]
@@ -249,7 +250,7 @@ mod tests {
             lines(&mut outages, 3600, &alone).into_iter().filter(|(_, said)| said == text).map(|(at, _)| at).collect();
         assert_eq!(hour, [0, 60, 121, 242, 484, 968, 1568, 2168, 2768, 3368]);
         let (removed, joining) = (status(Role::Removed, 3, &[]), status(Role::Waiting, 0, &[]));
-        let barred = Status { error: Some("there is a cluster already".into()), ..status(Role::Waiting, 4, &[]) };
+        let barred = Status { error: Some("a cluster already exists".into()), ..status(Role::Waiting, 4, &[]) };
         for nobody_waits in [removed, joining, barred, status(Role::Leader, 1, &[])] {
             assert!(lines(&mut Outages::default(), 60, &nobody_waits).is_empty());
         }

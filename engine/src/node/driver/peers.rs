@@ -199,7 +199,7 @@ impl Driver {
         match self.shared.files.sessions(&meta) {
             Ok(sessions) => self.core.receive_snapshot(from, message, meta, &sessions),
             Err(error) => self.log(slog::Level::Warning, "storage", || {
-                format!("snapshot {index} from node {from} was not taken: {}", error.message)
+                format!("snapshot {index} from node {from} was rejected: {}", error.message)
             }),
         }
     }

@@ -33,8 +33,8 @@ impl Driver {
         if past.is_multiple_of(config.election_tick.saturating_mul(2)) && self.core.transfer_before_close() {
             self.log(slog::Level::Warning, "raft", || {
                 format!(
-                    "the program has taken nothing from this node for {seconds:.1} s, as if something blocked its event loop: another \
-                     node is to lead"
+                    "the application has not read from this node for {seconds:.1} s, so its event loop may be \
+                     blocked; transferring leadership to another node"
                 )
             });
         }

@@ -39,7 +39,8 @@ impl Driver {
             let path = directory(&self.options);
             let (free, _) = disk_space(&path).filter(|(free, size)| *free < disk_reserve(*size))?;
             Some(format!(
-                "the disk of {} is full ({free} bytes free), and the node stops when its log has to grow; free space on it",
+                "the disk of {} is full ({free} bytes free), and the node will stop when its log has to grow; \
+                 free space on it",
                 path.display()
             ))
         };

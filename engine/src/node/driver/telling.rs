@@ -89,7 +89,7 @@ impl Driver {
     pub(super) fn tell(&self, event: Event) {
         match &event {
             Event::LeaderChanged { term, leader_id: Some(leader) } => {
-                self.log(slog::Level::Info, "raft", || format!("node {leader} leads in term {term}"));
+                self.log(slog::Level::Info, "raft", || format!("node {leader} is the leader in term {term}"));
             }
             Event::LeaderChanged { term, leader_id: None } => {
                 self.log(slog::Level::Info, "raft", || format!("no leader in term {term}"));
@@ -99,17 +99,20 @@ impl Driver {
             }
             Event::HeldBack { reason, .. } => {
                 self.log(slog::Level::Warning, "raft", || {
-                    format!("this node goes on storing and voting, and applies nothing more: {reason}")
+                    format!("this node keeps replicating and voting, but has stopped applying commands: {reason}")
                 });
             }
             Event::VersionChanged { index, version } => {
                 self.log(slog::Level::Info, "raft", || {
-                    format!("version {version} of the state machine is in force since index {index}")
+                    format!("version {version} of the state machine is active since index {index}")
                 });
             }
             Event::DiskHung { millis } => {
                 self.log(slog::Level::Error, "storage", || {
-                    format!("a write has taken {millis} ms; until the disk answers, this node commits nothing and leads no others")
+                    format!(
+                        "a write has taken {millis} ms; until the disk responds, this node commits nothing and \
+                         cannot lead"
+                    )
                 });
             }
             Event::SnapshotFailed { index, reason } => {
@@ -118,8 +121,8 @@ impl Driver {
             Event::SnapshotDamaged { index, stands_in, reason } => {
                 self.log(slog::Level::Error, "storage", || {
                     format!(
-                        "the snapshot at index {index} cannot be restored: {reason}; the one at index {stands_in} stands in, from \
-                         which the log goes on"
+                        "the snapshot at index {index} cannot be restored: {reason}; using the snapshot at \
+                         index {stands_in} and the log after it instead"
                     )
                 });
             }

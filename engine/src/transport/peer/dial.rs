@@ -104,15 +104,15 @@ impl Backoff {
 pub async fn agree(shared: &TransportShared, peer: NodeId, kind: StreamKind, welcome: Welcome) -> Result<(), String> {
     let refused = match Verdict::try_from(welcome.verdict) {
         Ok(Verdict::Accepted) => None,
-        Ok(verdict) => Some(format!("refused: {verdict:?}: {}", welcome.reason)),
-        Err(_) => Some(format!("refused (number {} of a newer version): {}", welcome.verdict, welcome.reason)),
+        Ok(verdict) => Some(format!("rejected: {verdict:?}: {}", welcome.reason)),
+        Err(_) => Some(format!("rejected (code {} from a newer version): {}", welcome.verdict, welcome.reason)),
     };
     let (answer, answered) = oneshot::channel();
     let _ = shared.incoming.send(Incoming::Welcomed { peer, kind, welcome, answer });
     match (answered.await, refused) {
         (_, Some(reason)) => Err(reason),
         (Ok(true), None) => Ok(()),
-        _ => Err("this node does not want to send there".into()),
+        _ => Err("this node no longer sends to that peer".into()),
     }
 }
 
@@ -138,11 +138,11 @@ pub async fn keep_dialling(
         let begun = Instant::now();
         let end = tokio::select! {
             why = session(&local, peer, lane, &addr, &slot) => Some(why),
-            changed = target.changed() => changed.is_ok().then(|| "to be dialled anew".into()),
+            changed = target.changed() => changed.is_ok().then(|| "reconnecting on request".into()),
             () = poked_while_connecting(&slot, &poke) => {
                 // A connection attempt to a partitioned host may be stuck in TCP retransmission timers, even though
                 // the peer is reachable again.
-                finish(&shared, peer, lane, &slot, "the peer is there: to be dialled anew".into());
+                finish(&shared, peer, lane, &slot, "the peer is up: reconnecting".into());
                 backoff = Backoff::new();
                 continue;
             }
@@ -255,7 +255,7 @@ where
     };
     match timeout(patience, opened).await {
         Ok(opened) => Ok(opened?.into_inner()),
-        Err(_) => Err(format!("no answer to the stream within {patience:?}")),
+        Err(_) => Err(format!("no response to the stream within {patience:?}")),
     }
 }
 
@@ -265,7 +265,7 @@ pub async fn next(stream: &mut Streaming<Bytes>, patience: Duration) -> Result<B
         Ok(Ok(Some(message))) => Ok(message),
         Ok(Ok(None)) => Err("the peer ended the stream".into()),
         Ok(Err(status)) => Err(of_status(&status)),
-        Err(_) => Err(format!("nothing heard within {patience:?}")),
+        Err(_) => Err(format!("nothing received within {patience:?}")),
     }
 }
 

@@ -91,7 +91,7 @@ pub(in crate::transport) async fn blocking<T: Send + 'static>(
 ) -> Result<T> {
     tokio::task::spawn_blocking(work)
         .await
-        .unwrap_or_else(|_| Err(Error::not_done(ErrorCode::Internal, "the snapshot file's thread broke down")))
+        .unwrap_or_else(|_| Err(Error::not_done(ErrorCode::Internal, "the thread that reads the snapshot file failed")))
 }
 
 // ---- sending ----
@@ -99,7 +99,7 @@ pub(in crate::transport) async fn blocking<T: Send + 'static>(
 async fn answer(answers: &mut Streaming<Bytes>, patience: Duration) -> Result<SnapshotDownBody, String> {
     let message = dial::next(answers, patience).await?;
     let message = limits::decode::<SnapshotDown>(&message).map_err(|e| connect::of_status(&e))?;
-    message.body.ok_or_else(|| "the peer's answer is not known here; it may be of a newer version".into())
+    message.body.ok_or_else(|| "the peer's reply is not recognised; it may run a newer version".into())
 }
 
 /// Sends one snapshot, and returns once the receiver has stored all of it durably.
@@ -114,7 +114,7 @@ pub async fn send(
     let config = &local.shared.config;
     let stall = config.snapshot_stall;
     let size = if header.has_file { header.size } else { 0 };
-    let hello = local.hello(to, StreamKind::Snapshot).ok_or("not ready to greet")?;
+    let hello = local.hello(to, StreamKind::Snapshot).ok_or("not ready for a handshake")?;
     let channel = connect::connect(addr, &local.shared.names, Patience::from(config), local.shared.dialling().await)
         .await
         .map_err(|why| why.reason)?;
@@ -123,14 +123,14 @@ pub async fn send(
         match timeout(stall, chunks.send(message)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the connection ended".to_owned()),
-            Err(_) => Err(format!("the peer took no byte for {stall:?}")),
+            Err(_) => Err(format!("the peer accepted no data for {stall:?}")),
         }
     };
     push(up(SnapshotUpBody::Hello(hello))).await?;
     let mut answers = dial::open(channel, SNAPSHOT, ReceiverStream::new(body), config.hello_timeout).await?;
     match answer(&mut answers, config.hello_timeout.saturating_mul(2)).await? {
         SnapshotDownBody::Welcome(welcome) => dial::agree(&local.shared, to, StreamKind::Snapshot, *welcome).await?,
-        _ => return Err("the peer did not greet".into()),
+        _ => return Err("the peer sent no handshake".into()),
     }
     push(up(SnapshotUpBody::Open(SnapshotOpen { header: Some(header), raft_message }))).await?;
     let mut offset = loop {
@@ -175,7 +175,7 @@ pub async fn send(
                     SnapshotDownBody::Working(_) => heard = Instant::now(),
                     other => return Err(unexpected(other)),
                 },
-                () = tokio::time::sleep_until(heard + stall) => return Err(format!("the peer took no byte for {stall:?}")),
+                () = tokio::time::sleep_until(heard + stall) => return Err(format!("the peer accepted no data for {stall:?}")),
             }
         }
         offset = offset.saturating_add(length);
@@ -191,8 +191,8 @@ pub async fn send(
 
 fn unexpected(said: SnapshotDownBody) -> String {
     match said {
-        SnapshotDownBody::Refused(reason) => format!("the peer refused it: {reason}"),
-        _ => "the peer's answer makes no sense here".into(),
+        SnapshotDownBody::Refused(reason) => format!("the peer rejected it: {reason}"),
+        _ => "unexpected reply from the peer".into(),
     }
 }
 
@@ -268,7 +268,7 @@ async fn take(
     if offset > size {
         return Err(Broken::Disk(Error::not_done(
             ErrorCode::Internal,
-            format!("{offset} bytes of a snapshot of {size} are there already"),
+            format!("{offset} bytes of a snapshot of {size} were already received"),
         )));
     }
     *at = offset;
@@ -315,7 +315,7 @@ async fn next(
 ) -> Result<SnapshotUpBody, Status> {
     let message = tokio::select! {
         message = timeout(stall, stream.stream.message()) => message,
-        _ = &mut registration.replaced => return Err(Status::aborted("a newer stream took its place")),
+        _ = &mut registration.replaced => return Err(Status::aborted("a newer stream replaced it")),
     };
     match message {
         Ok(Ok(Some(message))) => {
@@ -323,6 +323,6 @@ async fn next(
         }
         Ok(Ok(None)) => Err(Status::aborted("the sender ended the stream")),
         Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::deadline_exceeded("the sender said nothing for too long")),
+        Err(_) => Err(Status::deadline_exceeded("the sender was silent for too long")),
     }
 }

@@ -77,5 +77,5 @@ impl Drop for Numbered {
 
 /// Returns the error for a call that the node accepted but can no longer answer.
 pub(in crate::transport) fn unanswered() -> Error {
-    Error::unknown(ErrorCode::Closed, "the node closed while it worked on the request")
+    Error::unknown(ErrorCode::Closed, "the node closed while it was handling the request")
 }

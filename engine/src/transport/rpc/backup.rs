@@ -94,7 +94,7 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
         Ok(Ok(Some(message))) => limits::decode::<BackupAsk>(&message)?,
         Ok(Ok(None)) => return Ok(()),
         Ok(Err(status)) => return Err(status),
-        Err(_) => return Err(Status::deadline_exceeded("no request in time")),
+        Err(_) => return Err(Status::deadline_exceeded("timed out waiting for the request")),
     };
     if let Err(error) = send(stream, &asked).await? {
         say(stream, part(BackupPartBody::Refused(error_to_wire(&error)))).await?;
@@ -105,7 +105,7 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
 /// Sends a backup. The inner error is a local failure, to be reported to the client.
 async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
-        let text = format!("this node sends {MOST} backups already; ask another member, or try later");
+        let text = format!("this node is already sending {MOST} backups; use another member, or try again later");
         return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));
     };
     let limit = asked.timeout_ms.map_or(Timeout::Default, |ms| Timeout::After(Duration::from_millis(ms)));
@@ -136,7 +136,7 @@ async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status>
         }
     }
     say(stream, part(BackupPartBody::Whole(crc))).await?;
-    stream.shared.say(slog::Level::Info, format!("a backup up to index {index} was sent, {offset} bytes"));
+    stream.shared.say(slog::Level::Info, format!("sent a backup up to index {index}, {offset} bytes"));
     Ok(Ok(()))
 }
 
@@ -144,8 +144,8 @@ async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status>
 async fn say(stream: &Inbound, message: Bytes) -> Result<(), Status> {
     match timeout(stream.shared.config.snapshot_stall, stream.answers.send(Ok(message))).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(Status::aborted("the client has gone")),
-        Err(_) => Err(Status::aborted("the client took no byte for too long")),
+        Ok(Err(_)) => Err(Status::aborted("the client disconnected")),
+        Err(_) => Err(Status::aborted("the client accepted no data for too long")),
     }
 }
 
@@ -155,7 +155,7 @@ async fn at_work<T>(stream: &Inbound, work: impl Future<Output = T>) -> Result<T
     loop {
         tokio::select! {
             done = &mut work => return Ok(done),
-            () = stream.answers.closed() => return Err(Status::aborted("the client has gone")),
+            () = stream.answers.closed() => return Err(Status::aborted("the client disconnected")),
             () = tokio::time::sleep(SIGN_OF_LIFE) => say(stream, part(BackupPartBody::Working(()))).await?,
         }
     }
@@ -188,12 +188,12 @@ async fn newest(shared: Arc<TransportShared>, limit: Timeout) -> Result<(Arc<dyn
         }
         // A newer snapshot has already replaced it.
     }
-    let text = "this node takes snapshots faster than one can be opened; ask another member, or try later";
+    let text = "this node replaces its snapshots faster than one can be opened; use another member, or try again later";
     Err(Error::not_done(ErrorCode::SnapshotFailed, text))
 }
 
 fn strange() -> Error {
-    Error::not_done(ErrorCode::Internal, "the node's answer to itself makes no sense; please report this")
+    Error::not_done(ErrorCode::Internal, "unexpected internal reply; please report this")
 }
 
 // ---- the client
@@ -215,14 +215,15 @@ pub async fn fetch(
     mut file: BackupFile,
 ) -> Result<SnapshotMeta, NoBackup> {
     let there = |code, text: String| NoBackup::There(Error::not_done(code, text));
-    let broken = |status: Status| {
-        match status.code() {
+    let broken = |status: Status| match status.code() {
         tonic::Code::Unimplemented => there(
             ErrorCode::ConnectionFailed,
-            format!("what listens at {addr} gives no backups: it is of an older version, or no node of this library; update it, or ask another member"),
+            format!(
+                "the server at {addr} does not support backups: it runs an older version, or is not a raftify \
+                 node; upgrade it, or use another member"
+            ),
         ),
         _ => NoBackup::There(failure(addr, &status, false)),
-    }
     };
     let timeout_ms = limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
     let message = Bytes::from(BackupAsk { timeout_ms }.encode_to_vec());
@@ -232,7 +233,7 @@ pub async fn fetch(
         let body = tonic::Request::new(tokio_stream::once(message));
         grpc.streaming(body, PathAndQuery::from_static(BACKUP), Envelope::default()).await
     };
-    let silent = || there(ErrorCode::Timeout, format!("{addr}: nothing heard for {SILENCE:?}"));
+    let silent = || there(ErrorCode::Timeout, format!("{addr}: nothing received for {SILENCE:?}"));
     let answers = timeout(SILENCE, opened).await.map_err(|_| silent())?.map_err(broken)?;
     client.admit(addr, NodeCluster::told_in(answers.metadata())).map_err(|why| there(why.code, why.reason))?;
     let mut answers = answers.into_inner();
@@ -240,7 +241,7 @@ pub async fn fetch(
         let Some(message) = timeout(SILENCE, answers.message()).await.map_err(|_| silent())?.map_err(broken)? else {
             return Err(there(
                 ErrorCode::ConnectionFailed,
-                format!("{addr}: the node ended before the backup was whole"),
+                format!("{addr}: the node stopped before the backup was complete"),
             ));
         };
         match BackupPart::decode(message).ok().and_then(|part| part.body) {
@@ -258,7 +259,7 @@ pub async fn fetch(
             }
             Some(BackupPartBody::Refused(error)) => return Err(NoBackup::There(error_from_wire(error))),
             None => {
-                let text = format!("{addr}: the node's answer is not known here; it may be of a newer version");
+                let text = format!("{addr}: the node's reply is not recognised; it may run a newer version");
                 return Err(there(ErrorCode::ConnectionFailed, text));
             }
         }

@@ -259,7 +259,7 @@ impl Line {
     }
 
     fn ended(&self) -> Status {
-        lock(&self.state).ended.clone().unwrap_or_else(|| Status::unavailable("the stream of calls has ended"))
+        lock(&self.state).ended.clone().unwrap_or_else(|| Status::unavailable("the call stream has ended"))
     }
 }
 
@@ -315,11 +315,11 @@ async fn read(mut answers: Streaming<Bytes>, line: Arc<Line>, addr: String) {
                     continue;
                 }
                 if decode_answers(&message, &mut |number, answer| line.answered(number, answer)).is_err() {
-                    break Status::data_loss("the answers are not well formed");
+                    break Status::data_loss("the replies are malformed");
                 }
                 line.tell();
             }
-            Ok(None) => break Status::unavailable("the node has ended the stream of calls"),
+            Ok(None) => break Status::unavailable("the node has ended the call stream"),
             Err(status) => break status,
         }
     };

@@ -35,7 +35,7 @@ pub async fn calls(shared: Arc<TransportShared>, request: http::Request<Body>) -
         return refused;
     }
     let Ok(slot) = Arc::clone(&shared.call_streams).try_acquire_owned() else {
-        return refuse(ErrorCode::Overloaded, "this node has as many streams of calls as it takes").into_http();
+        return refuse(ErrorCode::Overloaded, "this node has reached its limit of call streams").into_http();
     };
     let service = CallsService { shared, slot: Some(slot) };
     Grpc::new(Envelope::default())
@@ -100,7 +100,7 @@ impl CallReader {
         answers.end(tokio::select! {
             end = self.read() => end,
             never = name_members(&shared, &answers) => match never {},
-            () = answers.stalled(stall) => Err(Status::aborted("the answers are not read")),
+            () = answers.stalled(stall) => Err(Status::aborted("the client is not reading its replies")),
             _ = stop.wait_for(|stop| *stop) => Err(Status::unavailable("the node is closing")),
         });
     }
@@ -116,7 +116,7 @@ impl CallReader {
                     Ok(())
                 }
             })
-            .map_err(|_| Status::invalid_argument("the calls are not well formed"))?;
+            .map_err(|_| Status::invalid_argument("the calls are malformed"))?;
         }
     }
 
@@ -131,7 +131,7 @@ impl CallReader {
             Ok(()) => {}
             Err(NotOpened::Twice) => return Err(Malformed),
             Err(NotOpened::TooMany) => {
-                let text = format!("{OPEN_CALLS} calls of this client are under way already; try later");
+                let text = format!("this client already has {OPEN_CALLS} calls in flight; try again later");
                 return refuse(Error::not_done(ErrorCode::Overloaded, text));
             }
         }

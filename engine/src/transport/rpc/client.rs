@@ -101,7 +101,7 @@ pub(in crate::transport) fn failure(addr: &str, status: &Status, doubt: bool) ->
     if status.code() == tonic::Code::Unimplemented {
         return Error::not_done(
             ErrorCode::ConnectionFailed,
-            "what listens there is not a node of this library, or of an older version; check the address",
+            "the server is not a raftify node, or runs an older version; check the address",
         );
     }
     let text = format!("the connection to {addr} failed: {}", connect::of_status(status));

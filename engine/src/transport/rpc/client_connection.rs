@@ -30,7 +30,7 @@ impl ClientConnection {
         client: ClientLink,
     ) -> Result<Self, Unreachable> {
         let opened = timeout(patience, CallStream::open(channel.clone(), addr, client)).await;
-        let stream = opened.map_err(|_| Unreachable::from(format!("{addr}: no answer within {patience:?}")))??;
+        let stream = opened.map_err(|_| Unreachable::from(format!("{addr}: no reply within {patience:?}")))??;
         Ok(ClientConnection { channel, stream })
     }
 

@@ -274,7 +274,7 @@ pub(in crate::transport) fn call_to_wire(request: &Request, timeout: Option<Dura
 /// Decodes a client's request. The error says what is wrong with the request, and can be sent as
 /// its answer.
 pub fn decode_call(bytes: &[u8]) -> Result<(Request, Timeout)> {
-    let bad = |_: Malformed| Error::not_done(ErrorCode::InvalidArgument, "the request is not well formed");
+    let bad = |_: Malformed| Error::not_done(ErrorCode::InvalidArgument, "the request is malformed");
     let (mut changes, mut versions) = (0usize, 0usize);
     walk(bytes, &mut |tag, body| match tag {
         13 => walk(body, &mut |tag, _| {
@@ -291,13 +291,13 @@ pub fn decode_call(bytes: &[u8]) -> Result<(Request, Timeout)> {
     if changes > MAX_CHANGES {
         return Err(Error::not_done(
             ErrorCode::InvalidArgument,
-            format!("{changes} membership changes in one request; at most {MAX_CHANGES}"),
+            format!("{changes} membership changes in one request; the limit is {MAX_CHANGES}"),
         ));
     }
     if versions > MAX_KNOWN {
         return Err(Error::not_done(
             ErrorCode::InvalidArgument,
-            format!("a program that knows {versions} versions; at most {MAX_KNOWN}"),
+            format!("the application announces {versions} versions; the limit is {MAX_KNOWN}"),
         ));
     }
     let call = CallWire::decode(bytes).map_err(|error| bad(error.into()))?;
@@ -305,7 +305,7 @@ pub fn decode_call(bytes: &[u8]) -> Result<(Request, Timeout)> {
     let request = call.request.ok_or_else(|| {
         Error::not_done(
             ErrorCode::InvalidArgument,
-            "this node does not know the request; it may be of an older version",
+            "this node does not support the request; it may run an older version",
         )
     })?;
     Ok((request_from_wire(request, call.timeout_ms)?, timeout))
@@ -332,7 +332,7 @@ pub(in crate::transport) fn answer_to_wire(answer: &Result<Reply>) -> AnswerWire
             Ok(_) => Committed::Yes,
             Err(error) => error.committed,
         },
-        format!("the result of {bytes} bytes is above the {MAX_REPLY} that an answer carries"),
+        format!("the result is {bytes} bytes, which exceeds the reply limit of {MAX_REPLY}"),
     )
     .lasting();
     AnswerWire { reply: Some(ReplyWire::Error(error_to_wire(&lost))) }
@@ -341,7 +341,7 @@ pub(in crate::transport) fn answer_to_wire(answer: &Result<Reply>) -> AnswerWire
 /// Decodes a reply. The outer error means that the reply could not be decoded, so the outcome is unknown.
 pub fn decode_answer(bytes: &[u8]) -> Result<Result<Reply>> {
     let unknown = || {
-        Error::unknown(ErrorCode::ConnectionFailed, "the node's answer is not known here; it may be of a newer version")
+        Error::unknown(ErrorCode::ConnectionFailed, "the node's reply is not recognised; it may run a newer version")
     };
     walk(bytes, &mut |tag, body| match tag {
         3..=5 if body.len() > MAX_RECORD => Err(Malformed),
@@ -474,7 +474,7 @@ fn change_from_wire(change: ChangeWire) -> Result<MemberChange> {
         Ok(ChangeKind::UpdateAddress) => Ok(MemberChange::UpdateAddress { id, addr }),
         Ok(ChangeKind::None) | Err(_) => Err(Error::not_done(
             ErrorCode::InvalidArgument,
-            format!("membership change of kind {kind} is not known here; this node may be of an older version"),
+            format!("this node does not support membership change type {kind}; it may run an older version"),
         )),
     }
 }
@@ -572,7 +572,7 @@ pub(in crate::transport) fn error_from_wire(wire: ErrorWire) -> Error {
         None => Error::new(
             ErrorCode::Internal,
             committed,
-            format!("error number {} of a newer version: {}", wire.code, wire.message),
+            format!("error code {} from a newer version: {}", wire.code, wire.message),
         ),
     };
     error.leader = wire.leader_addr.map(|addr| (wire.leader_id, addr));

@@ -89,7 +89,9 @@ impl ClientLink {
         let theirs = match (node, known.home) {
             (NodeCluster::Untold, _) | (NodeCluster::NoneYet, None) => return Ok(()),
             (NodeCluster::NoneYet, Some(home)) => {
-                return Err(format!("{addr} belongs to no cluster yet, and this client to cluster {home}").into());
+                return Err(
+                    format!("{addr} does not belong to a cluster yet, but this client uses cluster {home}").into()
+                );
             }
             (NodeCluster::Is(theirs), _) => theirs,
         };
@@ -106,9 +108,9 @@ impl ClientLink {
             addrs => format!("{home}, at {addrs}"),
         };
         let reason = format!(
-            "the cluster at {} ({theirs}) is another one than this client has used so far ({ours}), and gets none of its calls. Name the \
-             members of one cluster only. If the cluster was founded anew or restored meanwhile, make a new client, or start this program \
-             again",
+            "the cluster at {} ({theirs}) differs from the one that this client has used so far ({ours}), so \
+             no calls are sent to it. List the members of only one cluster. If the cluster was bootstrapped \
+             again or restored, create a new client or restart this application",
             known.addrs(theirs)
         );
         if is_news {
@@ -141,7 +143,7 @@ mod tests {
         for _ in 0..2 {
             let refused = link.admit("b:2", OTHER).unwrap_err();
             assert_eq!(refused.code, ErrorCode::ClusterMismatch);
-            for part in ["at b:2 (", "b2)", "a1, at a:1)", "members of one cluster only"] {
+            for part in ["at b:2 (", "b2)", "a1, at a:1)", "members of only one cluster"] {
                 assert!(refused.reason.contains(part), "{part}: {refused}");
             }
         }
@@ -156,7 +158,7 @@ mod tests {
         assert_eq!(link.admit("a:1", OURS), Ok(()));
         let refused = link.admit("a:1", OTHER).unwrap_err();
         assert!(
-            refused.reason.contains("a1), and gets none") && refused.reason.contains("make a new client"),
+            refused.reason.contains("a1), so no calls") && refused.reason.contains("create a new client"),
             "{refused}"
         );
     }

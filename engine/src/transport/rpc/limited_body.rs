@@ -32,7 +32,7 @@ pub const PER_CALL: u32 = 1024;
 
 /// Returns the rejection for a call that does not fit in the remaining budget.
 pub fn overloaded() -> Status {
-    refuse(ErrorCode::Overloaded, "this node holds as many bytes of client calls as it may; try later")
+    refuse(ErrorCode::Overloaded, "this node has reached its memory limit for client calls; try again later")
 }
 
 /// The rule that decides which bytes may pass.
@@ -91,7 +91,9 @@ impl LimitedBody {
             }
         }
         match &self.rule {
-            Rule::Greeting(_) if self.seen > GREETING => Err(Status::permission_denied("too much before the greeting")),
+            Rule::Greeting(_) if self.seen > GREETING => {
+                Err(Status::permission_denied("too much data before the handshake"))
+            }
             Rule::Call { .. } if self.announced.is_some_and(|n| self.seen > n.saturating_add(PREFIX)) => {
                 Err(refuse(ErrorCode::InvalidArgument, "more than one message in a call"))
             }
@@ -101,13 +103,13 @@ impl LimitedBody {
 
     fn announce(&mut self, length: usize) -> Result<(), Status> {
         match &self.rule {
-            Rule::Greeting(_) if length > GREETING => Err(Status::permission_denied("the greeting is too long")),
+            Rule::Greeting(_) if length > GREETING => Err(Status::permission_denied("the handshake is too long")),
             Rule::Greeting(_) => Ok(()),
             Rule::Call { max, .. } if length > *max => Err(refuse(
                 ErrorCode::ProposalTooLarge,
                 &format!(
-                    "a call of {length} bytes is above the {max} that this node takes (its max_proposal_size and what goes around a \
-                     command); split the command, or raise max_proposal_size on every node"
+                    "the call is {length} bytes, which exceeds this node's limit of {max} (max_proposal_size \
+                     plus overhead); split the command, or raise max_proposal_size on every node"
                 ),
             )),
             Rule::Call { budget, slot, .. } => {

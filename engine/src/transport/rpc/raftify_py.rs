@@ -79,19 +79,19 @@ pub async fn answer(shared: &TransportShared, method: &str, message: Bytes) -> R
 
 fn refused(shared: &TransportShared, method: &str) -> Failure {
     let text = format!(
-        "{method} is not answered: this node runs raftify_ffi, and nodes of raftify-py cannot join it. \
-         Move the program with the page \"Coming from raftify-py\" of its documentation"
+        "{method} is not supported: this node runs raftify_ffi, and raftify-py nodes cannot join it. To \
+         migrate the application, see \"Coming from raftify-py\" in the documentation"
     );
     if !shared.refused_raftify_py.swap(true, Ordering::Relaxed) {
-        shared.say(slog::Level::Warning, format!("a program of raftify-py was refused: {text}. This is logged once"));
+        shared.say(slog::Level::Warning, format!("rejected a raftify-py caller: {text}. This is logged once"));
     }
     Failure::unimplemented(text)
 }
 
 fn failure(error: &Error) -> Failure {
     let text = match error.committed {
-        Committed::Unknown => format!("{}; it may still be carried out", error.message),
-        Committed::Yes => format!("{}; it was carried out", error.message),
+        Committed::Unknown => format!("{}; it may still be applied", error.message),
+        Committed::Yes => format!("{}; it was applied", error.message),
         Committed::No => error.message.clone(),
     };
     match error.code {
@@ -126,14 +126,14 @@ async fn propose(shared: &TransportShared, message: Bytes) -> Result<Bytes> {
 }
 
 fn malformed(_: Malformed) -> Error {
-    Error::not_done(ErrorCode::InvalidArgument, "the message is not one of raftify-py")
+    Error::not_done(ErrorCode::InvalidArgument, "not a raftify-py message")
 }
 
 async fn status(shared: &TransportShared) -> Result<Status> {
     let unread = |_| Error::unknown(ErrorCode::Internal, "the node's status cannot be read");
     match ask(shared, Request::Status, Timeout::Default).await? {
         Reply::Text(status) => serde_json::from_str(&status).map_err(unread),
-        _ => Err(Error::unknown(ErrorCode::Internal, "the node gave no status")),
+        _ => Err(Error::unknown(ErrorCode::Internal, "the node returned no status")),
     }
 }
 

@@ -54,10 +54,7 @@ pub fn check(files: &TlsFiles) -> Result<()> {
     }
     for (field, path) in files.all() {
         if path.as_os_str().is_empty() {
-            return Err(Error::config(
-                field,
-                "is not set; TLS takes tls_cert, tls_key and tls_ca together, and without it none of them",
-            ));
+            return Err(Error::config(field, "is not set; TLS needs all of tls_cert, tls_key and tls_ca"));
         }
     }
     if !files.server_name.is_empty() && server_name(&files.server_name).is_none() {
@@ -79,7 +76,7 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
     let key = key(files)?;
     let mut roots = RootCertStore::empty();
     for root in certificates("tls_ca", &files.ca)? {
-        roots.add(root).map_err(|e| of_file("tls_ca", &files.ca, format_args!("no certificate of a CA: {e}")))?;
+        roots.add(root).map_err(|e| of_file("tls_ca", &files.ca, format_args!("not a CA certificate: {e}")))?;
     }
     let roots = Arc::new(roots);
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
@@ -93,7 +90,7 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
             "tls_key",
             &files.key,
             format_args!(
-                "is not the key of the certificate in {}; name the two that belong together",
+                "is not the key of the certificate in {}; use a matching key and certificate",
                 files.cert.display()
             ),
         ),
@@ -125,9 +122,10 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
 fn key(files: &TlsFiles) -> Result<PrivateKeyDer<'static>> {
     let bytes = read("tls_key", &files.key)?;
     let why = if bytes.windows(9).any(|w| w == b"ENCRYPTED") {
-        "the key is encrypted; give it without a pass phrase, in a file that only this program's user can read"
+        "the key is encrypted; provide it without a passphrase, in a file that only this application's user \
+         can read"
     } else {
-        "holds no private key in PEM form (PRIVATE KEY)"
+        "contains no private key in PEM format (PRIVATE KEY)"
     };
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| of_file("tls_key", &files.key, why))
 }
@@ -146,13 +144,13 @@ fn check_own(
     let now = UnixTime::now();
     let refuse = |e: rustls::Error, side: &str| {
         let why = certificate(&e);
-        of_file("tls_cert", &files.cert, format_args!("the other members would not take it from a {side}: it {why}"))
+        of_file("tls_cert", &files.cert, format_args!("the other members would reject it from a {side}: it {why}"))
     };
     let as_server = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
         .build()
         .map_err(|e| of_file("tls_ca", &files.ca, e))?;
-    as_server.verify_server_cert(leaf, between, own, &[], now).map_err(|e| refuse(e, "node that they dial"))?;
-    as_client.verify_client_cert(leaf, between, now).map_err(|e| refuse(e, "node that dials them"))?;
+    as_server.verify_server_cert(leaf, between, own, &[], now).map_err(|e| refuse(e, "node that they connect to"))?;
+    as_client.verify_client_cert(leaf, between, now).map_err(|e| refuse(e, "node that connects to them"))?;
     Ok(())
 }
 
@@ -168,9 +166,9 @@ fn certificates(field: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>
     let bytes = read(field, path)?;
     let all: Vec<_> = CertificateDer::pem_slice_iter(&bytes)
         .collect::<Result<_, _>>()
-        .map_err(|e| of_file(field, path, format_args!("is not in PEM form: {e}")))?;
+        .map_err(|e| of_file(field, path, format_args!("is not in PEM format: {e}")))?;
     if all.is_empty() {
-        return Err(of_file(field, path, "holds no certificate in PEM form (CERTIFICATE)"));
+        return Err(of_file(field, path, "contains no certificate in PEM format (CERTIFICATE)"));
     }
     Ok(all)
 }

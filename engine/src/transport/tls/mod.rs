@@ -88,7 +88,10 @@ impl Dialling {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
         self.name.clone().or_else(|| server_name(host)).ok_or_else(|| Unreachable {
             code: ErrorCode::Tls,
-            reason: format!("{addr}: no certificate can name {host:?}; set tls_server_name to what it names"),
+            reason: format!(
+                "{addr}: {host:?} is not a valid name for a certificate; set tls_server_name to a name in the \
+                 node's certificate"
+            ),
         })
     }
 }
@@ -106,7 +109,7 @@ impl Tls {
         let (host, _) = address::split("raft_addr", raft_addr)?;
         let name = if files.server_name.is_empty() { host } else { &files.server_name };
         let own = server_name(name).ok_or_else(|| {
-            Error::config("raft_addr", format!("no certificate can name {name:?}; set tls_server_name"))
+            Error::config("raft_addr", format!("{name:?} is not a valid name for a certificate; set tls_server_name"))
         })?;
         Self::load(files, Some(own)).map(Some)
     }
@@ -152,17 +155,19 @@ impl Tls {
         let mut present = lock(&self.present);
         present.looked = Instant::now();
         let news = match loaded {
-            None => present.trouble.take().map(|_| Ok("the files of the certificates are those in use again".into())),
+            None => {
+                present.trouble.take().map(|_| Ok("the certificate files match the active certificates again".into()))
+            }
             Some(Ok(loaded)) => {
                 (present.loaded, present.stamp, present.trouble) = (loaded, stamp, None);
-                Some(Ok("the certificates were read anew, for all connections from now on".into()))
+                Some(Ok("reloaded the certificates; new connections use them".into()))
             }
             // Keep the old stamp, so that a partly replaced set of files is checked again.
             Some(Err(error)) => {
                 let told = present.trouble.as_ref() == Some(&error.message);
                 present.trouble = Some(error.message.clone());
                 (!told).then(|| {
-                    Err(format!("{}; the certificates from before stay in use until this is mended", error.message))
+                    Err(format!("{}; the previous certificates stay in use until this is fixed", error.message))
                 })
             }
         };

@@ -10,14 +10,14 @@ pub fn certificate(error: &Error) -> String {
     let Error::InvalidCertificate(why) = error else { return format!("cannot be used: {error}") };
     match why {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired (by the clock of this machine)".into()
+            "has expired (according to this machine's clock)".into()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet (by the clock of this machine)".into()
+            "is not valid yet (according to this machine's clock)".into()
         }
         CertificateError::UnknownIssuer => "is not signed by a CA in tls_ca".into(),
         CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "names {}, not {}: have that added to it, or set tls_server_name to a name that it bears",
+            "is valid for {}, not {}: add that name to it, or set tls_server_name to one of its names",
             match presented.as_slice() {
                 [] => "nobody".to_owned(),
                 names => names.join(", "),
@@ -25,19 +25,22 @@ pub fn certificate(error: &Error) -> String {
             expected.to_str()
         ),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not meant for this: its extended key usage has to name serverAuth to be dialled, and clientAuth to dial"
+            "has the wrong extended key usage: it needs serverAuth to accept connections, and clientAuth to \
+             make them"
                 .into()
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            format!("is signed in a way that is not supported here: {KINDS}")
+            format!("uses an unsupported signature algorithm: {KINDS}")
         }
         other => format!("cannot be used: {other}"),
     }
 }
 
 /// Advice that lists the supported key types.
-pub const KINDS: &str = "let the keys of CA and certificate be EC P-256 (signed with SHA-256 or SHA-384), EC P-384, Ed25519, or RSA of 2048 to 8192 bits";
+pub const KINDS: &str =
+    "the keys of the CA and the certificate must be EC P-256 (signed with SHA-256 or SHA-384), EC P-384, Ed25519, \
+     or RSA of 2048 to 8192 bits";
 
 /// The side of a connection on which a failure is seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +51,7 @@ pub enum Side {
 
 /// The error of a connection without TLS to a listener that wants TLS.
 #[derive(Debug, thiserror::Error)]
-#[error("what listens there wants TLS; give this side tls_cert, tls_key and tls_ca as well")]
+#[error("the server requires TLS; set tls_cert, tls_key and tls_ca on this side too")]
 pub struct Expected;
 
 /// Explains a handshake failure. Returns `None` if it is unrelated to TLS.
@@ -60,18 +63,18 @@ pub fn handshake(error: &io::Error, side: Side) -> Option<String> {
     let error = inner.downcast_ref::<Error>()?;
     Some(match (error, side) {
         (Error::InvalidCertificate(_), _) => format!("its certificate {}", certificate(error)),
-        (Error::NoCertificatesPresented, _) => "it shows no certificate".into(),
+        (Error::NoCertificatesPresented, _) => "it presented no certificate".into(),
         (Error::InvalidMessage(_), Side::Dialled) => {
-            "what listens there does not speak TLS; give it a certificate too, or take it from this side".into()
+            "the server does not use TLS; configure a certificate there too, or remove it from this side".into()
         }
-        (Error::InvalidMessage(_), Side::Taken) => "it does not speak TLS".into(),
+        (Error::InvalidMessage(_), Side::Taken) => "it does not use TLS".into(),
         (Error::AlertReceived(AlertDescription::CertificateExpired), Side::Dialled) => {
-            "it does not take this side's certificate, which has expired; make a new one".into()
+            "it rejected this side's certificate, which has expired; create a new one".into()
         }
         (Error::AlertReceived(alert), Side::Dialled) => {
-            format!("it does not take this side's certificate ({alert:?}): its tls_ca has to hold the CA of that one")
+            format!("it rejected this side's certificate ({alert:?}): its tls_ca must contain the CA that issued it")
         }
-        (Error::AlertReceived(alert), Side::Taken) => format!("it does not take this node's certificate ({alert:?})"),
+        (Error::AlertReceived(alert), Side::Taken) => format!("it rejected this node's certificate ({alert:?})"),
         (other, _) => other.to_string(),
     })
 }

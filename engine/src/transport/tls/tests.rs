@@ -66,18 +66,30 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
     };
     let only = |purpose| ca.issue(|p| p.extended_key_usages = vec![purpose]);
     let cases: [(&str, Pair, &str, &str, &str); 12] = [
-        ("not PEM", Pair { cert: "hello".into(), ..good() }, &ca.pem, "tls_cert", "holds no certificate"),
-        ("a key for a certificate", Pair { cert: good().key, ..good() }, &ca.pem, "tls_cert", "holds no certificate"),
-        ("no key", Pair { key: String::new(), ..good() }, &ca.pem, "tls_key", "holds no private key"),
+        ("not PEM", Pair { cert: "hello".into(), ..good() }, &ca.pem, "tls_cert", "contains no certificate"),
+        (
+            "a key for a certificate",
+            Pair { cert: good().key, ..good() },
+            &ca.pem,
+            "tls_cert",
+            "contains no certificate",
+        ),
+        ("no key", Pair { key: String::new(), ..good() }, &ca.pem, "tls_key", "contains no private key"),
         ("another's key", swapped(), &ca.pem, "tls_key", "is not the key of the certificate in"),
-        ("an encrypted key", encrypted(), &ca.pem, "tls_key", "without a pass phrase"),
-        ("no CA", good(), "", "tls_ca", "holds no certificate"),
+        ("an encrypted key", encrypted(), &ca.pem, "tls_key", "without a passphrase"),
+        ("no CA", good(), "", "tls_ca", "contains no certificate"),
         ("another's CA", good(), &other.pem, "tls_cert", "is not signed by a CA in tls_ca"),
         ("expired", ca.issue(|p| p.not_after = date_time_ymd(2020, 1, 1)), &ca.pem, "tls_cert", "has expired"),
         ("too early", ca.issue(|p| p.not_before = date_time_ymd(4000, 1, 1)), &ca.pem, "tls_cert", "is not valid yet"),
         ("another host", named("a.example"), &ca.pem, "tls_cert", "a.example\"), not 127.0.0.1"),
         ("a client's", only(ExtendedKeyUsagePurpose::ClientAuth), &ca.pem, "tls_cert", "serverAuth"),
-        ("a server's", only(ExtendedKeyUsagePurpose::ServerAuth), &ca.pem, "tls_cert", "from a node that dials them"),
+        (
+            "a server's",
+            only(ExtendedKeyUsagePurpose::ServerAuth),
+            &ca.pem,
+            "tls_cert",
+            "from a node that connects to them",
+        ),
     ];
     for (what, pair, ca, field, says) in cases {
         let dir = tempfile::tempdir().unwrap();
@@ -158,25 +170,15 @@ fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
         // Each case: the dialling node's certificates, the code and the text that it is told, and
         // the text that the other node logs.
         let cases = [
-            (None, "Tls", "wants TLS; give this side tls_cert", "it does not speak TLS"),
-            (
-                Some((&strange, &ca.pem)),
-                "Tls",
-                "does not take this side's certificate",
-                "is not signed by a CA in tls_ca",
-            ),
+            (None, "Tls", "requires TLS; set tls_cert", "it does not use TLS"),
+            (Some((&strange, &ca.pem)), "Tls", "rejected this side's certificate", "is not signed by a CA in tls_ca"),
             (
                 Some((&strange, &other.pem)),
                 "Tls",
                 "is not signed by a CA in tls_ca",
-                "does not take this node's certificate",
+                "rejected this node's certificate",
             ),
-            (
-                Some((&expired, &ca.pem)),
-                "Tls",
-                "does not take this side's certificate, which has expired",
-                "has expired",
-            ),
+            (Some((&expired, &ca.pem)), "Tls", "rejected this side's certificate, which has expired", "has expired"),
         ];
         for (certificates, code, dialler, dialled) in cases {
             // The dialling node loads its certificates like a client, which does not check them. As
@@ -189,7 +191,7 @@ fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
             stranger.dial(1, &host.transport.local_addr());
             let (to_stranger, to_host) = tokio::join!(told(&mut stranger), told(&mut host));
             assert!(to_stranger.starts_with(code) && to_stranger.contains(dialler), "{to_stranger}");
-            assert!(to_host.contains("was turned away") && to_host.contains(dialled), "{to_host}");
+            assert!(to_host.contains("rejected a connection") && to_host.contains(dialled), "{to_host}");
         }
         // A program that is not of this library connects without a certificate.
         let mut roots = RootCertStore::empty();
@@ -206,7 +208,7 @@ fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
             let _ = stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
             assert!(stream.read(&mut [0; 64]).await.is_err());
         }
-        assert!(told(&mut a).await.contains("it shows no certificate"));
+        assert!(told(&mut a).await.contains("it presented no certificate"));
         // The members can still connect to each other.
         a.dial(2, &b.transport.local_addr());
         beside(&mut b, a.connected()).await;
@@ -220,7 +222,7 @@ fn a_node_that_shows_nothing_good_is_not_talked_to() {
         let dir = tempfile::tempdir().unwrap();
         let elsewhere = ca.issue(|p| p.subject_alt_names = vec![SanType::DnsName("a.example".try_into().unwrap())]);
         let cases = [
-            (None, "does not speak TLS"),
+            (None, "does not use TLS"),
             (Some(elsewhere), "names"),
             (Some(Ca::new("theirs").issue(|_| {})), "is not signed by a CA in tls_ca"),
         ];
@@ -259,7 +261,7 @@ fn certificates_are_replaced_while_the_node_runs_and_broken_ones_are_not_taken()
         let mut old = Host::start(with(3, old)).await;
         old.dial(2, &b.transport.local_addr());
         let reason = beside(&mut b, told(&mut old)).await;
-        assert!(reason.contains("does not take this side's certificate"), "{reason}");
+        assert!(reason.contains("rejected this side's certificate"), "{reason}");
         // Only half of a new pair is there: the certificates from before stay in use, and the log
         // says so.
         write(dirs[0].path(), &next.issue(|_| {}), &next.pem);
@@ -314,7 +316,7 @@ fn what_a_slow_disk_had_to_say_of_the_files_is_told_later() {
                 None => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         };
-        assert!(news.unwrap_err().contains("stay in use until this is mended"));
+        assert!(news.unwrap_err().contains("stay in use until this is fixed"));
     });
 }
 
@@ -334,8 +336,8 @@ fn a_caller_that_says_nothing_holds_its_place_for_a_while_only_and_no_port() {
         let mut second = TcpStream::connect(addr).await.unwrap();
         assert!(!second.read(&mut [0; 8]).await.is_ok_and(|n| n > 0), "there is room for one");
         assert!(!silent.read(&mut [0; 8]).await.is_ok_and(|n| n > 0), "and that one has to show a certificate");
-        assert!(told(&mut host).await.contains("this node has 1 connections, as many as it takes"));
-        assert!(told(&mut host).await.contains("it showed no certificate within 500ms"));
+        assert!(told(&mut host).await.contains("limit of 1 connections; close some"));
+        assert!(told(&mut host).await.contains("it presented no certificate within 500ms"));
         // A caller that only looks whether somebody listens is not logged.
         drop(TcpStream::connect(addr).await.unwrap());
         let held = TcpStream::connect(addr).await.unwrap();
