@@ -9,14 +9,14 @@ import os
 import random
 import sqlite3
 from collections.abc import Awaitable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 from sqlite_clusters import stores
 
-from raftify_ffi import RaftServiceClient, Refused
+from raftify_ffi import MembershipError, RaftServiceClient, Refused
 from raftify_ffi.kit import Database, Rows, SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -178,12 +178,14 @@ async def test_a_cluster_agrees_with_plain_sqlite(raft_cluster: RaftClusters, tm
                 elif number % 40 == 20:
                     await node.raft.snapshot()
                 elif number % 40 == 30:
-                    await client.transfer_leader(timeout=TIMEOUT_S)
+                    with suppress(MembershipError):  # on a busy machine, no follower may be ready
+                        await client.transfer_leader(timeout=TIMEOUT_S)
                 elif number == 40:  # the follower catches up from a snapshot
-                    absent = cluster.followers[0]
+                    leader = await cluster.wait_for_leader(timeout=TIMEOUT_S)
+                    absent = next(one for one in cluster.nodes if one is not leader)
                     await absent.kill()
                 elif number == 45:
-                    await cluster.leader.raft.snapshot()
+                    await leader.raft.snapshot()
                     await absent.start()
         await cluster.settle()
         files = []

@@ -48,7 +48,7 @@ async def test_an_idle_or_oversized_transaction_is_rolled_back(tmp_path: Path) -
     async with one_node(tmp_path, store) as raft:
         db = SqliteStore.on(raft)
         await db.execute("CREATE TABLE t (v)")
-        idle = await db.begin()
+        idle = await db.begin(timeout=TIMEOUT_S)
         await idle.execute("INSERT INTO t VALUES ('idle')")
         await db.execute("INSERT INTO t VALUES ('waited')", timeout=TIMEOUT_S)
         with pytest.raises(Refused, match="idle_timeout") as ended:

@@ -73,6 +73,10 @@ class Call(msgspec.Struct, array_like=True):
     #: Whether it ended with an error, after which its interactive transaction went on.
     fails: bool = False
 
+    def statements(self) -> list[list[Any]]:
+        """Decodes the command, which the leader has validated."""
+        return _COMMAND.decode(self.command)
+
 
 class Entry(msgspec.Struct, array_like=True):
     """A transaction that has succeeded on the leader."""

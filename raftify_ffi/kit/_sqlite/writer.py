@@ -26,7 +26,7 @@ from ..._util.threads import in_thread
 from .checkpoints import Checkpoints
 from .commit_check import CommitCheck
 from .file import DatabaseFile
-from .format import NO_RESULTS, Entry, is_entry, read_command, read_entry
+from .format import NO_RESULTS, Entry, is_entry, read_entry
 from .format1 import Format1
 from .limits import MAX_VALUE_BYTES, Watchdog, limit_values
 from .plans import LOOP_TIME_LIMIT_S, limit_time
@@ -230,7 +230,7 @@ class Writer:
             entries = [read_entry(data) for data, _ in commands if is_entry(data)]
             if len(entries) < len(commands) or any(entry.is_alone for entry in entries):
                 return False
-            decoded = [read_command(entry.calls[0].command) for entry in entries]
+            decoded = [entry.calls[0].statements() for entry in entries]
             deadline = time.monotonic() + LOOP_TIME_LIMIT_S
 
             def replay(statements: Statements) -> list[Outcome] | None:
@@ -308,7 +308,7 @@ class Writer:
         result, differs = b"", False
         for call in entry.calls:
             try:
-                result = statements.run(decoded or read_command(call.command), call.time, call.seed)
+                result = statements.run(decoded or call.statements(), call.time, call.seed)
                 differs |= call.fails
             except (sqlite3.Error, sqlite3.Warning, Refused, ValueError) as error:
                 if not call.fails or is_of_this_node(error) or not self.file.db.in_transaction:
