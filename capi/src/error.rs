@@ -1,4 +1,4 @@
-//! `raftify_error`: the error object, which says more about a failed call than its status.
+//! `raftify_error`: the error object, which describes a failed call in more detail than its status.
 
 use std::ffi::{c_char, CString};
 
@@ -16,34 +16,34 @@ pub type raftify_status = i32;
 
 /// Success.
 pub const RAFTIFY_OK: i32 = 0;
-/// A setting is wrong; the error names its field.
+/// A setting is invalid. The error names the field.
 pub const RAFTIFY_ERR_INVALID_CONFIG: i32 = -1;
-/// An argument of the call is wrong.
+/// An argument is invalid.
 pub const RAFTIFY_ERR_INVALID_ARGUMENT: i32 = -2;
 /// Only the leader can do this. The error names the leader, if it is known.
 pub const RAFTIFY_ERR_NOT_LEADER: i32 = -3;
-/// The deadline came, and nothing was ever sent to a leader.
+/// The deadline passed before anything was sent to a leader.
 pub const RAFTIFY_ERR_NO_LEADER: i32 = -4;
-/// A queue is full. Try again later.
+/// A queue is full. Retry later.
 pub const RAFTIFY_ERR_OVERLOADED: i32 = -5;
 /// The command is larger than `max_proposal_size`.
 pub const RAFTIFY_ERR_PROPOSAL_TOO_LARGE: i32 = -6;
 /// The leader was lost before it answered. The error's `committed` says whether the command is in
 /// the log.
 pub const RAFTIFY_ERR_LEADERSHIP_LOST: i32 = -7;
-/// The deadline came. The error's `committed` says whether the command is in the log.
+/// The deadline passed. The error's `committed` says whether the command is in the log.
 pub const RAFTIFY_ERR_TIMEOUT: i32 = -8;
-/// The command failed in the state machine, on every node alike.
+/// The command failed in the state machine, in the same way on every node.
 pub const RAFTIFY_ERR_APPLY_FAILED: i32 = -9;
-/// The command is committed, but its result is lost: a snapshot overtook it, or it is not kept any
-/// more.
+/// The command is committed, but its result is lost: a snapshot replaced its entry, or the result is no
+/// longer retained.
 pub const RAFTIFY_ERR_RESULT_LOST: i32 = -10;
 /// A snapshot could not be taken.
 pub const RAFTIFY_ERR_SNAPSHOT_FAILED: i32 = -11;
-/// A command had another outcome on this node than on the majority: the node has stopped. `index`
-/// names the command.
+/// A command had a different outcome on this node than on the majority, so the node has stopped. `index`
+/// identifies the command.
 pub const RAFTIFY_ERR_STATE_DIVERGED: i32 = -12;
-/// The change of membership or leadership is impossible, now or at all.
+/// The membership or leadership change is not possible, either temporarily or permanently.
 pub const RAFTIFY_ERR_MEMBERSHIP: i32 = -13;
 /// This node was removed from its cluster.
 pub const RAFTIFY_ERR_REMOVED: i32 = -14;
@@ -51,7 +51,7 @@ pub const RAFTIFY_ERR_REMOVED: i32 = -14;
 pub const RAFTIFY_ERR_STORAGE: i32 = -15;
 /// The disk is full.
 pub const RAFTIFY_ERR_DISK_FULL: i32 = -16;
-/// The data that was read is not the data that was written.
+/// Data is corrupt: what was read differs from what was written.
 pub const RAFTIFY_ERR_CORRUPT_DATA: i32 = -17;
 /// The directory belongs to another node or cluster, or was wiped.
 pub const RAFTIFY_ERR_WRONG_DIRECTORY: i32 = -18;
@@ -59,34 +59,34 @@ pub const RAFTIFY_ERR_WRONG_DIRECTORY: i32 = -18;
 pub const RAFTIFY_ERR_DIRECTORY_IN_USE: i32 = -19;
 /// The directory was written by a newer version.
 pub const RAFTIFY_ERR_FORMAT_TOO_NEW: i32 = -20;
-/// Nobody could be reached.
+/// No node could be reached.
 pub const RAFTIFY_ERR_CONNECTION_FAILED: i32 = -21;
-/// Certificates: a file of them cannot be used, or one side refuses the certificate of the other.
-/// The error says which and why.
+/// A certificate file cannot be used, or one side rejected the other's certificate. The error says which,
+/// and why.
 pub const RAFTIFY_ERR_TLS: i32 = -22;
 /// The peer belongs to another cluster.
 pub const RAFTIFY_ERR_CLUSTER_MISMATCH: i32 = -23;
 /// The node, client or queue is closed.
 pub const RAFTIFY_ERR_CLOSED: i32 = -24;
-/// The handle was made before a fork, in the parent process.
+/// The handle was created in the parent process, before a fork.
 pub const RAFTIFY_ERR_FORKED: i32 = -25;
-/// A defect of the library. The node or client is closed. Please report it.
+/// A bug in the library. The node or client is closed. Please report it.
 pub const RAFTIFY_ERR_INTERNAL: i32 = -26;
 /// The call is not allowed inside a callback.
 pub const RAFTIFY_ERR_REENTRANT: i32 = -27;
 /// The state machine itself failed (not a command), and its node stopped.
 pub const RAFTIFY_ERR_MACHINE_FAILED: i32 = -28;
-/// The cluster does not know the client's session any more. Nobody can find out any more whether a
-/// command of that session was applied.
+/// The client's session has expired on the cluster. It is no longer possible to find out whether a command
+/// of that session was applied.
 pub const RAFTIFY_ERR_SESSION_EXPIRED: i32 = -29;
-/// Members came back with older copies of their directories, and a majority went on without entries
-/// that this node knows to be committed.
+/// Members restarted from older copies of their directories, and a majority continued without entries that
+/// this node knows to be committed.
 pub const RAFTIFY_ERR_HISTORY_LOST: i32 = -30;
 /// The state has reached its quota, and the command does not free space. It was not committed.
 pub const RAFTIFY_ERR_QUOTA_EXCEEDED: i32 = -36;
 
-/// A failure: its code, a text for people (what, why, what to do), and the facts that a program
-/// acts on. An error object never changes, so that many threads may read it.
+/// An error: its code, a human-readable message (what failed, why, and what to do), and the fields that an
+/// application acts on. Error objects are immutable, so many threads may read one.
 pub struct ErrorObject {
     code: i32,
     message: CString,
@@ -98,7 +98,7 @@ pub struct ErrorObject {
     json: CString,
 }
 
-/// Makes a text for C: a NUL inside is replaced.
+/// Creates a C string, replacing any interior NUL.
 pub(crate) fn c_text(text: &str) -> CString {
     CString::new(text.replace('\0', "\u{fffd}")).unwrap_or_default()
 }
@@ -122,7 +122,7 @@ impl ErrorObject {
     }
 }
 
-/// The error of a free whose thread did not end within the time that the free waits.
+/// The error that a free function returns when a thread does not exit within its timeout.
 pub(crate) fn left_behind(what: &str) -> Error {
     Error::unknown(ErrorCode::Timeout, format!("{what} did not finish in time and was abandoned"))
 }
@@ -152,7 +152,7 @@ pub extern "C" fn raftify_status_name(status: i32) -> *const c_char {
     name.as_ptr().cast()
 }
 
-/// Returns the status that this error stands for; 0 for NULL.
+/// Returns the error's status code, or 0 for NULL.
 ///
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
@@ -161,7 +161,7 @@ pub unsafe extern "C" fn raftify_error_code(error: *const ErrorObject) -> i32 {
     unsafe { error.as_ref() }.map_or(0, |error| error.code)
 }
 
-/// Returns the text for people, as UTF-8: what happened, to what, why, and what to do about it.
+/// Returns the human-readable message in UTF-8: what failed, why, and what to do about it.
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "" for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -171,11 +171,11 @@ pub unsafe extern "C" fn raftify_error_message(error: *const ErrorObject) -> *co
     unsafe { error.as_ref() }.map_or(c"".as_ptr(), |error| error.message.as_ptr())
 }
 
-/// Returns whether the command is in the log although the call failed. This decides whether the
-/// command may be sent again.
+/// Returns whether the command is in the log even though the call failed. Use it to decide whether the
+/// command can be retried.
 ///
-/// Returns: 1: it is committed, for good; 0: it certainly is not and never will be; -1: nobody can
-///   say, also for NULL.
+/// Returns: 1 if it is permanently committed; 0 if it is not and never will be; -1 if the outcome is
+///   unknown, and for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_committed(error: *const ErrorObject) -> i32 {
@@ -183,8 +183,8 @@ pub unsafe extern "C" fn raftify_error_committed(error: *const ErrorObject) -> i
     unsafe { error.as_ref() }.and_then(|error| error.committed).map_or(-1, i32::from)
 }
 
-/// Returns whether trying again is safe and can help: the request certainly was not carried out,
-/// and the cause may pass.
+/// Returns whether a retry is safe and may succeed: the request was definitely not executed, and the cause
+/// may be temporary.
 ///
 /// Returns: 1 or 0; 0 for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -194,7 +194,8 @@ pub unsafe extern "C" fn raftify_error_retryable(error: *const ErrorObject) -> i
     unsafe { error.as_ref() }.map_or(0, |error| i32::from(error.retryable))
 }
 
-/// Returns the id of the leader, if the error names one: the node that can do what this one could not.
+/// Returns the id of the leader, if the error names one. The leader can handle the request that this node
+/// could not.
 ///
 /// Returns: above 0; 0 if no leader is known, and for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -214,13 +215,13 @@ pub unsafe extern "C" fn raftify_error_leader_addr(error: *const ErrorObject) ->
     unsafe { error.as_ref() }.map_or(c"".as_ptr(), |error| error.leader_addr.as_ptr())
 }
 
-/// Returns everything that the error knows, as one JSON object: {"code":-8, "name":"Timeout",
+/// Returns all fields of the error as one JSON object: {"code":-8, "name":"Timeout",
 /// "message":"...", "committed":true|false|null, "retryable":false, "leader_id":1|null,
 /// "leader_addr":"..."|null, "path":"..."|null, "index":7|null, "field":"..."|null}.
 ///
-/// `committed`: the command is in the log for good (true), it certainly is not and never will be
-/// (false), or nobody can say (null). `retryable`: the request certainly was not carried out, and
-/// the cause may pass. Newer libraries may add keys.
+/// `committed` is true if the command is permanently in the log, false if it is not and never will be, and
+/// null if the outcome is unknown. `retryable` means that the request was definitely not executed, and that
+/// the cause may be temporary. Newer libraries may add keys.
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "null" for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -230,10 +231,10 @@ pub unsafe extern "C" fn raftify_error_json(error: *const ErrorObject) -> *const
     unsafe { error.as_ref() }.map_or(c"null".as_ptr(), |error| error.json.as_ptr())
 }
 
-/// Makes an error object of the error that a record carries. A COMPLETION or CLOSED has one if its
-/// status is not 0. This is for programs that would rather not read JSON.
+/// Creates an error object from the error in a record. A COMPLETION or CLOSED carries an error if its
+/// status is not 0. Use this function to avoid parsing JSON.
 ///
-/// event: borrowed for the call; its `data` must be live still, which it is until the next drain.
+/// event: borrowed for the call; its `data` must still be valid, which it is until the next drain.
 /// Returns: owned, free with raftify_error_free; NULL for NULL and for a record without an error.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
@@ -242,32 +243,32 @@ pub unsafe extern "C" fn raftify_event_error(event: *const Event) -> *mut ErrorO
     let Some(event) = (unsafe { event.as_ref() }).filter(|event| event.status != 0) else {
         return std::ptr::null_mut();
     };
-    // SAFETY: the caller promises that the record's bytes are still live (text above).
+    // SAFETY: the caller guarantees that the record's bytes are still valid (documented above).
     let data = unsafe { slice(event.data, event.len, "data") }.unwrap_or_default();
     let facts = serde_json::from_slice(data).unwrap_or_default();
     Box::into_raw(Box::new(ErrorObject::of(event.status, &facts)))
 }
 
-/// Frees an error object; NULL is ignored. The texts that came from it are freed too.
+/// Frees an error object, and the strings obtained from it. NULL is ignored.
 ///
 /// Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_free(error: *mut ErrorObject) {
     if !error.is_null() {
-        // SAFETY: made by Box::into_raw in this crate, and the caller gives it back once (preface
-        // of the header).
+        // SAFETY: created by Box::into_raw in this crate, and the caller frees it once (preface of the
+        // header).
         drop(unsafe { Box::from_raw(error) });
     }
 }
 
-/// Frees a text that a function of this library handed out as `char **`; NULL is ignored.
+/// Frees a string that this library returned through a `char **` parameter. NULL is ignored.
 ///
 /// Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_string_free(text: *mut c_char) {
     if !text.is_null() {
-        // SAFETY: made by CString::into_raw, not changed in length, and given back once (preface of
-        // the header).
+        // SAFETY: created by CString::into_raw, unchanged in length, and freed once (preface of the
+        // header).
         drop(unsafe { CString::from_raw(text) });
     }
 }

@@ -1,12 +1,12 @@
-//! The rules for a forked child, which has the memory of its parent but not its threads. Every
-//! handle that was made before the fork is dead in the child. Its use must neither hang nor touch
-//! what the parent goes on using.
+//! Fork safety. A forked child has its parent's memory but not its threads, so every handle created before
+//! the fork is invalid in the child. Using one must neither hang nor touch anything that the parent still
+//! uses.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use raftify_engine::{Error, ErrorCode, Result};
 
-/// The process in which a handle was made.
+/// The process that created a handle.
 pub(crate) struct Owner(u32);
 
 impl Owner {
@@ -29,30 +29,30 @@ impl Owner {
     }
 }
 
-/// The last process that closed the descriptors it had inherited. That process must not close them
-/// again: their numbers may already stand for other files there.
+/// The last process that closed its inherited descriptors. It must not close them again, because their
+/// numbers may have been reused for other files.
 static CLOSED_IN: AtomicU32 = AtomicU32::new(0);
 
 fn close_raw(descriptor: i32) {
-    // SAFETY: this library opened the descriptor, and the parent had not closed it before the fork
-    // (a descriptor is taken off the list before it is closed). Its owner in this process is a
-    // handle that is dead here and never dropped, so that nobody else closes it.
+    // SAFETY: this library opened the descriptor, and the parent had not closed it before the fork (a
+    // descriptor is removed from the list before it is closed). Its owner in this process is an invalid
+    // handle that is never dropped, so nothing else closes it.
     unsafe { rustix::io::close(descriptor) };
 }
 
-/// Closes the descriptors that a forked child has inherited. Call it in the child right after
-/// fork(), when the parent had used this library (`pthread_atfork`, Python's
-/// `os.register_at_fork`). The descriptors are those of queues, of the locks of directories, and of
-/// every socket. Without this call a port stays taken, and a connection of a peer stays open, after
-/// the parent has closed them, until the child ends.
+/// Closes the descriptors that a forked child has inherited. If the parent has used this library, call it
+/// in the child right after fork() (`pthread_atfork`, Python's `os.register_at_fork`). It closes the
+/// descriptors of queues, directory locks and all sockets. Without this call, ports stay bound and peer
+/// connections stay open after the parent has closed them, until the child exits.
 ///
-/// The call is needless before an exec: every descriptor of this library is close-on-exec. A second
-/// call has no effect.
+/// The call is not needed before an exec, because all of this library's descriptors are close-on-exec. A
+/// second call has no effect.
 ///
-/// Every handle of the parent is dead in the child, also without this call. Calls return
-/// `RAFTIFY_ERR_FORKED`; a free returns it too, and leaks the handle. No call waits for a thread.
+/// The parent's handles are invalid in the child, with or without this call. Calls return
+/// `RAFTIFY_ERR_FORKED`. Freeing a handle returns the same status and leaks the handle. No call waits for a
+/// thread.
 ///
-/// Threads: the one that forked, which is the only one of the child. Blocks: no; waits for no lock.
+/// Threads: the thread that forked, which is the child's only thread. Blocks: no; waits for no lock.
 ///   Errors: none. Since: ABI 1.
 #[no_mangle]
 pub extern "C" fn raftify_after_fork_in_child() {
@@ -60,8 +60,8 @@ pub extern "C" fn raftify_after_fork_in_child() {
     if CLOSED_IN.swap(here, Ordering::AcqRel) == here {
         return;
     }
-    // Locks of directories are POSIX record locks, which a forked child does not hold. When the
-    // child closes its copy, the parent keeps its lock.
+    // Directory locks are POSIX record locks, which a forked child does not inherit. The parent keeps its
+    // lock when the child closes its copy of the descriptor.
     for descriptor in raftify_engine::sys::descriptors::take_inherited() {
         close_raw(descriptor);
     }

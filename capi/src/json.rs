@@ -1,5 +1,5 @@
-//! The JSON forms of errors, replies and log records, as the C ABI hands them out. Their keys are
-//! part of the ABI: add keys, never rename one.
+//! The JSON forms of errors, replies and log records that the C ABI returns. Their keys are part of the
+//! ABI: you may add keys, but never rename one.
 
 use raftify_engine::cluster::ClusterState;
 use raftify_engine::node::LogRecord;

@@ -1,10 +1,10 @@
-//! What the opaque pointers of a foreign program point to: a small cell that outlives its object.
-//! So a handle that is used after its free is refused, and a handle of another kind is, too.
+//! The target of an opaque handle: a small cell that outlives its object. The cell lets the library reject
+//! a handle that has been freed or has the wrong type.
 //!
 //! Invariants:
-//! - An object lives as long as a call uses it, also if another thread frees the handle meanwhile.
-//! - The memory of a cell is given back only after `REMEMBERED` more handles were freed.
-//! - A forked child never waits for a lock that it may have inherited locked.
+//! - An object stays alive while a call uses it, even if another thread frees the handle.
+//! - A cell is deallocated only after `REMEMBERED` more handles have been freed.
+//! - A forked child never waits for a lock that may have been held at the time of the fork.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ use raftify_engine::{Error, ErrorCode, Result};
 
 use crate::fork::Owner;
 
-/// The freed handles that are still recognised. The preface of the header names this number.
+/// How many freed handles are still recognised. The preface of the header states this number.
 pub(crate) const REMEMBERED: usize = 10_000;
 
 /// A cell. Its name comes first, so that it can be read before the type of the object is known.
@@ -21,52 +21,53 @@ pub(crate) const REMEMBERED: usize = 10_000;
 pub(crate) struct Kept<T> {
     name: &'static str,
     owner: Owner,
-    /// None once the handle was freed.
+    /// None once the handle has been freed.
     object: Mutex<Option<Arc<T>>>,
 }
 
-/// A cell without an object, and the function that gives back its memory.
+/// An empty cell, and the function that deallocates it.
 struct Freed {
     cell: *mut (),
     give_back: unsafe fn(*mut ()),
 }
 
-// SAFETY: the cell is plain memory that any thread may give back.
+// SAFETY: the cell is plain memory that any thread may deallocate.
 unsafe impl Send for Freed {}
 
 impl Drop for Freed {
     fn drop(&mut self) {
-        // SAFETY: the cell was made by Box::into_raw for the type that `give_back` knows, and is in
-        // this list once.
+        // SAFETY: the cell came from Box::into_raw with the type that `give_back` expects, and is in this
+        // list only once.
         unsafe { (self.give_back)(self.cell) }
     }
 }
 
-/// The cells that were freed last.
+/// The most recently freed cells.
 static FREED: Mutex<VecDeque<Freed>> = Mutex::new(VecDeque::new());
 
 unsafe fn give_back<T>(cell: *mut ()) {
-    // SAFETY: this function's own caller promises it.
+    // SAFETY: guaranteed by this function's caller.
     drop(unsafe { Box::from_raw(cell.cast::<Kept<T>>()) });
 }
 
 impl<T: Send + Sync + 'static> Kept<T> {
-    /// Puts an object into a cell, whose address is the handle from now on.
+    /// Moves an object into a new cell. The cell's address is the handle.
     pub(crate) fn hand_out(name: &'static str, object: T) -> *mut Self {
         let object = Mutex::new(Some(Arc::new(object)));
         Box::into_raw(Box::new(Kept { name, owner: Owner::here(), object }))
     }
 
-    /// Returns the object. Refuses a handle of another kind, of another process, and a freed one.
+    /// Returns the object. Rejects a handle that has the wrong type, belongs to another process, or was
+    /// freed.
     pub(crate) unsafe fn get(cell: *const Self, name: &'static str) -> Result<Arc<T>> {
-        // SAFETY: the caller says that this is a handle of this library, and every cell begins with
-        // its name.
+        // SAFETY: the caller guarantees that this is one of this library's handles, and every cell starts
+        // with its name.
         let found = unsafe { *cell.cast::<&'static str>() };
         if found != name {
             let text = format!("{name} is a {found} handle; pass the handle type that raftify_{name}_* expects");
             return Err(Error::not_done(ErrorCode::InvalidArgument, text));
         }
-        // SAFETY: the name says what the cell is.
+        // SAFETY: the name identifies the cell's type.
         let cell = unsafe { &*cell };
         cell.owner.check()?;
         let object = cell.object.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -75,16 +76,16 @@ impl<T: Send + Sync + 'static> Kept<T> {
         })
     }
 
-    /// Takes the object out of its cell. Returns false if another thread has done that already. The
-    /// object is dropped by its last user.
+    /// Takes the object out of its cell. Returns false if another thread has already done so. The last user
+    /// of the object drops it.
     pub(crate) unsafe fn retire(cell: *mut Self) -> bool {
-        // SAFETY: the caller has had the object of this very cell from `get`.
+        // SAFETY: the caller has obtained this cell's object from `get`.
         let taken = unsafe { &*cell }.object.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(object) = taken else { return false };
         drop(object);
         let freed = Freed { cell: cell.cast(), give_back: give_back::<T> };
         let Ok(mut list) = FREED.try_lock() else {
-            // Another thread is at it, or was when this process was forked. The few bytes are lost.
+            // Another thread holds the lock, or held it when this process was forked. Leak the small cell.
             std::mem::forget(freed);
             return true;
         };

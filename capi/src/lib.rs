@@ -18,9 +18,10 @@
 //!   `RAFTIFY_ERR_REENTRANT` ([`panic`]).
 //! - It holds no lock while it calls a foreign function.
 //!
-//! The caller's obligations are stated once, in the preface of the header: pointers are valid for
-//! the call, and handles are not freed during it. Every `unsafe` block names the obligation that it
-//! relies on.
+//! The caller's obligations are stated once, in the preface of the header: pointers are valid for the call,
+//! and a freed handle is not used once `kept::REMEMBERED` more handles have been freed. Another thread may
+//! free a handle during a call, because the call keeps the object alive. Every `unsafe` block names the
+//! obligation that it relies on.
 // Every exported function states its contract in the header, for callers in C.
 #![allow(clippy::missing_safety_doc)]
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]

@@ -1,5 +1,5 @@
-//! The guards at the C ABI against two things: a panic that unwinds into the foreign program, and a
-//! call that would wait for the very callback it is made in.
+//! Guards at the C ABI against two hazards: a panic that unwinds into foreign code, and a reentrant call
+//! that would wait for the callback that made it.
 
 use std::cell::Cell;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -7,8 +7,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use raftify_engine::{Committed, Error, ErrorCode, Result};
 
 thread_local! {
-    /// The number of callbacks of the program that are running on this thread, one inside the
-    /// other.
+    /// The nesting depth of application callbacks on this thread.
     static CALLBACKS: Cell<u32> = const { Cell::new(0) };
 }
 
@@ -32,8 +31,8 @@ pub(crate) fn in_callback() -> bool {
     CALLBACKS.with(|depth| depth.get() > 0)
 }
 
-/// Refuses a call that is made inside a callback. For calls that may wait for the end of a
-/// callback, or that end something the callback depends on.
+/// Rejects a call made from inside a callback. Use it for calls that may wait for a callback to return, or
+/// that shut down something the callback depends on.
 pub(crate) fn refuse_in_callback(call: &str) -> Result<()> {
     if in_callback() {
         return Err(Error::not_done(
@@ -44,10 +43,9 @@ pub(crate) fn refuse_in_callback(call: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs `body`, and turns a panic in it into an error that contains the panic's text.
+/// Runs `body`, and converts a panic into an error that contains the panic message.
 pub(crate) fn catch<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
-    // AssertUnwindSafe: the caller of this function closes the object that panicked, so that
-    // nothing goes on with its state.
+    // AssertUnwindSafe: the caller closes the object that panicked, so its state is not used again.
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| {
         let text = payload
             .downcast_ref::<&str>()

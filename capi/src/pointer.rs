@@ -1,10 +1,10 @@
-//! The checks of arguments: a pointer and a length become a reference, or an error that names the
+//! Argument validation: converts a pointer and a length into a reference, or into an error that names the
 //! argument.
 //!
-//! Each function is `unsafe` for the same reason. It believes the caller that a pointer which is
-//! not NULL is aligned, that it points to as many initialised values as said, and that nobody
-//! writes to them during the call. The header's preface demands that. It also demands that a handle
-//! is one that this library made, and was not freed too long ago.
+//! All `unsafe` functions here share one contract, which the preface of the header imposes on callers. A
+//! non-NULL pointer is aligned and points to the stated number of initialised values, and nothing writes to
+//! them during the call. A handle was created by this library, and is either live or freed recently enough
+//! to be recognised.
 
 use std::ffi::c_char;
 use std::sync::Arc;
@@ -26,42 +26,42 @@ pub(crate) fn null(name: &str) -> Error {
     invalid(format!("{name} is NULL"))
 }
 
-/// The type of an opaque pointer that a foreign program holds. The pointer leads to a cell with the
-/// object ([`Kept`]).
+/// The type of an opaque pointer held by foreign code. It points to the cell that holds the object
+/// ([`Kept`]).
 pub(crate) trait Handle {
     const NAME: &'static str;
     type Object: Send + Sync + 'static;
-    /// Closes the object after a panic in one of its calls, so that nothing goes on with its state.
+    /// Closes the object after one of its calls has panicked, so that its state is not used again.
     fn poison(_object: &Self::Object) {}
-    /// Returns an error that says why the object cannot be freed yet, if it cannot.
+    /// Returns an error with the reason if the object cannot be freed yet.
     fn in_use(_object: &Self::Object) -> Result<()> {
         Ok(())
     }
 }
 
-/// Makes the handle of an object.
+/// Creates a handle for an object.
 pub(crate) fn hand_out<H: Handle>(object: H::Object) -> *mut H {
     Kept::hand_out(H::NAME, object).cast()
 }
 
-/// Returns the object behind an opaque pointer. Refuses NULL, a handle of another kind, one that was
-/// freed, and one that another process made.
+/// Returns the object behind an opaque pointer. Rejects NULL, and a handle that has the wrong type, was
+/// freed, or belongs to another process.
 pub(crate) unsafe fn live<H: Handle>(handle: *const H) -> Result<Arc<H::Object>> {
     if handle.is_null() {
         return Err(null(H::NAME));
     }
-    // SAFETY: not NULL, and so a handle that this library made (module text).
+    // SAFETY: not NULL, so it is a handle that this library created (module docs).
     unsafe { Kept::get(handle.cast(), H::NAME) }
 }
 
-/// Runs the body of a call on a handle that reports by status and error object. Every such function
-/// of the ABI uses it.
+/// Runs the body of a call on a handle, and reports the result as a status and an error object. Every ABI
+/// function of that kind uses it.
 pub(crate) unsafe fn call<H: Handle>(
     handle: *const H,
     error: *mut *mut ErrorObject,
     body: impl FnOnce(&H::Object) -> Result<()>,
 ) -> i32 {
-    // SAFETY: this function's own caller promises it (module text).
+    // SAFETY: guaranteed by this function's caller (module docs).
     let result = unsafe { live(handle) }.and_then(|object| {
         catch(|| body(&object)).inspect_err(|failure| {
             if failure.code == ErrorCode::Internal {
@@ -72,22 +72,22 @@ pub(crate) unsafe fn call<H: Handle>(
             }
         })
     });
-    // SAFETY: NULL or writable (module text).
+    // SAFETY: NULL or writable (module docs).
     unsafe { finish(result, error) }
 }
 
-/// Runs a free that has to end something first. Once `end` has been called the handle is gone, even
-/// if `end` fails.
+/// Frees a handle whose object must be shut down first. Once `end` has been called, the handle is invalid,
+/// even if `end` fails.
 pub(crate) unsafe fn free<H: Handle>(handle: *mut H, end: impl FnOnce(&H::Object) -> Result<()>) -> i32 {
     let freed = || -> Result<()> {
         if handle.is_null() {
             return Ok(());
         }
-        // SAFETY: this function's own caller promises it (module text).
+        // SAFETY: guaranteed by this function's caller (module docs).
         let object = unsafe { live(handle) }?;
         refuse_in_callback(&format!("raftify_{}_free", H::NAME))?;
         H::in_use(&object)?;
-        // SAFETY: `live` has had the object from this cell.
+        // SAFETY: `live` has obtained the object from this cell.
         if !unsafe { Kept::<H::Object>::retire(handle.cast()) } {
             let text = format!("another thread is freeing this {}", H::NAME);
             return Err(Error::not_done(ErrorCode::Closed, text));
@@ -98,13 +98,13 @@ pub(crate) unsafe fn free<H: Handle>(handle: *mut H, end: impl FnOnce(&H::Object
     unsafe { finish(catch(freed), std::ptr::null_mut()) }
 }
 
-/// Turns a result into a status, and makes an error object if the caller wants one.
+/// Converts a result into a status, and creates an error object if the caller asked for one.
 pub(crate) unsafe fn finish(result: Result<()>, error: *mut *mut ErrorObject) -> i32 {
     match result {
         Ok(()) => 0,
         Err(failure) => {
             let code = failure.code as i32;
-            // SAFETY: NULL or writable (module text).
+            // SAFETY: NULL or writable (module docs).
             if let Some(slot) = unsafe { error.as_mut() } {
                 *slot = Box::into_raw(Box::new(ErrorObject::new(&failure)));
             }
@@ -124,51 +124,51 @@ pub(crate) unsafe fn slice<'a, T>(pointer: *const T, count: usize, name: &str) -
     if count.checked_mul(size_of::<T>().max(1)).is_none_or(|bytes| isize::try_from(bytes).is_err()) {
         return Err(invalid(format!("{name} cannot have a length of {count}")));
     }
-    // SAFETY: not NULL, and the size does not overflow; the module text demands the rest.
+    // SAFETY: not NULL, and the size does not overflow. The module's contract covers the rest.
     Ok(unsafe { std::slice::from_raw_parts(pointer, count) })
 }
 
 pub(crate) unsafe fn slice_mut<'a, T>(pointer: *mut T, count: usize, name: &str) -> Result<&'a mut [T]> {
-    // SAFETY: this function's own caller promises it (module text).
+    // SAFETY: guaranteed by this function's caller (module docs).
     unsafe { slice(pointer.cast_const(), count, name) }?;
     if count == 0 {
         return Ok(&mut []);
     }
-    // SAFETY: checked above; the module text demands that the values are writable and not shared.
+    // SAFETY: checked above. The module's contract requires the values to be writable and not shared.
     Ok(unsafe { std::slice::from_raw_parts_mut(pointer, count) })
 }
 
 pub(crate) unsafe fn text<'a>(pointer: *const c_char, len: usize, name: &str) -> Result<&'a str> {
-    // SAFETY: this function's own caller promises it (module text).
+    // SAFETY: guaranteed by this function's caller (module docs).
     let bytes = unsafe { slice(pointer.cast::<u8>(), len, name) }?;
     std::str::from_utf8(bytes).map_err(|e| invalid(format!("{name} is not valid UTF-8 at byte {}", e.valid_up_to())))
 }
 
-/// Returns a text for people, in which bytes that are not UTF-8 are replaced. The report of a
-/// failure must not fail because of its wording.
+/// Returns a human-readable message, with invalid UTF-8 replaced. Reporting a failure must not itself fail
+/// because of the message's encoding.
 pub(crate) unsafe fn words(pointer: *const c_char, len: usize, name: &str) -> Result<String> {
-    // SAFETY: this function's own caller promises it (module text).
+    // SAFETY: guaranteed by this function's caller (module docs).
     let bytes = unsafe { slice(pointer.cast::<u8>(), len, name) }?;
     Ok(String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// Returns the place for a result. Functions check it before they do anything else.
+/// Returns an out parameter as a reference. Functions check it before they do anything else.
 pub(crate) unsafe fn place<'a, T: ?Sized>(pointer: *mut T, name: &str) -> Result<&'a mut T> {
-    // SAFETY: NULL, or aligned, writable and not shared (module text).
+    // SAFETY: NULL, or aligned, writable and not shared (module docs).
     unsafe { pointer.as_mut() }.ok_or_else(|| null(name))
 }
 
-/// Hands out the JSON that `make` returns, as a text that the program has to free. The place for the
-/// text is checked before anything is done.
+/// Returns the JSON from `make` as a string that the application must free. The out parameter is checked
+/// before any work is done.
 pub(crate) unsafe fn hand_out_json(
     out: *mut *mut c_char,
     len: *mut usize,
     make: impl FnOnce() -> Result<Value>,
 ) -> Result<()> {
-    // SAFETY: this function's own caller promises it (module text).
+    // SAFETY: guaranteed by this function's caller (module docs).
     let out = unsafe { place(out, "out") }?;
     let json = c_text(&make()?.to_string());
-    // SAFETY: NULL or writable (module text).
+    // SAFETY: NULL or writable (module docs).
     if let Some(len) = unsafe { len.as_mut() } {
         *len = json.as_bytes().len();
     }
@@ -176,7 +176,7 @@ pub(crate) unsafe fn hand_out_json(
     Ok(())
 }
 
-/// Reads a timeout: `RAFTIFY_TIMEOUT_NONE`, `RAFTIFY_TIMEOUT_DEFAULT`, or milliseconds.
+/// Parses a timeout: `RAFTIFY_TIMEOUT_NONE`, `RAFTIFY_TIMEOUT_DEFAULT`, or milliseconds.
 pub(crate) fn timeout(timeout_ms: i64) -> Result<Timeout> {
     match timeout_ms {
         crate::RAFTIFY_TIMEOUT_NONE => Ok(Timeout::None),
@@ -187,8 +187,8 @@ pub(crate) fn timeout(timeout_ms: i64) -> Result<Timeout> {
     }
 }
 
-/// The first token of the upper half, which the library keeps for itself. It also keeps token 0,
-/// for the start of a node.
+/// The first token of the upper half, which is reserved for the library. Token 0 is reserved too, for node
+/// startup.
 const FIRST_TOKEN_OF_OURS: u64 = 1 << 63;
 
 pub(crate) fn token(token: u64) -> Result<u64> {

@@ -1,12 +1,11 @@
-//! `raftify_queue`: the queue in which completions, notices, and a node's requests to its state
-//! machine arrive.
+//! `raftify_queue`: the queue that delivers completions, notices, and a node's requests to its state
+//! machine.
 //!
 //! Invariants:
-//! - A signal is given when the queue turns from empty to non-empty, and when a drain leaves
-//!   records behind. A drain takes the old signal back before it pops records, under the same lock.
-//!   So no wake-up is lost.
-//! - The bytes of drained records live until the next drain.
-//! - Completions are never dropped. Log lines are dropped when more than `MAX_LOG_LINES` wait.
+//! - The queue signals when it becomes non-empty, and when a drain leaves records behind. A drain clears
+//!   the old signal before it pops records, under the same lock, so no wake-up is lost.
+//! - The bytes of drained records stay valid until the next drain.
+//! - Completions are never dropped. Log lines are dropped when more than `MAX_LOG_LINES` are queued.
 
 use std::collections::VecDeque;
 use std::ffi::c_void;
@@ -27,37 +26,36 @@ pub const RAFTIFY_WAKE_NONE: i32 = 0;
 /// The descriptor that raftify_queue_fd returns becomes readable. It stays readable until a drain
 /// leaves the queue empty.
 pub const RAFTIFY_WAKE_FD: i32 = 1;
-/// The library calls the function `wake` each time that the queue turns non-empty, and when a drain
-/// leaves records behind.
+/// The library calls `wake` whenever the queue becomes non-empty, and when a drain leaves records behind.
 pub const RAFTIFY_WAKE_CALLBACK: i32 = 2;
 
-/// The log lines that may wait in one queue. Further lines are left out and counted.
+/// The maximum number of log lines in one queue. Further lines are dropped and counted.
 const MAX_LOG_LINES: usize = 10_000;
 
 #[derive(Default)]
 struct State {
     records: VecDeque<Record>,
-    /// The bytes of the records that the last drain handed out.
+    /// The bytes of the records that the last drain returned.
     lent: Vec<Payload>,
     /// Whether the descriptor is set.
     signalled: bool,
-    /// The number of threads in [`Queue::wait`]. If it is 0, nobody has to be woken.
+    /// The number of threads in [`Queue::wait`]. If it is 0, no notification is needed.
     waiting: usize,
     log_lines: usize,
     log_lines_left_out: u64,
     /// The number of drains so far.
     drains: u64,
-    /// Whether the queue's handle was freed: then nobody will drain any more.
+    /// Whether the queue's handle has been freed, after which the queue is never drained.
     freed: bool,
 }
 
-/// A queue. It belongs to its handle and to every node and client that fills it.
+/// A queue, shared by its handle and by every node and client that pushes to it.
 pub(crate) struct Queue {
     state: Mutex<State>,
     filled: Condvar,
     wake: Wake,
-    /// Declared after `wake`, so that it is dropped last: its `destroy` runs when nothing else of
-    /// the queue is left.
+    /// Declared after `wake` so that it is dropped last: its `destroy` runs after the rest of the queue has
+    /// been dropped.
     user_data: UserData,
 }
 
@@ -87,7 +85,7 @@ impl Queue {
         }
     }
 
-    /// Appends a line for the log, or leaves it out if too many wait.
+    /// Appends a log line, or drops it if too many are queued.
     pub(crate) fn push_log(&self, source: u64, record: &LogRecord) {
         let line = Record::log(source, record);
         let mut state = self.lock();
@@ -113,8 +111,8 @@ impl Queue {
         }
     }
 
-    /// Signals that the queue has records. The descriptor is set under the lock, so that no drain
-    /// can come between. The callback is called without the lock.
+    /// Signals that the queue has records. The descriptor is set under the lock, so that no drain can
+    /// intervene. The callback runs without the lock.
     fn signal(&self, mut state: MutexGuard<'_, State>) {
         if let Wake::Descriptor(descriptor) = &self.wake {
             descriptor.set();
@@ -127,13 +125,13 @@ impl Queue {
         }
         if let Wake::Callback(wake) = self.wake {
             let _scope = CallbackScope::enter();
-            // SAFETY: the caller's function with the caller's pointer. `self` is alive, so that the
-            // pointer has not been destroyed.
+            // SAFETY: the caller's function with the caller's pointer. `self` is alive, so the pointer has
+            // not been destroyed.
             unsafe { wake(self.user_data.pointer) };
         }
     }
 
-    /// Pops up to `capacity` records into `out`; their bytes live until the next drain.
+    /// Pops up to `capacity` records into `out`. Their bytes stay valid until the next drain.
     pub(crate) fn drain(&self, capacity: usize, mut out: impl FnMut(Event)) -> usize {
         let mut state = self.lock();
         state.drains = state.drains.wrapping_add(1);
@@ -162,8 +160,8 @@ impl Queue {
         n
     }
 
-    /// Returns a number that changes with each drain, while records wait; otherwise None. The node
-    /// tells by it whether the program still drains.
+    /// Returns a counter that changes with each drain, or None if the queue is empty. The node uses it to
+    /// detect whether the application is still draining.
     pub(crate) fn untaken(&self) -> Option<u64> {
         let state = self.lock();
         (!state.records.is_empty()).then_some(state.drains)
@@ -173,9 +171,9 @@ impl Queue {
         self.lock().records.len()
     }
 
-    /// Waits until there is a record. Without a timeout it waits for ever.
+    /// Waits until there is a record. Without a timeout, it waits indefinitely.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> Result<()> {
-        // A deadline that the clock cannot name counts as none.
+        // A deadline that overflows the clock is treated as no deadline.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let mut state = self.lock();
         loop {
@@ -198,7 +196,7 @@ impl Queue {
         }
     }
 
-    /// Marks the handle as gone: from now on no record is kept, and nothing is signalled.
+    /// Marks the handle as freed. From then on, records are dropped and nothing is signalled.
     fn retire(&self) {
         let mut state = self.lock();
         state.freed = true;
@@ -209,8 +207,8 @@ impl Queue {
     }
 }
 
-/// A queue in which completions, notices, and the requests to a state machine in pull form arrive.
-/// One queue may serve any number of nodes and clients.
+/// A queue that delivers completions, notices, and requests to a pull-form state machine. One queue may
+/// serve any number of nodes and clients.
 pub struct QueueHandle(());
 
 impl Handle for QueueHandle {
@@ -218,20 +216,19 @@ impl Handle for QueueHandle {
     type Object = Arc<Queue>;
 }
 
-/// Makes a queue.
+/// Creates a queue.
 ///
 /// wake_kind: RAFTIFY_WAKE_*; how the queue's owner learns that there are records.
-/// wake: for RAFTIFY_WAKE_CALLBACK; called from threads of the library, or from within
-///   raftify_queue_drain when that leaves records behind. It must not block nor unwind, and should
-///   only wake the thread that drains (raftify_queue_drain returns 0 inside it). It may come once
-///   too often, never too seldom.
-/// user_data: handed to `wake` and `destroy`.
-/// destroy: optional; called exactly once, on any thread, after the last use of `user_data`; also
-///   if this call fails (then before it returns).
+/// wake: for RAFTIFY_WAKE_CALLBACK; called from the library's threads, or from inside raftify_queue_drain
+///   when it leaves records behind. It must not block or unwind, and should only wake the thread that
+///   drains (raftify_queue_drain returns 0 inside it). A call may be spurious, but no wake-up is ever
+///   missed.
+/// user_data: passed to `wake` and `destroy`.
+/// destroy: optional; called exactly once, on any thread, after the last use of `user_data`. If this call
+///   fails, `destroy` runs before it returns.
 /// out: receives the queue on success; owned, free with raftify_queue_free.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor to be had).
-///   Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor is available). Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_new(
     wake_kind: i32,
@@ -241,7 +238,7 @@ pub unsafe extern "C" fn raftify_queue_new(
     out: *mut *mut QueueHandle,
     error: *mut *mut ErrorObject,
 ) -> raftify_status {
-    // The user data is taken first of all: from here on it is destroyed on every way out.
+    // Take ownership of the user data first, so that every failure path destroys it.
     let user_data = UserData::new(user_data, destroy);
     let made = move || -> Result<()> {
         // SAFETY: NULL or writable (preface of the header).
@@ -265,8 +262,8 @@ pub unsafe extern "C" fn raftify_queue_new(
 /// Returns the descriptor that is readable while the queue may hold records. Add it to poll, epoll,
 /// kqueue or an event loop; do not read or close it.
 ///
-/// Returns: the descriptor, which lives as long as the queue; -1 if the queue is not of
-///   RAFTIFY_WAKE_FD, for NULL, and in a forked child.
+/// Returns: the descriptor, which lives as long as the queue; -1 if the queue does not use RAFTIFY_WAKE_FD,
+///   for NULL, and in a forked child.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_fd(queue: *const QueueHandle) -> i32 {
@@ -277,14 +274,12 @@ pub unsafe extern "C" fn raftify_queue_fd(queue: *const QueueHandle) -> i32 {
     }
 }
 
-/// Takes up to `capacity` records out of the queue, oldest first. The drain takes the signal back,
-/// and gives it again if records remain. It frees the data of the records that the drain before it
-/// returned.
+/// Removes up to `capacity` records from the queue, oldest first. It clears the signal, and signals again
+/// if records remain. It also frees the data of the records that the previous drain returned.
 ///
-/// out: receives the records; their `data` is borrowed until the next drain of this queue, or its
-///   free.
-/// Returns: how many; 0 if there was none, for NULL, for capacity 0, inside a callback, and in a
-///   forked child.
+/// out: receives the records; their `data` is borrowed until the queue is drained again or freed.
+/// Returns: the number of records; 0 if the queue is empty, for NULL, for capacity 0, inside a callback,
+///   and in a forked child.
 /// Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut Event, capacity: usize) -> usize {
@@ -296,8 +291,8 @@ pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut 
     let mut next = out;
     catch(|| {
         Ok(queue.drain(capacity, |event| {
-            // SAFETY: `out` has room for `capacity` records (preface of the header), and this runs
-            // at most that often.
+            // SAFETY: `out` has room for `capacity` records (preface of the header), and this closure runs
+            // at most that many times.
             unsafe {
                 next.write(event);
                 next = next.add(1);
@@ -307,9 +302,9 @@ pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut 
     .unwrap_or(0)
 }
 
-/// Returns the number of records that wait.
+/// Returns the number of queued records.
 ///
-/// Returns: their number; 0 for NULL and in a forked child.
+/// Returns: the count; 0 for NULL and in a forked child.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_len(queue: *const QueueHandle) -> usize {
@@ -319,10 +314,10 @@ pub unsafe extern "C" fn raftify_queue_len(queue: *const QueueHandle) -> usize {
 
 /// Waits until the queue holds a record. This works with every kind of queue.
 ///
-/// timeout_ms: milliseconds; below 0: for ever.
+/// timeout_ms: milliseconds; a negative value waits indefinitely.
 /// Threads: any number. Blocks: yes.
 /// Returns: 0 when there is a record; RAFTIFY_ERR_TIMEOUT; RAFTIFY_ERR_CLOSED once the queue is freed,
-///   which so ends the threads that wait; INVALID_ARGUMENT for NULL; REENTRANT inside a callback; FORKED.
+///   which releases all waiting threads; INVALID_ARGUMENT for NULL; REENTRANT inside a callback; FORKED.
 ///   Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_wait(queue: *mut QueueHandle, timeout_ms: i64) -> raftify_status {
@@ -335,21 +330,20 @@ pub unsafe extern "C" fn raftify_queue_wait(queue: *mut QueueHandle, timeout_ms:
     }
 }
 
-/// Frees the queue and drops the records that are still in it; NULL is ignored. Nodes and clients
-/// that fill the queue may live on: their further records are dropped, and nobody is woken for
-/// them. One last call of `wake` may still come after this function has returned, if another thread
-/// was about to make it. `destroy` comes after that call.
+/// Frees the queue and drops its remaining records. NULL is ignored. Nodes and clients that use the queue
+/// may outlive it: their later records are dropped without a wake-up. One last call to `wake` may happen
+/// after this function returns, if another thread was about to make it. `destroy` runs after that call.
 ///
-/// Threads: any, but not while another one uses the data of records. Blocks: no.
-/// Returns: 0; CLOSED if it was freed before; REENTRANT inside a callback: then nothing was done;
-///   FORKED in a forked child: the handle is gone. Since: ABI 1.
+/// Threads: any, but not while another thread uses record data. Blocks: no.
+/// Returns: 0; CLOSED if it was already freed; REENTRANT inside a callback, where the call has no effect;
+///   FORKED in a forked child, where the handle is invalid. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_free(queue: *mut QueueHandle) -> raftify_status {
     let end = |queue: &Arc<Queue>| {
         queue.retire();
         Ok(())
     };
-    // SAFETY: NULL or a live queue, given back once (preface of the header).
+    // SAFETY: NULL or a live queue, freed once (preface of the header).
     unsafe { free(queue, end) }
 }
 

@@ -1,6 +1,7 @@
-//! The sinks of nodes and clients: they turn what the engine reports into records of a queue.
+//! The sinks of nodes and clients, which convert the engine's reports into queue records.
 //!
-//! Invariant: CLOSED is pushed exactly once, last, and after the last call of the state machine.
+//! Invariant: CLOSED is pushed exactly once, as the last record, and after the last call to the state
+//! machine.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -19,26 +20,23 @@ use crate::open_requests::OpenRequests;
 use crate::queue::Queue;
 use crate::record::Record;
 
-/// Returns a new number for a node or client, by which records name it. It is unique in this
-/// process.
+/// Returns a new number that identifies a node or client in records. It is unique in this process.
 pub(crate) fn next_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 enum Fate {
-    /// The reason why the engine's part has ended, once it has; and whether the state machine is
-    /// gone.
+    /// The reason that the engine stopped, once it has, and whether the state machine has been dropped.
     Open(Option<Result<()>>, bool),
-    /// CLOSED is being pushed. This happens outside of the lock, because it calls the queue's
-    /// owner.
+    /// CLOSED is being pushed. This happens outside the lock, because it calls the queue's owner.
     Telling,
-    /// CLOSED was pushed, or there is nobody to push it to.
+    /// CLOSED has been pushed, or has no recipient.
     Over,
 }
 
-/// The end of a node or client. CLOSED waits for two things: the engine's part and the state
-/// machine have ended.
+/// Tracks the shutdown of a node or client. CLOSED is pushed once both the engine and the state machine
+/// have stopped.
 pub(crate) struct Ending {
     queue: Arc<Queue>,
     number: u64,
@@ -47,7 +45,7 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
-    /// `machine` says whether there is a state machine in push form, whose end has to be awaited.
+    /// `machine` says whether there is a push-form state machine to wait for.
     pub(crate) fn new(queue: Arc<Queue>, number: u64, machine: bool) -> Self {
         Ending { queue, number, fate: Mutex::new(Fate::Open(None, !machine)), over: Condvar::new() }
     }
@@ -65,7 +63,7 @@ impl Ending {
         self.over.notify_all();
     }
 
-    /// Notes the end of the engine's part. Of several reasons the first one counts.
+    /// Records that the engine has stopped. If several reasons are reported, the first one wins.
     pub(crate) fn engine_ended(&self, reason: Result<()>) {
         self.advance(|why, _| {
             why.get_or_insert(reason);
@@ -81,7 +79,7 @@ impl Ending {
         *self.fate.lock().unwrap_or_else(PoisonError::into_inner) = Fate::Over;
     }
 
-    /// Waits for CLOSED; true if it was pushed.
+    /// Waits for CLOSED, and returns whether it was pushed.
     pub(crate) fn wait(&self, timeout: Duration) -> bool {
         let fate = self.fate.lock().unwrap_or_else(PoisonError::into_inner);
         let waiting = |fate: &mut Fate| !matches!(fate, Fate::Over);
@@ -95,9 +93,9 @@ pub(crate) struct NodeSink {
     queue: Arc<Queue>,
     number: u64,
     ending: Arc<Ending>,
-    /// The state machine in push form. Without one, requests to the state machine go to the queue.
+    /// The push-form state machine. Without one, state machine requests go to the queue.
     machine: Option<Arc<MachineThread>>,
-    /// The open requests to a state machine in pull form.
+    /// The pending requests to a pull-form state machine.
     pub(crate) open: OpenRequests,
     log_level: AtomicUsize,
 }
@@ -158,13 +156,13 @@ impl Sink for NodeSink {
     }
 
     fn log_level(&self) -> Level {
-        // "off" is not a level of a record, so Critical stands in for it. The filter in `log` then
-        // drops those records too.
+        // "off" is not a record level, so Critical is used instead. The filter in `log` then drops those
+        // records too.
         Level::from_usize(self.log_level.load(Ordering::Relaxed)).unwrap_or(Level::Critical)
     }
 
-    /// Reports only for the pull form. A state machine in push form is served by another thread
-    /// than the one that drains the queue.
+    /// Applies only to the pull form. A push-form state machine does not run on the thread that drains the
+    /// queue.
     fn untaken(&self) -> Option<u64> {
         self.machine.is_none().then(|| self.queue.untaken()).flatten()
     }
@@ -203,7 +201,7 @@ impl ClientSink for OutsideSink {
     }
 }
 
-/// Returns the time that is left until a deadline which several waits share.
+/// Returns the time remaining until a deadline that several waits share.
 pub(crate) fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }

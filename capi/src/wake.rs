@@ -1,4 +1,4 @@
-//! The signals by which the owner of a queue learns that it is no longer empty.
+//! The signals that tell a queue's owner that the queue is no longer empty.
 
 use std::ffi::c_void;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -11,18 +11,17 @@ use crate::panic::CallbackScope;
 
 /// Tells the owner of a queue that there are records. See raftify_queue_new.
 pub type WakeFn = Option<unsafe extern "C" fn(user_data: *mut c_void)>;
-/// Frees the program's `user_data`, after its last use.
+/// Frees the application's `user_data` after its last use.
 pub type DestroyFn = Option<unsafe extern "C" fn(user_data: *mut c_void)>;
 
-/// The program's `user_data` with its `destroy`, which runs exactly once, whatever happens to the
-/// data.
+/// The application's `user_data` and its `destroy` function, which runs exactly once on every path.
 pub(crate) struct UserData {
     pub(crate) pointer: *mut c_void,
     destroy: DestroyFn,
 }
 
-// SAFETY: this library never looks behind the pointer, and only hands it to the caller's functions.
-// The header demands that these may be called from any thread.
+// SAFETY: this library never dereferences the pointer, and only passes it to the caller's functions. The
+// header requires those to be callable from any thread.
 unsafe impl Send for UserData {}
 // SAFETY: as above.
 unsafe impl Sync for UserData {}
@@ -37,15 +36,15 @@ impl Drop for UserData {
     fn drop(&mut self) {
         if let Some(destroy) = self.destroy.take() {
             let _scope = CallbackScope::enter();
-            // SAFETY: the caller's function with the caller's pointer, once, after the last other
-            // use of it.
+            // SAFETY: the caller's function with the caller's pointer, called once, after all other uses of
+            // the pointer.
             unsafe { destroy(self.pointer) };
         }
     }
 }
 
 pub(crate) enum Wake {
-    /// No signal but the condition variable of `raftify_queue_wait`.
+    /// No signal other than the condition variable of `raftify_queue_wait`.
     None,
     Descriptor(Descriptor),
     Callback(unsafe extern "C" fn(user_data: *mut c_void)),
@@ -53,11 +52,11 @@ pub(crate) enum Wake {
 
 /// A descriptor that is readable while it is set. It is set and reset only under the queue's lock.
 pub(crate) struct Descriptor {
-    /// Declared first, so that it is dropped first: the descriptors leave the list for forked
+    /// Declared first so that it is dropped first: the descriptors must be removed from the list for forked
     /// children before they are closed.
     _inherited: Vec<Inherited>,
     read: OwnedFd,
-    /// None where one descriptor is both ends (eventfd).
+    /// None if one descriptor serves as both ends (eventfd).
     write: Option<OwnedFd>,
 }
 
@@ -100,13 +99,13 @@ impl Descriptor {
         self.read.as_raw_fd()
     }
 
-    /// Makes the descriptor readable. If the pipe or counter is full, it is readable already.
+    /// Makes the descriptor readable. If the pipe or counter is full, it is already readable.
     pub(crate) fn set(&self) {
         let end = self.write.as_ref().unwrap_or(&self.read);
         while rustix::io::write(end, &1u64.to_ne_bytes()) == Err(Errno::INTR) {}
     }
 
-    /// Makes the descriptor unreadable: takes back all that was set.
+    /// Makes the descriptor unreadable by consuming all pending signals.
     pub(crate) fn reset(&self) {
         let mut bytes = [0; 64];
         loop {

@@ -1,12 +1,11 @@
 //! Histograms of how long a node takes to sync its log and to commit, for the node's metrics.
 //!
-//! They cost a few atomic additions for each sync, and less for commits, of which one is measured at a
-//! time.
+//! They cost a few atomic additions per sync. Commits cost less, because only one is measured at a time.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The upper bounds of the buckets in microseconds. One more bucket has what is above the last.
+/// The upper bounds of the buckets, in microseconds. An extra bucket counts values above the last bound.
 const BOUNDS: [u64; 15] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     5_000_000,
@@ -56,20 +55,20 @@ impl Histograms {
 /// The number of durations in each bucket, and their sum.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct HistogramCounts {
-    /// One count for each bound, and one for what is above the last. They are not cumulative.
+    /// One count per bound, and one for values above the last bound. The counts are not cumulative.
     pub counts: Vec<u64>,
     pub seconds: f64,
 }
 
-/// How long a node has taken to do its work since its start.
+/// A node's sync and commit latencies since it started.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct Durations {
     /// The upper bounds of the buckets, in seconds.
     pub bounds: Vec<f64>,
     /// Writes to the log, each with its sync.
     pub sync: HistogramCounts,
-    /// The time from the moment an entry is appended to the leader's log until it is committed. It is
-    /// measured while this node leads, on one entry at a time.
+    /// The time from appending an entry to the leader's log until it is committed. It is measured only
+    /// while this node is the leader, for one entry at a time.
     pub commit: HistogramCounts,
 }
 

@@ -1,11 +1,10 @@
 //! The queue from a node's handles to its driver.
 //!
-//! Lives here: accepting inputs, the bounds of the queue, and its end. May not live here: what an
-//! input means.
+//! This module accepts inputs, enforces the queue's limits, and closes the queue. It does not interpret
+//! inputs.
 //!
-//! Invariants: every accepted input is either seen by the driver or returned by [`last`], never
-//! neither and never both; the promise of exactly one completion rests on this. A refused input
-//! reaches nobody.
+//! Invariants: every accepted input is either seen by the driver or returned by [`last`], and never both.
+//! The guarantee of exactly one completion depends on this. A rejected input is never delivered.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -31,12 +30,12 @@ pub(crate) enum Input {
         proposals: Vec<(Token, Bytes)>,
         timeout: Timeout,
     },
-    /// Commands that are applied once, however often they have to be sent.
+    /// Commands that are applied at most once, however often they are retried.
     ProposalsOnce {
         proposals: Vec<(Token, Bytes)>,
         timeout: Timeout,
     },
-    /// Gives up these requests: their callers no longer wait for them.
+    /// Cancels these requests, because their callers are no longer waiting.
     Withdraw(Vec<Token>),
     Reads {
         tokens: Vec<Token>,
@@ -54,7 +53,7 @@ pub(crate) enum Input {
     Answer(MachineAnswer),
     /// The state machine's answer to the query with this number.
     QueryAnswered(u64, Outcome),
-    /// The state machine has given all of its state, or could not (with the reason).
+    /// The state machine has written its entire state, or failed to (with the reason).
     SnapshotWhole {
         id: u64,
         result: Result<(), String>,
@@ -68,14 +67,14 @@ pub(crate) enum Input {
         index: u64,
         error: Error,
     },
-    /// Changes a setting of the running node: its name and value, which were checked.
+    /// Changes a setting of the running node. The name and value have been validated.
     Setting(String, String),
     Written(u64),
     Fetched {
         id: u64,
         entries: Vec<Entry>,
     },
-    /// The disk has failed, so the node ends (S10, the first failure is the last).
+    /// The disk has failed, so the node stops (S10, the first failure is the last).
     DiskFailed(Error),
     Panicked(String),
     Close(Duration),
@@ -101,8 +100,8 @@ impl Input {
     }
 }
 
-/// The most requests, and bytes of their commands, that may wait for the driver (rule F4, bounded
-/// queues).
+/// The maximum number of requests, and of command bytes, that may be queued for the driver (rule F4,
+/// bounded queues).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     pub requests: u64,
@@ -125,8 +124,7 @@ impl Door {
         self.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
     }
 
-    /// Refuses all requests from now on. A request that was accepted before may still be on its
-    /// way.
+    /// Rejects all further requests. A request that was accepted earlier may still be in flight.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
     }
@@ -149,8 +147,8 @@ impl Inbox {
     }
 
     pub(crate) fn send(&self, input: Input) -> Result<()> {
-        // A closing node still takes its state machine's answers, so that the proposer learns the
-        // outcome of a command that was applied.
+        // A closing node still accepts its state machine's answers, so that the proposer learns the outcome
+        // of an applied command.
         let answer = matches!(
             input,
             Input::Close(_)
@@ -165,8 +163,8 @@ impl Inbox {
         self.inputs.send(input).map_err(|_| closed())
     }
 
-    /// Accepts one input that holds `requests` requests of `bytes` bytes. Beyond the bounds it
-    /// fails at once (rule F4, bounded queues).
+    /// Accepts one input that holds `requests` requests of `bytes` bytes. Fails immediately if that would
+    /// exceed the limits (rule F4, bounded queues).
     pub(crate) fn submit(&self, input: Input, requests: u64, bytes: u64) -> Result<()> {
         let queued = self.door.queued.fetch_add(requests, Ordering::AcqRel).saturating_add(requests);
         let queued_bytes = self.door.queued_bytes.fetch_add(bytes, Ordering::AcqRel).saturating_add(bytes);
@@ -180,17 +178,16 @@ impl Inbox {
         self.send(input).inspect_err(|_| self.door.taken(requests, bytes))
     }
 
-    /// Asks the driver to end the node.
+    /// Asks the driver to shut down the node.
     pub(crate) fn close(&self, timeout: Duration) {
-        // The send fails only if the node has ended already.
+        // The send fails only if the node has already stopped.
         let _ = self.send(Input::Close(timeout));
         self.door.close();
     }
 }
 
-/// Closes the queue for good. Returns a `Closed` completion for every request that was accepted and
-/// that the driver has not handled. `unseen` holds the inputs that the driver had taken out of the
-/// queue already.
+/// Closes the queue permanently. Returns a `Closed` completion for every accepted request that the driver
+/// has not handled. `unseen` holds the inputs that the driver had already dequeued.
 pub(crate) async fn last(
     unseen: Vec<Input>,
     mut inputs: mpsc::UnboundedReceiver<Input>,

@@ -1,5 +1,5 @@
-//! The writes to the log. Two threads may make them: the log's own thread, and the runtime's thread
-//! for a single small write.
+//! Writes to the log. They run on the log thread, except that a single small write may run on the runtime's
+//! thread.
 //!
 //! ```text
 //!   driver ──┬─ queue ──► log thread ────────── sync ──► Written
@@ -8,13 +8,12 @@
 //!
 //! Invariants:
 //!
-//! - Writes are made in the order in which the driver hands them over. Only a write that finds no
-//!   other before it may go to the runtime's thread. Its job takes the log's handle at once, and
-//!   the log thread waits for that handle, so there are never two syncs in flight (rule F3, one
-//!   sync a batch).
+//! - Writes happen in the order in which the driver submits them. A write may run on the runtime's thread
+//!   only if no earlier write is pending. Its job takes the log's handle immediately, and the log thread
+//!   waits for that handle, so two syncs are never in flight (rule F3, one sync a batch).
 //! - Nothing is written after the first failure (S10, the first failure is the last).
-//! - The log thread ends last, once the directory has been released.
-//! - A job is run or dropped sooner or later, never kept.
+//! - The log thread exits last, once the directory has been released.
+//! - Every job is eventually run or dropped.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::mpsc::{channel, Receiver, Sender};
@@ -28,26 +27,25 @@ use super::inbox::Input;
 use crate::log::{LogWrite, LogWriter as Log};
 use crate::sys::handoff::{Handoff, Holder};
 
-/// The most bytes that are merged into one transaction, so that it fits in memory.
+/// The maximum number of bytes merged into one transaction, so that it fits in memory.
 const BATCH_BYTES: usize = 64 << 20;
-/// The largest write, in bytes, that the runtime's thread makes. A larger one costs so much CPU
-/// time that waking the log thread adds nothing to it, and the runtime can prepare the next write
-/// meanwhile.
+/// The largest write, in bytes, that runs on the runtime's thread. A larger write takes so much CPU time
+/// that the cost of waking the log thread is negligible, and the runtime can prepare the next write in the
+/// meantime.
 const ON_RUNTIME_BYTES: usize = 8 << 10;
 
 type LogHandle = Handoff<Box<dyn Log>>;
 
-/// A write that the runtime's thread makes once it has no other task ready.
+/// A write that runs on the runtime's thread once no other task is ready.
 pub(super) type Job = Box<dyn FnOnce() + Send>;
 
-/// The driver's end. When it is dropped, the log is closed once everything handed over has been
-/// written.
+/// The driver's end. Dropping it closes the log after all submitted writes have finished.
 pub(super) struct LogWriter {
     queue: Sender<LogWrite>,
     handle: LogHandle,
     durations: Arc<Histograms>,
     tell: UnboundedSender<Input>,
-    /// The number of the last write that was handed over, and of the last one that is durable.
+    /// The number of the last submitted write, and of the last durable one.
     last: u64,
     durable: u64,
 }
@@ -76,8 +74,8 @@ fn size(write: &LogWrite) -> usize {
     write.entries.iter().flat_map(|entries| entries.iter()).map(|e| e.data.len()).sum()
 }
 
-/// Writes a batch, reports the result to the driver, and releases the handle. Returns false if
-/// nothing may be written any more.
+/// Writes a batch, reports the result to the driver, and releases the handle. Returns false if no further
+/// writes are allowed.
 fn write(
     mut handle: Holder<Box<dyn Log>>,
     batch: &[LogWrite],
@@ -96,8 +94,8 @@ fn write(
             heard
         }
         Err(error) => {
-            // S10 (the first failure is the last): nothing is written any more, and writes that
-            // still wait are never acknowledged.
+            // S10 (the first failure is the last): nothing more is written, and pending writes are never
+            // acknowledged.
             drop(handle);
             let _ = tell.send(Input::DiskFailed(error));
             false
@@ -106,8 +104,8 @@ fn write(
 }
 
 impl LogWriter {
-    /// Hands a write over. `on_runtime` queues a job on the runtime's thread; it is given only if
-    /// this node has nothing else to do before the write is durable.
+    /// Submits a write. `on_runtime` queues a job on the runtime's thread. It is passed only if this node
+    /// has nothing else to do until the write is durable.
     pub(super) fn write(&mut self, write: LogWrite, on_runtime: Option<&dyn Fn(Job)>) {
         let alone = self.last == self.durable;
         self.last = write.number;
@@ -123,7 +121,7 @@ impl LogWriter {
                 return;
             }
         }
-        // If the log thread has ended, it has reported the reason already.
+        // If the log thread has exited, it has already reported the reason.
         let _ = self.queue.send(write);
     }
 

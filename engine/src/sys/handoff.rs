@@ -8,20 +8,20 @@
 //!                   Gone       `wait` returns `None` to a thread that waits for it
 //! ```
 //!
-//! Lives here: whether a thread holds the value, and since when none does. May not live here: what
-//! the value is, and what a thread does with it.
+//! This module tracks whether a thread holds the value, and how long it has been free. It does not know
+//! what the value is or how threads use it.
 //!
 //! Invariants:
 //!
 //! - Two threads never hold the value at the same time.
-//! - It counts as gone only after it was dropped, so everything that it held is free by then.
+//! - The value counts as gone only after it has been dropped, so all of its resources are released by then.
 //! - Only one thread at a time sleeps in [`Handoff::wait`] or [`Handoff::watch`], and no lock is
 //!   held while it is woken.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The number of rounds after the last release for which a watch goes on before it sleeps.
+/// The number of rounds for which a watch keeps polling after the last release, before it sleeps.
 const QUIET: u32 = 20;
 
 enum Slot<T> {
@@ -34,9 +34,9 @@ struct HandoffState<T> {
     slot: Slot<T>,
     /// When the value was last released.
     since: Instant,
-    /// A thread sleeps until the value is released or gone.
+    /// Whether a thread is sleeping until the value is released or gone.
     asleep: bool,
-    /// The number of rounds of the watch since the last release.
+    /// The number of watch rounds since the last release.
     quiet: u32,
 }
 
@@ -47,7 +47,7 @@ struct HandoffInner<T> {
 
 impl<T> HandoffInner<T> {
     fn lock(&self) -> MutexGuard<'_, HandoffState<T>> {
-        // A panic cannot leave this state half changed, so a poisoned lock is still good.
+        // A panic cannot leave this state inconsistent, so a poisoned lock is safe to use.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -120,7 +120,7 @@ impl<T> Holder<T> {
 }
 
 impl<T> Handoff<T> {
-    /// Makes a handoff whose value is free to take.
+    /// Creates a handoff whose value is available.
     pub(crate) fn new(thing: T) -> Self {
         // The watch sleeps until the first release.
         let state = HandoffState { slot: Slot::Free(thing), since: Instant::now(), asleep: false, quiet: QUIET };
@@ -153,16 +153,16 @@ impl<T> Handoff<T> {
         }
     }
 
-    /// Calls `overdue` each time the value has been free for `patience`, until it is gone. While
-    /// the value is in use, this wakes once in each `patience`. If it has not been released for a
-    /// while, this sleeps, so that an idle node costs nothing.
+    /// Calls `overdue` each time the value has been free for `patience`, until it is gone. While the value
+    /// is in use, this wakes once per `patience`. If the value has not been released for a while, this
+    /// sleeps, so that an idle node uses no CPU.
     pub(crate) fn watch(&self, patience: Duration, overdue: impl Fn()) {
         let mut state = self.0.lock();
         loop {
             match state.slot {
                 Slot::Gone => return,
                 Slot::Free(_) if state.since.elapsed() >= patience => {
-                    // After this call a thread again has `patience` to take the value.
+                    // After this call, a thread has another `patience` to take the value.
                     state.since = Instant::now();
                     drop(state);
                     overdue();
@@ -222,7 +222,7 @@ mod tests {
         let baton = Handoff::new(Tells(tell));
         let held = baton.take().unwrap();
         let other = baton.clone();
-        // Everything that the value held is free when the waiting thread continues.
+        // All of the value's resources are released by the time the waiting thread continues.
         let waits = std::thread::spawn(move || other.wait().is_none() && told.try_recv().is_ok());
         drop(held);
         assert!(waits.join().unwrap());
@@ -245,7 +245,7 @@ mod tests {
         let calls = AtomicU32::new(0);
         baton.take().unwrap().release();
         baton.watch(Duration::from_millis(1), || {
-            // This is more often than the rounds for a value that is in use.
+            // This exceeds the number of rounds for which a value in use is watched.
             if calls.fetch_add(1, Ordering::Relaxed) == 2 * QUIET {
                 drop(baton.take());
             }
