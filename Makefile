@@ -1,10 +1,13 @@
-# A fresh clone needs two commands: `make setup`, `make test`. They need Rust, a C compiler, make and Python 3.10 or newer.
+# In a fresh clone, run `make setup` and then `make test`. They need Rust, a C compiler, make and Python 3.10 or
+# newer.
 #
-# Everything is compiled in one target directory: once in the dev profile (cargo test), once in the release profile, by the wheel; the
-# tests of the C example and of the package build on what that left in target/release. All Rust tests are built alike (RUST), or their
-# dependencies would have other features and be compiled again.
+# Everything is compiled in one target directory: once in the dev profile (cargo test), and once in the release
+# profile (the wheel). The tests of the C example and of the package reuse the output in target/release. All Rust
+# tests are built with the same flags (RUST). Otherwise their dependencies would have different features and be
+# recompiled.
 #
-# The gate takes minutes, not hours: what is looked for at random, and what is the same for many commits, goes by turns (RAFTIFY_TURN).
+# To keep `make test` to minutes, randomized searches and checks that rarely change rotate between commits.
+# RAFTIFY_TURN selects which of them run.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -14,7 +17,8 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(abspath $(VENV))/bin
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
-# The raft crate generates its messages with protoc; setup installs one. One of your own in the environment wins.
+# The raft crate generates its messages with protoc, which `make setup` installs. A protoc set in the environment
+# takes precedence.
 export PROTOC ?= $(BIN)/protoc
 
 TOOLS := $(VENV)/.tools
@@ -26,48 +30,48 @@ SOURCES := $(shell find engine capi interop include raftify_ffi -type f \
 
 .PHONY: help setup tools lock install demo test test-deep bench bench-stress bench-scale bench-kit bench-parts plots clean rust-fmt rust-lint rust-test sim known-bugs soak fuzz memcheck header wheel symbols py-lint py-types py-test
 
-help: ## this list
+help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 12
 
-setup: $(INSTALLED) ## create .venv, build the package and install it with everything the tests use
+setup: $(INSTALLED) ## create .venv, then build the package and install it with the test dependencies
 	@echo "ready: make demo, make test, or . $(VENV)/bin/activate"
 
 PREFIX ?= /usr/local
 SHARED_LIB ?= "$$($(BIN)/python -I -c 'import raftify_ffi._ffi.library as it; print(it.library_path())')"
-# The static library, for systems with the linker of GNU. Without it: make install STATIC=no
+# The static library needs the GNU linker. To skip it: make install STATIC=no
 STATIC ?= $(if $(filter Linux,$(shell uname)),yes,no)
 STATIC_LIB ?= $(CARGO_TARGET_DIR)/static/libraftify_capi.a
 PROFILE ?= release
 
 .PHONY: static
-static: $(STATIC_LIB) ## the library for programs that are to have it inside (some minutes)
+static: $(STATIC_LIB) ## build the library for static linking (takes a few minutes)
 
 $(STATIC_LIB): $(TOOLS) $(SOURCES)
 	cargo rustc --package raftify-capi --locked --lib $(if $(filter release,$(PROFILE)),--release) --crate-type staticlib -- $(RUSTCFLAGS)
 	@mkdir -p $(@D)
 	packaging/own_symbols.sh $(CARGO_TARGET_DIR)/$(PROFILE)/libraftify_capi.a $@
 
-install: $(INSTALLED) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## libraries, headers and manual for other languages, under PREFIX (or /usr/local)
+install: $(INSTALLED) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## install the libraries, headers and manual for other languages under PREFIX (default /usr/local)
 	packaging/lay_out.sh "$(DESTDIR)$(PREFIX)" $(SHARED_LIB) $(if $(filter yes,$(STATIC)),$(STATIC_LIB))
 	@: 'the system keeps a list of the libraries in its own directories'; \
 	if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ] && ldconfig -NXv 2>/dev/null | grep "^$(PREFIX)/lib:" >/dev/null; then ldconfig; fi
 
-# The systems for which packages are made, by their names in Rust.
+# The platforms to build packages for, as Rust target names.
 DIST ?= $(foreach libc,gnu musl,$(shell uname -m)-unknown-linux-$(libc))
 
 .PHONY: dist
-dist: $(INSTALLED) ## wheels for a package index, and archives for other languages, in dist/release: for older systems than this one, and for musl
+dist: $(INSTALLED) ## build wheels, and archives for other languages, in dist/release; they support older systems and musl
 	@$(BIN)/pip install --quiet --disable-pip-version-check --require-hashes --requirement packaging/requirements.txt
 	packaging/dist.sh $(BIN)/python dist/raftify_ffi-*.whl dist/release $(DIST)
 
-demo: $(INSTALLED) ## three processes on a web page, with buttons that kill them; Ctrl-C ends it
+demo: $(INSTALLED) ## run three nodes with a web page whose buttons kill them; Ctrl-C stops it
 	@$(BIN)/raftify_cli demo
 
-test: ## everything CI runs; says how long each part took, and writes the commit that passed to target/gate-passed
+test: ## run everything CI runs, report each part's duration, and write the passing commit to target/gate-passed
 	@MAKE=$(MAKE) .ci/gate
 
 test-deep: export RAFTIFY_TURN = all
-test-deep: ## the same without turns, and what seldom changes: every known bug and mistake, all under valgrind, long simulations, upstream's crate (some hours)
+test-deep: ## run `test` without rotation, plus slow checks: all known bugs and mistakes, full valgrind, long simulations, the upstream crate (takes hours)
 	@$(MAKE) --no-print-directory test LONG_SEEDS=2000
 	@$(MAKE) --no-print-directory test-upstream
 	@$(MAKE) --no-print-directory test-older
@@ -76,30 +80,30 @@ test-deep: ## the same without turns, and what seldom changes: every known bug a
 	@$(MAKE) --no-print-directory test-dist
 	cargo check --manifest-path fuzz/Cargo.toml --locked
 
-bench: $(INSTALLED) ## proposals per second beside other libraries, which it builds, in windows that take turns
+bench: $(INSTALLED) ## compare proposals per second with other libraries, which it builds, in alternating windows
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/run.py $(BENCH)
 
-bench-stress: $(INSTALLED) ## latency, failover, catching up, starting, idling under stress, beside their goals (BENCH="--full": the long forms)
+bench-stress: $(INSTALLED) ## measure latency, failover, catch-up, startup and idle cost under stress against their goals (BENCH="--full" for long runs)
 	@PYTHONPATH=benches BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m stress $(BENCH)
 
-bench-scale: $(INSTALLED) ## speed by nodes, by size of a command, by how many are in flight
+bench-scale: $(INSTALLED) ## measure speed by node count, command size and commands in flight
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/scale.py $(BENCH)
 
-bench-kit: $(INSTALLED) ## locks, queues, dicts and rows that programs share, beside etcd and Redis
+bench-kit: $(INSTALLED) ## compare the kit's locks, queues, dicts and rows with etcd and Redis
 	@PYTHONPATH=benches BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m kit $(BENCH)
 
-bench-parts: $(INSTALLED) ## the core alone, without disk and network; the log engines alone; the bridge alone, in C and in Python
+bench-parts: $(INSTALLED) ## benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
 	@cargo build --quiet --release --locked --package raftify-engine --example bench_core --example bench_log
 	@mkdir -p benches/out
 	@$(RELEASE_LIB)/examples/bench_core | tee benches/out/core.jsonl
 	@$(RELEASE_LIB)/examples/bench_log --dir benches/out $(BENCH)
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/bridge.py $(BENCH)
 
-plots: $(TOOLS) ## curves of what bench-scale and bench-stress measured, in docs/reference/plots
+plots: $(TOOLS) ## plot the results of bench-scale and bench-stress in docs/reference/plots
 	@$(BIN)/pip install --quiet --disable-pip-version-check --requirement benches/requirements.txt
 	@$(BIN)/python benches/plots.py $(BENCH)
 
-clean: ## remove what the other commands made
+clean: ## remove everything that the other targets created
 	rm -rf $(VENV) target build dist benches/out *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find raftify_ffi tests examples benches -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -141,22 +145,23 @@ $(INSTALLED): $(TOOLS) $(SOURCES)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --force-reinstall --no-deps dist/raftify_ffi-*.whl
 	@touch $@
 
-# ---- the parts of `make test`; each may be run alone
+# ---- the parts of `make test`; each can be run alone
 
-rust-fmt: $(TOOLS) ## formatting of the Rust code
+rust-fmt: $(TOOLS) ## check the formatting of the Rust code
 	cargo fmt --all --check
 
-# Another clippy finds other things: only this one's are errors.
+# Clippy versions differ in their warnings, so warnings are errors only with this version.
 CLIPPY := 1.95.0
 DENY := $(if $(findstring $(CLIPPY),$(shell rustc --version 2>/dev/null)),-D warnings)
 
-# With one world of the border's checker, since all are the same sources.
-rust-lint: $(TOOLS) ## clippy, warnings are errors
+# Lints only one variant of the concurrency tests, because all variants share the same sources.
+rust-lint: $(TOOLS) ## run clippy with warnings as errors
 	RAFTIFY_TURN=0/100 cargo clippy $(RUST) --all-targets -- $(DENY)
 
-# With the known bugs in, none of which is on by itself: so there is one build for all tests.
+# The known bugs are compiled in but disabled by default, so one build serves all tests.
 RUST := --workspace --locked --features raftify-engine/known-bugs
-# The engine's unit tests are quick, and take minutes to optimise; the simulator is not, and is worth it.
+# The engine's unit tests run quickly but take minutes to optimise. The simulator is slow enough to be worth
+# optimising.
 PLAIN := --config 'profile.dev.package.raftify-engine.opt-level=0' --config 'profile.dev.package.raftify-core.opt-level=0'
 
 .PHONY: rust-build
@@ -164,32 +169,32 @@ rust-build: $(TOOLS) ## compile all Rust tests without running them
 	cargo test $(RUST) --no-run --test '*'
 	cargo test $(RUST) --no-run --lib $(PLAIN)
 
-rust-test: $(TOOLS) ## unit tests, simulation, the border's threads, C ABI, freshness of the header (dev profile)
+rust-test: $(TOOLS) ## run the unit, simulation, concurrency and C ABI tests, and check that the header is current (dev profile)
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN)
 	cargo test $(RUST) --no-fail-fast --test '*' -- --skip seeds_keep_every_promise --skip every_known_bug_is_found
 
-# Seeds that nobody ran before, for every commit, and the same ones whenever that commit is tested again; and whose turn it is.
+# The commit determines the seeds and the turn, so each commit tries new seeds and a rerun repeats them.
 COMMIT := $(shell printf %d 0x$$(git rev-parse HEAD 2>/dev/null | cut -c 1-7))
 SIM_BASE ?= $(COMMIT)
 LONG_SEEDS ?= 60
 export RAFTIFY_TURN ?= $(shell echo $$(($(COMMIT) % 4)))/4
-# This turn's word from a list of four, or the whole list with RAFTIFY_TURN=all.
+# Selects this turn's word from a list of four, or the whole list with RAFTIFY_TURN=all.
 this_turn = $(if $(findstring /,$(RAFTIFY_TURN)),$(word $(shell echo $$(($(subst /,%,$(RAFTIFY_TURN)) + 1))),$(1)),$(1))
 
 SIM := cargo test $(RUST) --test sim -- seeds_keep_every_promise --nocapture
 
-sim: $(TOOLS) ## the simulator, seeds by the commit (or SIM_BASE=time): 1,000 of a few seconds in any cluster, LONG_SEEDS of a minute in 3 to 5 nodes
+sim: $(TOOLS) ## run the simulator with seeds from the commit (or SIM_BASE=time): 1,000 runs of a few seconds in any cluster, LONG_SEEDS of a minute with 3 to 5 nodes
 	RAFTIFY_SIM_BASE=$(SIM_BASE) RAFTIFY_SIM_SEEDS=1000 $(SIM)
 	RAFTIFY_SIM_BASE=$(SIM_BASE) RAFTIFY_SIM_SEEDS=$(LONG_SEEDS) RAFTIFY_SIM_SECONDS=60 $(SIM)
 
-known-bugs: $(TOOLS) ## known bugs are put back, and the simulator finds each of them (RAFTIFY_TURN=all: not only those whose turn it is)
+known-bugs: $(TOOLS) ## reintroduce this turn's known bugs and check that the simulator finds each (RAFTIFY_TURN=all for every bug)
 	cargo test $(RUST) --test known_bugs -- every_known_bug_is_found --nocapture
 
-soak: $(TOOLS) ## the simulator, for HOURS (or 1) on all cores, or until a seed fails; leaves its shrunk script
+soak: $(TOOLS) ## run the simulator on all cores for HOURS (default 1) or until a seed fails, and save the shrunk script
 	RAFTIFY_SIM_BASE=time RAFTIFY_SIM_HOURS=$(or $(HOURS),1) $(SIM)
 
 TARGETS ?= $(patsubst fuzz/fuzz_targets/%.rs,%,$(wildcard fuzz/fuzz_targets/*.rs))
-fuzz: $(TOOLS) ## strange input at every decoder, or at those of TARGETS, for MINUTES (or 1) each (fuzz/README.md)
+fuzz: $(TOOLS) ## fuzz every decoder, or only TARGETS, for MINUTES (default 1) each (see fuzz/README.md)
 	@cargo fuzz --version >/dev/null 2>&1 || { echo "cargo-fuzz is needed: cargo install cargo-fuzz --locked"; exit 1; }
 	cargo fuzz build -s none
 	@: 'logs and snapshots are written for each input: in memory, where there is a place for that'; \
@@ -202,14 +207,14 @@ fuzz: $(TOOLS) ## strange input at every decoder, or at those of TARGETS, for MI
 	done; \
 	[ -z "$$broken" ] || { echo "fuzz: broken promises:$$broken; what broke them lies in fuzz/artifacts"; exit 1; }
 
-# The C ABI's test programs, one each turn.
+# The C ABI's test programs, one per turn.
 CAPI_TESTS := arguments client node fork
 MEMCHECKED = $(call this_turn,$(CAPI_TESTS))
-# Cargo runs test programs by the runner that this variable of their platform names.
+# Cargo runs test programs through the runner that this platform-specific variable names.
 RUNNER = CARGO_TARGET_$(shell rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')_RUNNER
 
 memcheck: export RAFTIFY_TEST_TICK = 0.2
-memcheck: $(TOOLS) ## the C ABI's tests under valgrind (left out where there is none; RAFTIFY_TURN=all: not only those whose turn it is)
+memcheck: $(TOOLS) ## run this turn's C ABI tests under valgrind, if it is installed (RAFTIFY_TURN=all for every test)
 	@if command -v valgrind >/dev/null; then \
 		export $(RUNNER)=$(CURDIR)/capi/tests/memcheck.sh; \
 		$(if $(filter arguments,$(MEMCHECKED)),cargo test $(RUST) --lib $(PLAIN);) \
@@ -218,25 +223,26 @@ memcheck: $(TOOLS) ## the C ABI's tests under valgrind (left out where there is 
 	else echo "memcheck: skipped, valgrind is not installed"; fi
 
 .PHONY: sanitize
-sanitize: $(INSTALLED) ## the library, and programs in C, C++ and Python that use it, under AddressSanitizer
+sanitize: $(INSTALLED) ## run the library, and C, C++ and Python programs that use it, under AddressSanitizer
 	capi/tests/sanitize.sh $(BIN)/python
 
 .PHONY: test-dist
-test-dist: dist ## what `make dist` makes, used as its users do
+test-dist: dist ## test the output of `make dist` as a user would use it
 	$(BIN)/pytest tests/release/test_dist.py
 
-# What upstream brings along is compiled for this alone, in a target directory of its own.
+# The upstream crate's dependencies are compiled only for this target, in a separate target directory.
 .PHONY: test-upstream
 test-upstream: UPSTREAM := $(CARGO_TARGET_DIR)/upstream
-test-upstream: $(TOOLS) ## the crate raftify 0.1.x itself writes tests/data/upstream anew; interop's tests read that, and run beside its nodes
+test-upstream: $(TOOLS) ## regenerate tests/data/upstream with the raftify 0.1.x crate, then run interop's tests on that data and alongside its nodes
 	cargo fmt --manifest-path interop/upstream/Cargo.toml --check
 	cargo clippy --manifest-path interop/upstream/Cargo.toml --locked --target-dir $(UPSTREAM) -- $(DENY)
 	cargo build --manifest-path interop/upstream/Cargo.toml --locked --target-dir $(UPSTREAM)
 	$(UPSTREAM)/debug/raftify-upstream write tests/data/upstream
 	RAFTIFY_UPSTREAM=$(UPSTREAM)/debug/raftify-upstream cargo test $(RUST) --test upstream -- --include-ignored
 
-# The releases whose nodes and clients work together with today's. Each is built once, and they share compiled dependencies:
-# cargo takes them for the same crates, and rebuilds those only because tar -m dates their sources now.
+# The releases whose nodes and clients interoperate with the current code. Each is built once, and they share
+# compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
+# sources the current time.
 OLDER := 6caa62d 5ebaf16
 $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	rm -rf $(@D)
@@ -248,22 +254,22 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	@touch $@
 
 .PHONY: test-older
-test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## rolling upgrades from earlier releases, which are built from the history
+test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## test rolling upgrades from earlier releases, which are built from the git history
 	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest tests/compat/test_older_release.py
 
 .PHONY: test-raftify-py
-test-raftify-py: $(INSTALLED) ## client programs of raftify-py 0.1.67, which is compiled for this, with today's nodes
+test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client programs against current nodes
 	BENCH_PYTHON=$(BIN)/python $(MAKE) -C benches/peers raftify-py
 	$(BIN)/pytest tests/compat/test_raftify_py_clients.py
 
-header: $(TOOLS) ## write include/raftify.h anew after a change to the C ABI (rust-test fails while it is stale)
+header: $(TOOLS) ## regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test --package raftify-capi --locked --test header
 
-wheel: $(INSTALLED) ## build and install the wheel; import it from elsewhere than the source tree
+wheel: $(INSTALLED) ## build and install the wheel, and import it from outside the source tree
 	cd / && $(BIN)/python -c 'import raftify_ffi; print("wheel: imports", raftify_ffi.__file__)'
 	$(BIN)/raftify_cli version
 
-symbols: $(INSTALLED) ## nothing of the code in Cargo.lock that must not ship is in the library
+symbols: $(INSTALLED) ## check that the library contains none of the code in Cargo.lock that must not ship
 	interop/check_symbols.sh "$$($(BIN)/python -I -c 'import raftify_ffi._ffi.library as it; print(it.library_path())')" \
 		$(wildcard $(RELEASE_LIB)/libraftify_capi.so)
 

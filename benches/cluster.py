@@ -28,8 +28,8 @@ def make(folder: str, *targets: str) -> list[str]:
 RUST = ["cargo", "build", "--release", "--locked", "-p", "raftify-engine", "--example", "bench_node"]
 C = make("raftify_c")
 UVLOOP = ["pip", "install", "--quiet", "--disable-pip-version-check", "uvloop>=0.21"]
-#: The drivers. Each has the folder whose program `node` is the node, and the command that builds
-#: it. Ours come first, in several variants, then those of the other libraries.
+#: The drivers. Each has a folder that contains the program `node`, and the command that builds it. Our variants
+#: come first, followed by the other libraries.
 DRIVERS: dict[str, tuple[str, list[str]]] = {
     "python": ("raftify_ffi_python", []),
     "python-async": ("variants/python-async", []),
@@ -206,8 +206,8 @@ class Node:
         """Returns the node's user and system time so far, to the nanosecond, or 0 where the system
         does not say."""
         try:
-            # This is the clock that clock_getcpuclockid(3) names. It counts all threads of the
-            # process, also those that have ended.
+            # This is the clock that clock_getcpuclockid(3) returns. It counts all threads of the process, including
+            # threads that have exited.
             return time.clock_gettime((~self._process.pid << 3) | 2)
         except OSError:
             return 0.0
@@ -242,7 +242,7 @@ class Node:
         return next((int(line.split()[1]) for line in lines if line.startswith(field + ":")), 0)
 
     def kill(self) -> None:
-        """Kills the process at once (SIGKILL)."""
+        """Kills the process immediately (SIGKILL)."""
         self._process.kill()
         self._process.wait()
         self._log.close()

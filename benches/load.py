@@ -153,7 +153,7 @@ class Run(Window):
         if self._measuring:
             self._errors += commands
         self._sample = f"{type(error).__name__}: {error}"[:200]
-        # A refusal returns at once. Without a pause, this loop would spin.
+        # A rejection returns immediately. Without a pause, this loop would spin.
         await asyncio.sleep(0.002)
 
     def _start(self, inflight: int) -> list[asyncio.Task[None]]:

@@ -1,13 +1,12 @@
-"""`make bench`: three nodes on this machine beside those of other libraries, in the same run, in
-windows that take turns.
+"""`make bench`: compares three nodes on this machine with clusters of other libraries, in the same run, in
+alternating windows.
 
     make bench BENCH="[--only 128x1,128x256] [--windows 5] [--secs 1] [--warm 0] [--nodes 3] [--reads] [DRIVER...]"
 
-A driver is one of ours, one of another library, or a folder with a program `node` (README.md).
-Figures are medians over the windows. In parentheses are the ratios to the first driver in the same
-rounds: their median, and the middle half of them. CPU time, switches of threads and flushes of the
-disk are those of all nodes for each proposal, or for each read. A figure alone says little, since
-it changes with the disk and the day: read the ratios.
+A driver is one of ours, one for another library, or a folder with a program `node` (README.md). Figures are medians
+over the windows. The parentheses show ratios to the first driver in the same rounds: their median and interquartile
+range. CPU time, context switches and disk flushes are totals for all nodes, per proposal or per read. Absolute
+figures vary with the disk and the day, so compare the ratios.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ def standing(drivers: list[tuple[str, Path]], size: int) -> list[Side]:
 def measure(sides: list[Side], cells: list[Cell], args: argparse.Namespace) -> None:
     for cell in cells:
         rows = [row for side in sides for row in rows_of(side, cell, args.reads)]
-        # The first window of a cell is not like those that follow, so it does not count.
+        # A cell's first window is a warm-up, so it is not counted.
         take_turns(rows, 1, args.secs, args.warm)
         for row in rows:
             row.clear()

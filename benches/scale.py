@@ -3,8 +3,8 @@ number of proposals in flight.
 
     make bench-scale BENCH="[--sweep nodes|payload|inflight]... [--secs 3] [DRIVER...]"
 
-The drivers are those of run.py. One dimension is swept at a time, around three nodes, 128 B and 256
-in flight. Every point is a cluster of its own in a fresh directory.
+The drivers are the same as in run.py. One dimension is swept at a time, from a baseline of three nodes, 128 B and
+256 in flight. Each point uses a new cluster in a fresh directory.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds what is published for each TARGET: the wheel, and an archive for programs in other languages. Both run on older systems than
-# this one.
+# Builds the release artifacts for each TARGET: the wheel, and an archive for other languages. Both run on systems
+# older than the build machine.
 # Usage: dist.sh PYTHON WHEEL PLACE TARGET...
 #
-# WHEEL is the package as built for this machine: only its library is exchanged. PYTHON has the packages of requirements.txt. TARGET is a
-# name of Rust's, such as aarch64-unknown-linux-musl.
+# WHEEL is the package built for this machine; only its library is replaced. PYTHON must have the packages in
+# requirements.txt. TARGET is a Rust target name, such as aarch64-unknown-linux-musl.
 set -euo pipefail
 
 python=$1 wheel=$2 place=$3
@@ -12,7 +12,7 @@ shift 3
 top=$(cd "$(dirname "$0")/.." && pwd)
 built=$(realpath -ms "${CARGO_TARGET_DIR:-$top/target}")
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$top/Cargo.toml")
-# The oldest C library that Rust's own works with.
+# The oldest C library that Rust's standard library supports.
 glibc=2.17
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -32,24 +32,26 @@ for target in "$@"; do
         exit 1
     fi
 
-    # Messages name source files by their crate, not by where it lay on this machine. Some are written by build scripts, to $built.
+    # Messages name source files by crate, not by their path on this machine. Build scripts generate some of them in
+    # $built.
     flags=(-C strip=debuginfo)
     for sources in "$top" "${CARGO_HOME:-$HOME/.cargo}/registry/src" "$built"; do
         flags+=("--remap-path-prefix=$sources/=")
     done
-    # A shared library for musl uses the C library of its program.
+    # A shared library for musl uses the host program's C library.
     case $target in *-musl) flags+=(-C target-feature=-crt-static) ;; esac
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") cargo-zigbuild rustc --manifest-path "$top/capi/Cargo.toml" \
         --locked --lib --release --crate-type cdylib,staticlib --target "$exact"
     library=$built/$target/release/libraftify_capi.so
     "$top/interop/check_symbols.sh" "$library"
 
-    # The static library needs the linker of its machine: Debian has one for each, such as binutils-aarch64-linux-gnu.
+    # The static library needs the target's linker. Debian has one for each target, such as
+    # binutils-aarch64-linux-gnu.
     static=() tools=
     [ "$machine" = "$(uname -m)" ] || tools=$machine-linux-gnu-
     if command -v "${tools}ld" >/dev/null; then
         static=("$work/libraftify_capi.a")
-        # GCC's unwinder wants glibc: with musl the library brings its own.
+        # GCC's unwinder needs glibc, so the musl build bundles its own.
         LD=${tools}ld OBJCOPY=${tools}objcopy AR=${tools}ar "$top/packaging/own_symbols.sh" \
             "$built/$target/release/libraftify_capi.a" "${static[0]}" $(find "$rust" -name libunwind.a)
     else

@@ -1,8 +1,8 @@
 #!/bin/sh
-# Puts header, libraries, build files, manual and examples where programs in other languages, and their authors, look for them.
+# Installs the header, libraries, build files, manual and examples in the standard locations for other languages.
 # Usage: lay_out.sh PLACE SHARED_LIBRARY [STATIC_LIBRARY]
 #
-# PLACE is a prefix such as /usr/local. The build files find everything from where they are themselves, so PLACE can be moved.
+# PLACE is a prefix such as /usr/local. The build files use relative paths, so PLACE can be moved.
 set -eu
 
 place=$1 shared=$2 static=${3:-}
@@ -14,8 +14,8 @@ manual=$place/share/doc/raftify
 mkdir -p "$place/include" "$place/lib/pkgconfig" "$place/lib/cmake/raftify" "$manual"
 install -m 644 "$top/include/raftify.h" "$top/include/raftify.hpp" "$place/include"
 
-# Manual and examples lie to each other as in the sources, so that their links lead somewhere. What was built or run beside them stays
-# where it is. Earlier releases had the pages in other folders.
+# The manual and examples keep their relative layout from the source tree, so that their links work. Files that were
+# built or written next to them are left in place. Earlier releases installed the pages in other folders.
 rm -rf "$manual"/*.md "$manual/raftify.proto" "$manual/docs"
 kinds='md|proto|png|svg|c|cpp|go|mod|java|js|json|npmrc|py|html|toml'
 (cd "$top" && find README.md LICENSE-* docs examples -name node_modules -prune -o -type f -print) |
@@ -25,8 +25,8 @@ kinds='md|proto|png|svg|c|cpp|go|mod|java|js|json|npmrc|py|html|toml'
 done
 ln -sfn ../../../include "$manual/include"
 
-# A program finds the library by its ABI number, whichever is installed beside it later. Those that were linked with the first release
-# look for number 0, which stood for the same ABI.
+# A program finds the library by its ABI number, whichever versions are installed later. Programs linked against the
+# first release look for number 0, which is the same ABI.
 case $shared in
 *.dylib) name=libraftify_capi.dylib by_abi=libraftify_capi.$abi.dylib first=libraftify_capi.0.dylib ;;
 *) name=libraftify_capi.so by_abi=libraftify_capi.so.$abi first=libraftify_capi.so.0 ;;
@@ -39,9 +39,9 @@ if [ -n "$static" ]; then
     install -m 644 "$static" "$place/lib/libraftify_capi.a"
 fi
 
-# What the library itself needs. The compiler adds its own libraries, and the right ones for -static.
+# The library's own dependencies. The compiler adds its own libraries, including the right ones for -static.
 private='-pthread -ldl -lm'
-describe() { # name, the flags that link with it, further lines
+describe() { # name, linker flags, extra lines
     cat <<END
 prefix=\${pcfiledir}/../..
 libdir=\${prefix}/lib

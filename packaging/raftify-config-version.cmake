@@ -1,4 +1,4 @@
-# What was written for one version builds with every later one, up to the next major version.
+# Code written for one version builds with every later one, up to the next major version.
 set(PACKAGE_VERSION "@VERSION@")
 string(REGEX MATCH "^[0-9]+" raftify_major "${PACKAGE_VERSION}")
 if(PACKAGE_FIND_VERSION VERSION_EQUAL PACKAGE_VERSION)

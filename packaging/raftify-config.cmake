@@ -1,4 +1,4 @@
-# find_package(raftify) gives the targets raftify::raftify (shared) and, where it is installed, raftify::static.
+# find_package(raftify) defines the targets raftify::raftify (shared) and, if it is installed, raftify::static.
 include(CMakeFindDependencyMacro)
 set(THREADS_PREFER_PTHREAD_FLAG ON)
 find_dependency(Threads)

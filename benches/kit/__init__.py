@@ -1,2 +1,2 @@
-"""The ready parts of `raftify_ffi.kit` beside the servers that programs use for the same: etcd with its
+"""Compares the primitives of `raftify_ffi.kit` with the servers commonly used for the same tasks: etcd with its
 client aetcd, and Redis with redis-py."""

@@ -1,5 +1,5 @@
-"""`make bench-kit`: what programs share, through `raftify_ffi.kit`, etcd and Redis, from one Python
-program each, in windows that take turns.
+"""`make bench-kit`: measures coordination primitives on `raftify_ffi.kit`, etcd and Redis, from one Python process
+each, in alternating windows.
 
     make bench-kit BENCH="[--only lock,get] [--inflight 1,64,256] [--windows 4] [--secs 1] [SERVICE...]"
 
@@ -109,7 +109,7 @@ def main() -> int:
         subprocess.run(make("peers", "clients"), check=True)
     if "raftify" in services:
         services[:1] = dict.fromkeys(OWN.get(work, "raftify") for work in args.only)
-    # Servers would go on if this ended without its `finally`.
+    # The servers would keep running if this process exited without running its `finally`.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("bench: terminated"))
     shutil.rmtree(DATA, ignore_errors=True)
     DATA.mkdir(parents=True)

@@ -1,7 +1,7 @@
 /*
- * Many client processes of one cluster at once. Each keeps some proposals in flight, and the spread of
- * their answers tells whether the cluster serves them alike. Some can be paused in the middle: they
- * read nothing then, and count for nothing. Prints the figures as one line of JSON.
+ * Runs many concurrent client processes against one cluster. Each keeps some proposals in flight, and the spread of
+ * their answers shows whether the cluster serves them fairly. Some can be paused midway: they then read nothing and
+ * are not counted. Prints the results as one line of JSON.
  */
 #define _DEFAULT_SOURCE
 

@@ -1,8 +1,8 @@
 /*
- * One node of the bench protocol (../README.md) in C: one thread, the pull form of the state
- * machine, submits and completions in batches. The results of its own proposals are known when they
- * are applied, so none of them comes back through the library (raftify_apply_told_packed). A
- * snapshot is a copy of the map. A thread of its own writes it out while the node goes on.
+ * A node of the benchmark protocol (../README.md) in C. It uses one thread and a pull-form state machine, and
+ * batches submissions and completions. The results of its own proposals are known when they are applied, so none of
+ * them comes back through the library (raftify_apply_told_packed). A snapshot is a copy of the map, which a
+ * separate thread writes while the node keeps running.
  */
 #define _POSIX_C_SOURCE 200809L
 
@@ -22,7 +22,7 @@
 
 enum { EVENTS = 256, MAX_PEERS = 16, CHUNK = 1 << 20 };
 
-/* Tokens above those of any load. */
+/* Tokens that are higher than any that a load uses. */
 static const uint64_t ASKED_SNAPSHOT = UINT64_C(1) << 40, ASKED_PROPOSAL = (UINT64_C(1) << 40) + 1;
 
 typedef struct node {

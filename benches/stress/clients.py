@@ -1,5 +1,4 @@
-"""Many client processes at once: whether they are answered alike, also while some of them stand
-still."""
+"""Checks that many concurrent client processes are served fairly, even while some of them are paused."""
 
 from __future__ import annotations
 

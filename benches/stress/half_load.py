@@ -1,8 +1,8 @@
 """Latency at half of the cluster's maximum: alone, while a large snapshot is written or sent, and
 while old log is freed.
 
-Proposals are due at fixed times, whether or not earlier ones have been answered. If the cluster
-stands still, the latency of a proposal counts from the time when it was due.
+Proposals are due at fixed times, whether or not earlier ones have been answered. If the cluster stalls, a
+proposal's latency is measured from the time that it was due.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ GOAL = 5.0
 
 
 class Paced:
-    """A cluster that takes no snapshots by itself. The rate of its proposals is half of its
-    measured maximum."""
+    """A cluster that takes no automatic snapshots, loaded at half of its measured maximum proposal rate."""
 
     def __init__(self, report: Report, scenario: str, cluster: Cluster) -> None:
         self._report = report

@@ -31,7 +31,7 @@ fn identity(id: NodeId, initial: &BTreeMap<NodeId, String>) -> Identity {
     }
 }
 
-/// Cores that hand each other their messages at once; every write is durable when it is asked for, every command applied.
+/// Cores that exchange messages without delay. Every write is durable, and every command is applied, immediately.
 struct Cluster {
     cores: Vec<Core>,
     now: u64,
@@ -110,7 +110,7 @@ impl Cluster {
         }
     }
 
-    /// Until nobody has anything to do.
+    /// Runs until all cores are idle.
     fn settle(&mut self) {
         let mut greet = false;
         loop {

@@ -207,7 +207,7 @@ fn new_load(plan: Plan) -> Load {
 
 type Completions = tokio::sync::mpsc::UnboundedReceiver<Vec<Completion>>;
 
-/// Batches: what has completed is submitted anew in one call.
+/// Batches: completed proposals are resubmitted in one call.
 async fn batches(node: &Node, completions: &mut Completions, plan: Plan) {
     let mut load = new_load(plan);
     let mut window = Window::new(plan);
@@ -240,7 +240,7 @@ async fn batches(node: &Node, completions: &mut Completions, plan: Plan) {
 
 type Waiter = oneshot::Sender<Result<(), Error>>;
 
-/// Those who wait for their proposals, by token, and what they have proposed since the last submit.
+/// The callers that are waiting for proposals, by token, and their proposals since the last submit.
 struct Futures {
     waiting: RefCell<Vec<Option<Waiter>>>,
     proposed: RefCell<Vec<(u64, Bytes)>>,
@@ -280,7 +280,7 @@ async fn futures(node: &Node, completions: &mut Completions, plan: Plan) {
                 window.count(now - sent, result.err());
             }
             pending.set(pending.get() - 1);
-            // Whoever waits for the last one looks again.
+            // The waiter for the last one checks again.
             futures.filled.notify_one();
         });
     }

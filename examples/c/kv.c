@@ -162,7 +162,7 @@ static int32_t write_text(raftify_snapshot_writer *writer, const char *text) {
   return raftify_snapshot_write(writer, (const uint8_t *)text, strlen(text)) != RAFTIFY_OK;
 }
 
-/* Nobody writes to the store meanwhile: no lock. */
+/* No lock is needed, because nothing writes to the store during this call. */
 static int32_t machine_snapshot(void *user_data, raftify_snapshot_writer *writer) {
   store *kv = user_data;
   size_t i;
@@ -345,7 +345,7 @@ static void receive(server *s, client *c) {
   ssize_t n = recv(c->fd, c->in + c->in_len, sizeof c->in - c->in_len, 0);
   if (n < 0 && (errno == EINTR || errno == EAGAIN || errno == EWOULDBLOCK)) return;
   if (n <= 0) {
-    drop(c); /* its request goes on without it */
+    drop(c); /* its request continues without it */
     return;
   }
   c->in_len += (size_t)n;

@@ -152,7 +152,7 @@ func main() {
 		fail(2, "the cluster has no address for node %d", id)
 	}
 
-	signal.Ignore(syscall.SIGPIPE) // who reads our log may go away, and the node goes on
+	signal.Ignore(syscall.SIGPIPE) // the node keeps running if the reader of our log exits
 	signals, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 	if err != nil {
@@ -179,7 +179,7 @@ func main() {
 		case <-signals.Done():
 		case <-node.Done():
 		}
-		stop() // from here on a signal ends the program at once
+		stop() // from here on, a signal kills the process immediately
 		listener.Close()
 	}()
 	leaving, leave := context.WithCancel(context.Background())

@@ -43,7 +43,7 @@ func change(values map[string]string, command string) error {
 	return nil
 }
 
-// Snapshot writes the puts that lead to the state. It needs no lock: nobody writes to the map while it runs.
+// Snapshot writes the puts that rebuild the state. It needs no lock, because nothing writes to the map meanwhile.
 func (s *store) Snapshot(w io.Writer) error {
 	for key, value := range s.values {
 		if _, err := fmt.Fprintf(w, "put %s %s\n", key, value); err != nil {

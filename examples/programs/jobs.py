@@ -20,7 +20,7 @@ NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 
 
 class Jobs(Replicated):
-    #: By lease: the job, the time from which on anybody may take it, and how often it was taken.
+    #: By lease: the job, the time from which any worker may take it, and how many times it was taken.
     jobs: dict[int, tuple[str, float, int]]
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class Jobs(Replicated):
 
     @command
     def done(self, lease: int) -> bool:
-        """Returns False if somebody else has the job by now."""
+        """Returns False if another worker has taken the job since."""
         return self.jobs.pop(lease, None) is not None
 
 

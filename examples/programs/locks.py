@@ -35,12 +35,12 @@ class Locks(Replicated):
 
     @command
     def claim(self, name: str, owner: str, ttl: Annotated[float, Meta(gt=0, le=3600)]) -> int | None:
-        """Claims the lock for the next seconds, or goes on claiming it. Returns the token of an owner that has the
-        lock, and None to one that waits."""
+        """Claims the lock for the next few seconds, or renews the claim. Returns the fencing token if the owner
+        holds the lock, or None if it must wait."""
         queue = self.queues.setdefault(name, {})
         for late in [one for one, (_, until) in queue.items() if until <= self.raft.now and one != owner]:
             del queue[late]
-        token, _ = queue.get(owner, (self.raft.index, 0.0))  # who comes later has a higher one
+        token, _ = queue.get(owner, (self.raft.index, 0.0))  # later claims get higher tokens
         queue[owner] = token, self.raft.now + ttl
         return token if next(iter(queue)) == owner else None
 
@@ -55,7 +55,7 @@ class Locks(Replicated):
 async def locked(client: RaftServiceClient, name: str, work: Callable[[int], Awaitable[T]], ttl: float = 10.0) -> T:
     """Waits for the lock, and returns what `work(token)` returns. If the lock is lost, cancels the work and raises
     `TimeoutError`."""
-    owner = uuid4().hex  # a new one each time, so that nobody goes on with the lock of somebody who has died
+    owner = uuid4().hex  # unique per attempt, so that no process inherits a dead holder's lock
 
     async def keep(token: int, sent: float) -> None:
         while True:
@@ -70,7 +70,7 @@ async def locked(client: RaftServiceClient, name: str, work: Callable[[int], Awa
         token = None
         while token is None:
             sent = time.monotonic()
-            with suppress(RaftTimeout):  # while nobody leads, it waits on
+            with suppress(RaftTimeout):  # keep waiting while there is no leader
                 token = await client.within(ttl / 2).call(Locks.claim, name, owner, ttl)
             if token is None:
                 await asyncio.sleep(ttl / 20)

@@ -1,4 +1,4 @@
-"""The example's HTTP server: reads, writes, a look at the cluster, and a page that shows it live.
+"""The example's HTTP server: reads, writes, the cluster's status, and a page that shows it live.
 
 It binds where it is told, has no authentication, and `GET /put` changes data: for one's own machine, not for the open
 network.
@@ -21,7 +21,7 @@ from store import HashStore, SetCommand
 from raftify_ffi import ApplyError, InvalidConfig, Raft, RaftError, RaftServiceClient, RaftTimeout
 
 PAGE = Path(__file__).resolve().parent / "page.html"
-#: Seconds between two looks at the other nodes while somebody watches.
+#: Seconds between polls of the other nodes while the page is open.
 REFRESH = 0.5
 
 
@@ -162,7 +162,7 @@ class Handlers:
         return web.json_response({"index": info.index, "term": info.term, "size": info.size})
 
     async def leave(self, _: web.Request) -> web.Response:
-        """This node leaves the cluster for good, and the program ends."""
+        """Removes this node from the cluster permanently, and exits the process."""
         await self.raft.leave()
         # After the answer is on its way, not before.
         asyncio.get_running_loop().call_later(0.2, self.stop.set)

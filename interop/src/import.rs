@@ -37,7 +37,7 @@ const WRITE_ENTRIES: usize = 4096;
 /// The node and the cluster that the imported directory is to belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportOptions {
-    /// The node that goes on from upstream's data.
+    /// The node that continues from upstream's data.
     pub node_id: NodeId,
     /// Address that the other nodes will dial, as host:port.
     pub raft_addr: String,
@@ -290,8 +290,7 @@ fn build(
             incarnation: Some(incarnation),
             past: Default::default(),
         };
-        // Only term, commit and index are taken from this founding record. Its members are replaced
-        // by those of `cluster`.
+        // Only term, commit and index are taken from this bootstrap record. The members come from `cluster`.
         let (hard_state, record, snapshot) =
             new_log(&ClusterState::founding(&BTreeMap::from([(node_id, String::new())])));
         let snapshot = snapshot.map(|meta| SnapshotMeta { cluster: cluster.clone(), ..meta });

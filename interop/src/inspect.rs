@@ -8,15 +8,14 @@ use serde_json::{json, Map, Value as Json};
 
 use crate::upstream::{peers, Directory};
 
-/// Number of entries that are read at once. It is small, so that a live node does not have to pause
-/// for the whole log.
+/// The number of entries per read. It is small, so that a live node does not have to pause for the whole log.
 const PART: u64 = 64;
 /// Approximate limit on the bytes of data in one answer. `next_index` says where the rest begins.
 const MAX_DATA: u64 = 64 << 20;
 
-/// Shows upstream's log directory `dir`, for `debug persisted`. Entries begin at `from` (0 means
-/// the first there is), and there are at most `limit`. `next_index` says where to go on, or is
-/// null. Writes nothing and takes no lock.
+/// Shows upstream's log directory `dir`, for `debug persisted`. Returns at most `limit` entries, starting at `from`
+/// (0 means the first available). `next_index` is the index to continue from, or null. Writes nothing and takes no
+/// lock.
 ///
 /// Keys: `format` ("raftify 0.1.x"), `hard_state {term, vote, commit}`, `snapshot {index, term,
 /// size, has_file}` or null (`has_file`: it carries a state), `membership {index, voters, learners,

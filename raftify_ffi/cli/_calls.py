@@ -193,7 +193,7 @@ def watch_bytes(addrs: Sequence[str], data: bytes, timeout: float) -> None:
 
 
 def _print_line(value: Any) -> None:
-    # `click.echo` flushes, so that a program behind a pipe gets each line at once.
+    # `click.echo` flushes, so a process that reads from a pipe gets each line immediately.
     click.echo(escape_json(json.encode(value).decode()).encode())
 
 

@@ -1,7 +1,7 @@
 """The command `raftify_cli tls init`: a CA, and certificates for the nodes of a cluster and its clients.
 
-No key is ever overwritten. What is there already stays, so the command also adds nodes, and makes a
-new certificate where somebody has removed the old one.
+Keys are never overwritten, and existing files are kept. You can therefore rerun the command to add nodes, or to
+reissue a certificate that you have deleted.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class Authority:
                 x509.SubjectAlternativeName(list(map(_general_name, hosts))), critical=False
             )
         if not is_ca:
-            # Nodes dial each other, so they are clients as well. Clients serve nobody.
+            # Nodes dial each other, so they are clients as well. Clients never act as servers.
             purposes = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
             builder = builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
         certificate = builder.sign(signer, hashes.SHA256())

@@ -65,9 +65,8 @@ def chosen_tls() -> TlsConfig | None:
 
 
 async def probe(addr: str, timeout: float) -> None:
-    """Raises `CliError` at once if nobody listens at the address. The client itself would go on
-    trying until its deadline. That is right for a program, and wrong for a person who mistyped a
-    port."""
+    """Raises `CliError` immediately if nothing is listening at the address. The client would otherwise retry until
+    its deadline, which suits an application but not a person who mistyped a port."""
     host, port = parse_addr(addr)
     try:
         _, writer = await within_seconds(timeout, asyncio.open_connection(host, port))
@@ -132,8 +131,8 @@ def run(work: Awaitable[T]) -> T:
 
 
 async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeout: float) -> int | None:
-    """Hands the leadership over. Returns the id of the new leader, or None if nobody was named and the
-    new one is not known yet."""
+    """Transfers leadership. Returns the new leader's id, or None if no target was given and the new leader is not
+    known yet."""
     if node_id is not None:
         await client.transfer_leader(node_id, timeout=timeout)
         return node_id
@@ -163,8 +162,8 @@ async def node_status(addr: str, timeout: float) -> dict[str, Any]:
 def change(
     addrs: Sequence[str], timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]], *, session: bool = False
 ) -> T:
-    """Makes one call with a client of these nodes. The client finds the leader by itself. Within a session
-    a command is applied once, however often it has to be sent."""
+    """Makes one call through a client of these nodes, which finds the leader automatically. Within a session, a
+    command is applied at most once, however often it is retried."""
 
     async def work() -> T:
         async with connected(addrs, timeout, session=session) as client:

@@ -1,4 +1,4 @@
-"""Runs a program that ends with `raftify_cli`, however that ends: `kill -9` gives nobody time to clean up.
+"""Runs a program that exits whenever `raftify_cli` does, even after a `kill -9`, which allows no cleanup.
 
     python -I -S _guard.py DESCRIPTOR PROGRAM [ARGUMENT]...
 
@@ -13,10 +13,10 @@ import sys
 
 
 def guard(pipe: int) -> None:
-    """Kills the process group of this process if the pipe is closed without a word."""
-    # These signals are for the program, which may go on after them.
+    """Kills this process's group if the pipe is closed without a message."""
+    # These signals are meant for the program, which may keep running after them.
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    # Whoever reads the program's output waits for the end of everybody who could write there.
+    # A reader of the program's output sees EOF only after every writer has closed it.
     nowhere = os.open(os.devnull, os.O_RDWR)
     for number in range(3):
         os.dup2(nowhere, number)

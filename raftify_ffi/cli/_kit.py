@@ -1,5 +1,5 @@
-"""The commands for the ready parts (`raftify_ffi.kit`): `serve` runs a node that has all of them, `lock` and
-`elect` run a program while it has a lock or an office."""
+"""The commands for the kit (`raftify_ffi.kit`). `serve` runs a node with all of its primitives. `lock` and `elect`
+run a program while holding a lock or leadership."""
 
 from __future__ import annotations
 

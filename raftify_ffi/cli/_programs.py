@@ -1,4 +1,4 @@
-"""The programs that commands run as long as they have something for them: a lock, an office, a job.
+"""The child programs that commands run while they hold a lock, leadership or a job.
 
 Such a program never outlives its reason. It is killed with all that it has started if the caller is
 cancelled, and also if `raftify_cli` itself is killed (`_guard.py`).

@@ -128,8 +128,8 @@ def table(
 
 
 class Fitted:
-    """A narrow table that leaves out the `spare` columns, one after the other, as far as the terminal has no
-    room for them. Numbers that go on in a second line cannot be read."""
+    """A narrow table that drops the `spare` columns one by one until it fits the terminal, because wrapped numbers
+    are unreadable."""
 
     def __init__(self, columns: Sequence[str], rows: Sequence[Sequence[object]], spare: Sequence[str]) -> None:
         self._columns, self._rows, self._spare = columns, rows, spare

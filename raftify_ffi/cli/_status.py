@@ -19,7 +19,7 @@ from ._exit import CliError, ExitCode, code_of, one_line
 MAX_SILENCE_S: Final = 5.0
 #: An address that took so many seconds to give no answer has not refused: it was silent.
 MIN_UNRESPONSIVE_S: Final = 0.2
-#: The seconds after which a voter that nobody hears of should be replaced.
+#: The number of seconds after which an unreachable voter should be replaced.
 REPLACE_AFTER_S: Final = 600.0
 _POLL_INTERVAL_S: Final = 0.1
 _RECOVER_HINT: Final = "start the missing voters; if their data is permanently lost, see: raftify_cli recover --help"
@@ -50,7 +50,7 @@ class View:
     answers: dict[str, dict[str, Any] | CliError]
     #: The seconds since each silent address was asked, when the leader gave its answer.
     asked: Mapping[str, float] = field(default_factory=dict)
-    #: The ids of members by their addresses, from an earlier look. They count where nobody says them now.
+    #: Member ids by address, from an earlier poll. They are used when no node reports them now.
     known: Mapping[str, int] = field(default_factory=dict)
     #: The members that did not catch up with the leader in time, each with a description.
     behind: Mapping[int, str] = field(default_factory=dict)
@@ -85,8 +85,8 @@ class View:
         return found
 
     def held_up(self) -> str:
-        """Returns which members keep the next version of the state machine from coming into force.
-        Returns an empty text if nobody waits for one."""
+        """Returns the members that block activation of the next state machine version, or an empty string if no
+        version is pending."""
         newest = self.newest() or {}
         versions = newest.get("versions")
         if not versions:
@@ -203,8 +203,8 @@ class View:
         diverged = (*_differences.failed_repairs(self.statuses), *_differences.known(newest))
         wrong = [reason for reason in (*errors, *diverged, *refused, *missing, *self.behind.values()) if reason]
         if newest["leader_id"] is None:
-            # Candidates do not count as up, because nobody can rely on them for a majority. But
-            # they run, so they are counted as answering.
+            # Candidates do not count as up, because a majority cannot rely on them. They are running, though, so
+            # they count as answering.
             answering = voters & {s["node_id"] for s in self.statuses if s["role"] != "stopped"}
             counted = f"{len(answering)}/{len(voters)} voters answer"
             return Verdict(False, f"no leader in term {newest['term']}; {counted}", wrong)
@@ -241,8 +241,8 @@ class View:
         return [_RECOVER_HINT] if self._lacks_majority() and not self.advice() else []
 
     def advice(self) -> list[Advice]:
-        """Returns what to do about voters that nobody has heard of for long, or that the others refuse. One
-        more failure may cost the majority, without which nobody can be replaced."""
+        """Returns advice about voters that have long been unreachable, or that the others reject. One more failure
+        may cost the majority, which is needed to replace a member."""
         newest = self.newest()
         if newest is None:
             return []
@@ -277,8 +277,8 @@ class View:
         return found
 
     def _silence(self, node: int) -> float:
-        """Returns the seconds for which nobody that answers has heard of the member. If none of them has
-        heard of it at all, that is since the first of them was started."""
+        """Returns the seconds since any responding node last heard from the member. If none of them ever has,
+        counts from when the first of them started."""
         known = [(status, (status.get("peers") or {}).get(str(node))) for status in self.statuses]
         heard = [peer["last_seen"] for _, peer in known if peer and peer.get("last_seen") is not None]
         # A node of an earlier release does not say how long it has been running.

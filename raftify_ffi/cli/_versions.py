@@ -1,4 +1,4 @@
-"""The group `version`: the version of the package, and those of a cluster's state machine."""
+"""The `version` command group: the package's version, and the versions of a cluster's state machine."""
 
 from __future__ import annotations
 

@@ -36,13 +36,13 @@ class History:
         self._last: tuple[float, dict[int, tuple[int, int]]] = (0.0, {})
         self._up: dict[int, bool] = {}
         self._leader: tuple[int | None, int] | None = None
-        #: The entries that each node has applied in a second, and those that the cluster has committed.
+        #: Entries per second that each node has applied, and that the cluster has committed.
         self.applied: dict[int, float] = {}
         self.committed: float | None = None
         self.changes: deque[str] = deque(maxlen=MAX_SHOWN_CHANGES)
 
     def add(self, view: View, now: float, clock: str) -> None:
-        """Takes a look at the cluster. `now` is a time in seconds, `clock` the same for people."""
+        """Records one poll of the cluster. `now` is a time in seconds, and `clock` is that time for display."""
         indexes = {status["node_id"]: (status["commit_index"], status["applied_index"]) for status in view.statuses}
         (before, known), self._last = self._last, (now, indexes)
         span = max(now - before, 1e-9)

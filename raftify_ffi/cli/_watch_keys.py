@@ -23,7 +23,7 @@ _KEYS_HELP: Final = "t: transfer leadership, q: quit"
 
 
 class Keys:
-    """The state of the keys: whether somebody is being chosen, and what came of it."""
+    """The keyboard state: whether the user is choosing a node, and the result."""
 
     def __init__(self, hand_over: HandOver) -> None:
         self._hand_over = hand_over
@@ -32,7 +32,7 @@ class Keys:
         self.outdated = False
         #: The newest look at the cluster.
         self.view = View({})
-        #: The digits of an id that were typed so far. None while nobody is being chosen.
+        #: The digits of the id typed so far, or None if no node is being chosen.
         self._typed: str | None = None
         #: What came of the last key.
         self._said = ""

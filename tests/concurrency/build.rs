@@ -1,11 +1,10 @@
-//! Makes the worlds that are checked. A world is a copy of the border's sources on the
-//! checker's locks, threads and channels. There is one world with the sources as they are, and
-//! one for each known mistake, which is put back into them.
+//! Generates the variants that the model checker tests. A variant is a copy of the production sources where threads
+//! meet, ported to the checker's locks, threads and channels. One variant has the sources unchanged, and each known
+//! mistake gets a variant that reintroduces it.
 //!
-//! The product knows nothing of this: no feature, no hook, no second implementation. A source that
-//! changes so that a mistake no longer fits, or that uses a primitive not listed here, fails this
-//! build and says so.
-// A build script says by a panic what is wrong.
+//! The production code needs no feature, hook or second implementation for this. If a source changes so that a
+//! mistake no longer applies, or uses a primitive that is not listed here, this build fails with an explanation.
+// A build script reports errors by panicking.
 #![allow(clippy::expect_used, clippy::panic)]
 
 use std::fmt::Write as _;
@@ -16,8 +15,8 @@ use std::{env, fs};
 mod mistakes;
 use mistakes::{Mistake, MISTAKES};
 
-/// Sources of the border, by the name of their module, and whether they belong to capi (whose
-/// `crate::` is the world itself) or to the engine (whose `crate::` is the engine as built).
+/// The sources under test, by module name, and whether they belong to capi (whose `crate::` is the variant itself)
+/// or to the engine (whose `crate::` is the engine as built).
 const SOURCES: [(&str, &str); 17] = [
     ("error", "capi/src/error.rs"),
     ("fork", "capi/src/fork.rs"),
@@ -38,12 +37,12 @@ const SOURCES: [(&str, &str); 17] = [
     ("durations", "engine/src/node/durations.rs"),
 ];
 
-/// The modules of `src/scenarios`. Each is part of every world.
+/// The modules of `src/scenarios`. Every variant includes all of them.
 const SCENARIOS: [&str; 6] = ["answering", "ending", "machines", "node", "queueing", "writing"];
 
-/// The modules that keep the standard library's atomics and locks. `fork` and `kept` are short tables for
-/// which no thread ever waits long. They are also static, and would outlive one execution of the checker.
-/// `durations` are counts that decide nothing.
+/// The modules that keep the standard library's atomics and locks. `fork` and `kept` are small tables that never
+/// block a thread for long. They are also static, and would outlive one execution of the checker. `durations` holds
+/// counters that affect no decision.
 const AS_IT_IS: [&str; 3] = ["fork", "kept", "durations"];
 
 fn main() {
@@ -64,9 +63,9 @@ fn main() {
     fs::write(out.join("worlds.rs"), tree).expect("OUT_DIR can be written");
 }
 
-/// Whether the mistake at this place of the list is made in this build. The turn `k/n` means every
-/// n-th mistake, from place k on, counted from 0. Without a turn all mistakes are made. A world
-/// takes seconds to compile.
+/// Whether this build includes the mistake at this position in the list. The turn `k/n` selects every n-th mistake,
+/// starting at position k (from 0). Without a turn, all mistakes are included. Each variant takes seconds to
+/// compile.
 fn has_its_turn(at: usize, turn: &str) -> bool {
     let part = turn.split_once('/').and_then(|(part, of)| Some((part.parse().ok()?, of.parse().ok()?)));
     part.is_none_or(|(part, of)| at.checked_rem(of) == Some(part))
@@ -111,13 +110,13 @@ fn world(out: &Path, here: &Path, name: &str, mistake: Option<&Mistake>) -> Stri
     tree
 }
 
-/// Leaves out the lines that are comments, so that a mistake still fits where only words have changed.
+/// Removes comment lines, so that a mistake still applies after a comment is reworded.
 fn without_comments(text: &str) -> String {
     text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect()
 }
 
 fn translate(world: &str, module: &str, path: &str, text: &str) -> String {
-    // The sources' own tests are no part of a world.
+    // A variant does not include the sources' own tests.
     let own = ["#[cfg(test)]\nmod tests", "#[cfg(test)]\n#[path"];
     let text = own.iter().fold(text, |text, tests| text.split(tests).next().unwrap_or_default());
     let mut text = text.replace("#[no_mangle]\n", "");

@@ -1,13 +1,12 @@
-//! Known mistakes, each with the changes to one source file that make it. The checker must find
-//! every one.
+//! Known mistakes, each with the edits to one source file that introduce it. The checker must find every one.
 
-/// A mistake, and the changes that make it.
+/// A mistake, and the edits that introduce it.
 pub struct Mistake {
-    /// Name of the mistake, and of its world.
+    /// The name of the mistake and of its variant.
     pub name: &'static str,
     pub file: &'static str,
-    /// Pairs of texts: as the source is without its comments, and as it would be wrong. The first of
-    /// them is in the file exactly once.
+    /// Pairs of the correct source text, without comments, and its faulty replacement. The correct text occurs
+    /// exactly once in the file.
     pub changes: &'static [(&'static str, &'static str)],
 }
 

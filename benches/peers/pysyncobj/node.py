@@ -64,8 +64,7 @@ class Run(Window):
             if error == FAIL_REASON.SUCCESS:
                 self._propose()
             else:
-                # A refusal comes at once, from within the call. Without a pause, this would never
-                # end.
+                # A rejection arrives synchronously, from within the call. Without a pause, this would never end.
                 threading.Timer(0.002, self._propose).start()
             return
         self._open -= 1
@@ -113,7 +112,7 @@ def main() -> None:
                 continue
             payload, inflight, seconds, warmup = map(int, arguments)
             say(json.dumps(Run(node, payload).measure(inflight, seconds, warmup)))
-    # The thread of PySyncObj does not end by itself.
+    # PySyncObj's thread does not exit on its own.
     os._exit(0)
 
 

@@ -1,5 +1,4 @@
-"""A bench node of raftify-py, whose API this library continues. Its settings are those of its own
-examples."""
+"""A benchmark node for raftify-py, whose API this library continues. It uses the settings of its examples."""
 
 from __future__ import annotations
 
@@ -81,7 +80,7 @@ async def main() -> None:
     await known.wait()
     await serve(args.id, lambda: leader, node.propose, store)
     looking.cancel()
-    # The threads of raftify-py do not end by themselves.
+    # raftify-py's threads do not exit on their own.
     os._exit(0)
 
 

@@ -24,8 +24,7 @@ pub enum Bug {
     /// Messages of a Ready without a write do not wait for the write in flight (S3, wait for the
     /// write in flight).
     ReadyWithoutWriteDoesNotWait,
-    /// A single voter that wins at once sends messages before its term is durable (S1, persist
-    /// before send).
+    /// A single voter that wins immediately sends messages before its term is durable (S1, persist before send).
     SendsBeforeItsTermIsDurable,
     /// A conflicting log suffix is kept after the entries that a new leader sends.
     KeepsConflictingSuffix,

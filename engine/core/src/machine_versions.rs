@@ -2,10 +2,10 @@
 //! its application does not support it.
 //!
 //! ```text
-//!  asked for ──► leader: does every member know it? ─┬─ no ──► refused, with the names of those that do not
+//!  asked for ──► leader: does every member know it? ─┬─ no ──► rejected, naming the members that do not
 //!                                                    └─ yes ─► entry ──► each node: is it known here?
-//!                                                                          ├─ yes ─► the state machine goes on in that version
-//!                                                                          └─ no ──► held back: stores, votes, hands over the leadership
+//!                                                                          ├─ yes ─► the state machine switches to that version
+//!                                                                          └─ no ──► held back: stores, votes, transfers leadership
 //! ```
 //!
 //! The check before the entry keeps the cluster available. The check after it keeps the data safe, even if a

@@ -368,8 +368,7 @@ mod tests {
         use ErrorCode::*;
         let new = Error::new;
         let table = [
-            // The error; whether a request that counts each time is sent again; whether one that
-            // counts once is.
+            // The error, whether a request without a session is retried, and whether an at-most-once request is.
             (new(NotLeader, Committed::No, ""), true, true),
             (new(Overloaded, Committed::No, ""), true, true),
             (new(ConnectionFailed, Committed::No, ""), true, true),

@@ -131,8 +131,7 @@ mod tests {
         let held = LockedDirectories::<1>::new();
         let mut parent = held.wait(PARENT);
         assert!(parent.add((1, 2)));
-        // The fork copies the memory in the middle of the parent's turn. In the child nobody ends
-        // that turn.
+        // The fork copies the memory in the middle of the parent's turn. No thread in the child ends that turn.
         std::mem::forget(parent);
         let mut child = held.wait(CHILD);
         assert!(!child.holds((1, 2)));

@@ -57,8 +57,8 @@ pub fn chain(error: &dyn std::error::Error) -> String {
     said(&error.to_string(), error.source())
 }
 
-/// Returns the text of a status with those of its causes. The status's own `Display` is not used,
-/// because it is Rust's debug output of everything in the status.
+/// Returns the message of a status, followed by the messages of its causes. The status's own `Display` is not used,
+/// because it prints all fields in Rust's debug format.
 pub fn of_status(status: &Status) -> String {
     said(status.message(), status.source())
 }

@@ -2,10 +2,10 @@
 //! slots, which only cluster members can keep.
 //!
 //! ```text
-//!  accepted ──► anybody's place: until it ends
-//!           └─► those are taken ──► a spare one ──(a member's greeting is accepted)──► kept: until it ends
-//!                                              ├──(a call)──► refused by name, closed; our own client goes to another member
-//!                                              └──(neither, for as long as a greeting may take)──► closed
+//!  accepted ──► a general slot: until it closes
+//!           └─► all are in use ──► a spare slot ──(a member's handshake is accepted)──► kept: until it closes
+//!                                              ├──(a call)──► rejected with a reason, closed; our client tries another member
+//!                                              └──(neither, within the handshake timeout)──► closed
 //! ```
 //!
 //! Without spare slots, clients that keep reconnecting could lock the other members out of a leader, and a leader

@@ -10,7 +10,7 @@ type Error struct {
 	Name    string // "Timeout", "NotLeader", ...: RAFTIFY_ERR_* of the header
 	Code    int
 	Message string
-	// Committed: the command is in the log for good (true), is not and never will be (false), or nobody can say (nil).
+	// Committed is true if the command is permanently in the log, false if it never will be, and nil if unknown.
 	Committed *bool
 	// Retryable: it certainly was not done, and the cause may pass.
 	Retryable bool

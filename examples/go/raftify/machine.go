@@ -21,7 +21,7 @@ type StateMachine interface {
 	// Apply returns what Propose is to return. An error is the command's failure, on every node alike. The command is part of
 	// a larger buffer: copy what is kept.
 	Apply(command []byte) ([]byte, error)
-	// Snapshot writes out the state. After an error the node goes on, and tries again later.
+	// Snapshot writes out the state. After an error, the node keeps running and retries later.
 	Snapshot(w io.Writer) error
 	// Restore replaces the state by one that Snapshot wrote. An error stops the node.
 	Restore(r io.Reader) error

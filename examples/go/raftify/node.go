@@ -33,8 +33,8 @@ type Config struct {
 
 // Node is one member of a cluster. Any goroutine may call its methods; only the state machine may not, it would wait for itself.
 //
-// A context's deadline is that of the request (without one the setting request_timeout counts), and the Error then says what
-// became of it. Cancelling a context only stops the waiting: the request goes on.
+// A context's deadline becomes the request's deadline (the default is the request_timeout setting). If it passes,
+// the Error reports the outcome. Cancelling a context only stops the wait: the request continues.
 type Node struct {
 	machine StateMachine
 	log     func(line string)
@@ -135,7 +135,7 @@ func (n *Node) Status() (string, error) {
 	return C.GoString(text), err
 }
 
-// Done is closed when the node has ended, through Close or by itself.
+// Done is closed when the node has stopped, whether through Close or on its own.
 func (n *Node) Done() <-chan struct{} { return n.done }
 
 // Close ends the node in order, and with it every call that waits. It returns what had ended the node before, if anything had.
@@ -162,7 +162,7 @@ func (n *Node) request(ctx context.Context, submit func(C.uint64_t, C.int64_t, *
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = C.int64_t(max(0, time.Until(deadline).Milliseconds())) // numbers below 0 mean something else
 	}
-	answers := make(chan answer, 1) // has room for one that nobody waits for any more
+	answers := make(chan answer, 1) // buffered, in case the caller has stopped waiting
 	token := cgo.NewHandle(answers)
 	err := n.use(func(failure **C.raftify_error) C.raftify_status { return submit(C.uint64_t(token), timeout, failure) })
 	if err != nil {

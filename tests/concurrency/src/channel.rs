@@ -1,7 +1,6 @@
-//! A model of tokio's unbounded channel, as its users see it. A message is accepted in one step and
-//! stored in the next, and other threads may run in between. So after `close`, `try_recv` may say
-//! "empty" while a message whose send has succeeded is still to come; `recv` waits for that
-//! message.
+//! A model of the observable behavior of tokio's unbounded channel. A message is accepted in one step and stored in
+//! the next, and other threads may run in between. After `close`, `try_recv` may therefore report "empty" while a
+//! successfully sent message is still in flight. `recv` waits for that message.
 
 pub mod mpsc {
     use std::collections::VecDeque;
@@ -12,7 +11,7 @@ pub mod mpsc {
 
     struct State<T> {
         closed: bool,
-        /// Number of messages that were accepted and not yet taken out.
+        /// The number of messages that have been accepted but not yet received.
         held: usize,
         messages: VecDeque<T>,
         senders: usize,

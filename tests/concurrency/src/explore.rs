@@ -5,7 +5,7 @@ use shuttle::{Config, FailurePersistence, Runner};
 
 type Scenario = fn();
 
-/// Number of preemptions that a schedule by priorities may need to show a fault.
+/// The number of preemptions that a priority-based schedule may need to expose a bug.
 const DEPTH: usize = 3;
 
 fn config(persistence: FailurePersistence) -> Config {
@@ -21,9 +21,9 @@ fn run(scheduler: impl Scheduler + 'static, scenario: Scenario, persistence: Fai
     Runner::new(scheduler, config(persistence)).run(scenario);
 }
 
-/// Runs a scenario in so many schedules: half of them at random, half by priorities, and new ones
-/// in each run. A failure prints its schedule; `SCHEDULES_REPLAY=<schedule>` runs that one alone.
-/// `SCHEDULES_FACTOR=100` tries a hundred times as many.
+/// Runs a scenario under the given number of schedules, half random and half priority-based, which differ on each
+/// run. A failure prints its schedule, and `SCHEDULES_REPLAY=<schedule>` replays it. `SCHEDULES_FACTOR=100` tries a
+/// hundred times as many.
 pub fn sample(scenario: Scenario, schedules: usize) {
     if let Ok(schedule) = std::env::var("SCHEDULES_REPLAY") {
         return run(ReplayScheduler::new_from_encoded(&schedule), scenario, FailurePersistence::None);
@@ -35,14 +35,14 @@ pub fn sample(scenario: Scenario, schedules: usize) {
     run(PctScheduler::new(DEPTH, schedules / 2), scenario, FailurePersistence::Print);
 }
 
-/// Runs a scenario in every schedule there is. There must be fewer than `bound`.
+/// Runs a scenario under every possible schedule. There must be fewer than `bound`.
 pub fn all(scenario: Scenario, bound: usize) {
     let tried = Runner::new(DfsScheduler::new(Some(bound), false), config(FailurePersistence::Print)).run(scenario);
     assert!(tried < bound, "there are more than {bound} schedules: this is not all of them");
     println!("{tried} schedules, which is all");
 }
 
-/// Whether the scenario fails in one of so many schedules, which are chosen from a fixed seed.
+/// Whether the scenario fails within the given number of schedules, which are chosen from a fixed seed.
 pub fn finds(scenario: Scenario, schedules: usize) -> bool {
     let failed = |scheduler: Box<dyn FnOnce() + Send>| std::thread::spawn(scheduler).join().is_err();
     let half = schedules / 2;

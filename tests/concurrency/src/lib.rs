@@ -1,12 +1,10 @@
-//! Tests of the border under a model checker. The border is the code where the threads of the
-//! program, the node and its state machine meet. Every test runs the product's own sources (see
-//! `build.rs`) on the locks, condition variables, threads and channels of
-//! [shuttle](https://docs.rs/shuttle). Shuttle tries schedules at random, by priorities (PCT), or
-//! all of them where they are few.
+//! Model-checked tests of the code where the threads of the application, the node and its state machine meet. Every
+//! test runs the production sources (see `build.rs`) on the locks, condition variables, threads and channels of
+//! [shuttle](https://docs.rs/shuttle). Shuttle tries schedules randomly, by priority (PCT), or exhaustively if
+//! there are few.
 //!
-//! Lives here: what may happen at the border at the same time (`scenarios`), and the mistakes that
-//! must be found (`mistakes.rs`).
-//! May not live here: code of the product.
+//! This crate holds the concurrent scenarios (`scenarios`) and the mistakes that they must detect (`mistakes.rs`).
+//! It contains no production code.
 #![cfg(test)]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
@@ -18,8 +16,8 @@ include!(concat!(env!("OUT_DIR"), "/worlds.rs"));
 
 use explore::{all, finds, sample};
 
-/// Checks that the schedules have led to each of these outcomes. A race that always ends in the
-/// same way tests nothing.
+/// Checks that the schedules have produced each of these outcomes. A race that always ends the same way tests
+/// nothing.
 fn happened(outcomes: &[&str]) {
     if std::env::var_os("SCHEDULES_REPLAY").is_some() {
         return;
@@ -101,8 +99,8 @@ fn a_machines_own_thread_never_waits_for_its_end() {
     sample(right::machines::the_machine_waits_for_itself, 5000);
 }
 
-/// Proves that the tests find faults: with a known mistake in the sources, the checker must fail
-/// within 10,000 schedules.
+/// Proves that the tests find bugs: with a known mistake in the sources, the checker must fail within 10,000
+/// schedules.
 macro_rules! found {
     ($($mistake:ident: $scenario:ident::$test:ident;)*) => {
         mod found {

@@ -1,5 +1,5 @@
-//! System calls by which threads signal each other. The kernel carries them out, and the checker
-//! may run other threads before each.
+//! System calls that threads use to signal each other. The kernel executes them, and the checker may run other
+//! threads before each one.
 
 use shuttle::sync::atomic::{AtomicBool, Ordering};
 

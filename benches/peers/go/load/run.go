@@ -60,7 +60,7 @@ func (r *run) work(w *worker) {
 			if r.phase.Load() == measuring {
 				w.failed++
 			}
-			// A refusal returns at once. Without a pause, this loop would spin.
+			// A rejection returns immediately. Without a pause, this loop would spin.
 			time.Sleep(2 * time.Millisecond)
 		} else if r.phase.Load() == measuring {
 			w.latencies = append(w.latencies, took)

@@ -8,9 +8,9 @@
 //! ```text
 //!   entry of (session 7, command 3)        session 7:  first_open 2, done {2, 3, 5}
 //!      │ session known?                no ─► not applied: the session has expired
-//!      │ command >= first_open?        no ─► not applied: its client waits for it no longer
+//!      │ command >= first_open?        no ─► not applied: its client is no longer waiting
 //!      │ done before?                 yes ─► not applied: answered with its first outcome
-//!      │ command < first_open + 1024?  no ─► not applied: too many at once
+//!      │ command < first_open + 1024?  no ─► not applied: too many in flight
 //!      └─────────────────────────────────► applied, and done
 //! ```
 //!

@@ -2,12 +2,12 @@
 //! this node listens to.
 //!
 //! ```text
-//!  initial member: fresh ──(majority of the map seen fresh, nobody has an incarnation)──► takes part ──(first entry)──► incarnation
+//!  initial member: fresh ──(majority of the map seen fresh, none has an incarnation)──► takes part ──(first entry)──► incarnation
 //!  latecomer:      fresh ──(its directory recorded by an entry)──► adopts the incarnation ──► takes part
 //!  joiner:         waiting ──(ticket, or recorded by hand)──► adopts the incarnation ──► member by an entry
 //!  barred:         fresh, but there is a cluster of other founders where its `peers` are ──► waits to be joined (`rivals`)
 //!  wiped:          fresh, but its id is recorded with another directory ──► WrongDirectory
-//!  lone founder:   founds at once; if it was wiped, it founds another cluster, until a member of the first greets it ──► WrongDirectory
+//!  lone founder:   bootstraps immediately; if wiped, it bootstraps another cluster, until a member of the first sends it a Hello ──► WrongDirectory
 //! ```
 
 use crate::known_bugs::{self, Bug};

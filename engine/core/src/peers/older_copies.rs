@@ -2,8 +2,8 @@
 //! newest copy must win, because it contains everything that the others have.
 //!
 //! ```text
-//!  accept_older_copy ──► votes for nobody, and asks for no vote ──(all voters have greeted, or a minute is over)──► only for a log that no other
-//!                        one is ahead of ──(entries of a leader elected since)──► as ever
+//!  accept_older_copy ──► grants and requests no votes ──(all voters have sent a Hello, or a minute has passed)──► votes only for a log that no other
+//!                        one is ahead of ──(entries of a leader elected since)──► votes normally
 //! ```
 //!
 //! Under plain Raft, two of three members could elect a leader without the third. But entries that exist only

@@ -2,12 +2,12 @@
 //! use these records to detect a node whose directory was rolled back.
 //!
 //! ```text
-//!  a member starts ──greets──► leader ──(its log names another start)──► call appended ──(durable)──► the member is let in
+//!  a member starts ──Hello───► leader ──(its log names another start)──► call appended ──(durable)──► the member is let in
 //!
-//!  a directory was put back ──greets──► anybody whose log names a later start of it ──► the directory is marked, the node stops
-//!                                  └──► nobody: the others elect a leader without entries that the lost directory had acknowledged
-//!                                          └──► a member that has those entries comes back: two histories, which keep away from each other;
-//!                                               a node that is left without a majority says that history was lost, and stops
+//!  a directory was restored ──Hello───► any node whose log names a later start of it ──► the directory is marked, the node stops
+//!                                  └──► no such node: the others elect a leader without entries that the lost directory had acknowledged
+//!                                          └──► a member that has those entries comes back: two histories, which reject each other;
+//!                                               a node that is left without a majority reports that history was lost, and stops
 //! ```
 //!
 //! The records and their comparisons are in `crate::types::roll_call`.

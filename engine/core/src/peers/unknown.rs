@@ -2,8 +2,8 @@
 //! nothing, so both the memory for unknown peers and the reports about them are limited.
 //!
 //! ```text
-//!  greets, or is named by a removed node ──► remembered, dialled ──(lets our stream in)──► stays ──(an entry adds it)──► a member
-//!                                                 └──(silent for a while, or others need its place)──► forgotten; it may greet again
+//!  sends Hello, or a removed node names it ──► remembered, dialled ──(accepts our stream)──► stays ──(an entry adds it)──► a member
+//!                                                 └──(silent for a while, or others need its place)──► forgotten; it may connect again
 //! ```
 
 use crate::clock::Micros;

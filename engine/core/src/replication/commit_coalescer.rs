@@ -7,11 +7,11 @@
 //! delay the message anyway.
 //!
 //! ```text
-//!  append without entries ──► told at once   the peer proposed what is committed, or the members change
+//!  append without entries ──► sent now       the peer proposed what is committed, or the members change
 //!            │
-//!            └──► waits ──► dropped          the next append to that peer says as much
-//!                   ├─────► told first       anything else goes to that peer (a heartbeat, the answer to its read)
-//!                   └─────► told             PATIENCE is over
+//!            └──► waits ──► dropped          the next append to that peer carries the same index
+//!                   ├─────► sent first       anything else goes to that peer (a heartbeat, the answer to its read)
+//!                   └─────► sent             PATIENCE has elapsed
 //! ```
 
 use std::collections::BTreeMap;

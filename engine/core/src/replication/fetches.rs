@@ -98,8 +98,8 @@ mod tests {
     use crate::{Actions, PeerMessage};
     use raft::eraftpb::{Message, MessageType};
 
-    /// Returns the reads that the core asks for, and its appends as (peer, index before the
-    /// entries, number of entries). Every write is synced at once.
+    /// Returns the reads that the core asks for, and its appends as (peer, index before the entries, number of
+    /// entries). Every write is synced immediately.
     fn settle(core: &mut Core) -> (Vec<Fetch>, Vec<(NodeId, u64, usize)>) {
         let (mut fetches, mut appends) = (Vec::new(), Vec::new());
         loop {

@@ -82,9 +82,8 @@ impl Operation {
         }
     }
 
-    /// Returns the proposal to hand to a leader, or `None` for an operation that needs no entry.
-    /// `take_data` takes a command's bytes, or shares them if they may have to be sent again. `own`
-    /// is this node's session.
+    /// Returns the proposal to send to a leader, or `None` for an operation that needs no entry. `take_data` takes
+    /// a command's bytes, or shares them if the command may be retried. `own` is this node's session.
     pub fn proposal_payload(
         &mut self,
         own: &OwnSession,

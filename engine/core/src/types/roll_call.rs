@@ -2,7 +2,7 @@
 //! back (S21, older copies).
 //!
 //! ```text
-//!  a directory:   starts  [..., 7c1f, 03aa, 9e42]       each durable before the node greets anybody
+//!  a directory:   starts  [..., 7c1f, 03aa, 9e42]       each durable before the node sends any Hello
 //!  the log:       ── entries ── call: node 1 is start 9e42, and has all up to 4810 ── entries ──►
 //!
 //!  an older copy: starts  [..., 7c1f, b7d0]             its log ends before that call, and 9e42 is not its own
@@ -222,7 +222,7 @@ mod tests {
         }
     }
 
-    /// The later start does not set `accept_older_copy`, and the node that greets it has not heard
+    /// The later start does not set `accept_older_copy`, and the node that connects to it has not heard
     /// yet that it was accepted.
     #[test]
     fn s21_what_was_accepted_once_is_not_held_against_later_starts() {

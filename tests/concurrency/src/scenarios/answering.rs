@@ -1,4 +1,4 @@
-//! Answers of a state machine in pull form, from several threads.
+//! Answers from a pull-form state machine, sent by several threads.
 
 use raftify_engine::machine::MachineRequest;
 use shuttle::sync::Arc;

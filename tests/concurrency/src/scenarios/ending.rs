@@ -1,5 +1,5 @@
-//! The event CLOSED. It is pushed exactly once, as the last event, when both the engine and the
-//! state machine have ended.
+//! The CLOSED event. It is pushed exactly once, as the last event, after both the engine and the state machine have
+//! stopped.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! State machines in push form: their thread, their C functions, and their end.
+//! Push-form state machines: their thread, their C callbacks, and their shutdown.
 
 use std::ffi::c_void;
 use std::ptr::null_mut;
@@ -18,13 +18,13 @@ use super::queueing::new_queue;
 use super::record::{Entry, RAFTIFY_EVENT_CLOSED};
 use super::sink::{Ending, NodeSink};
 
-/// Notes of what the C functions saw. The functions cannot assert, because they may not unwind.
+/// Records what the C callbacks saw. They cannot assert, because they must not unwind.
 #[derive(Default)]
 struct Seen {
     inside: AtomicUsize,
     calls: AtomicUsize,
     destroyed: AtomicUsize,
-    /// Number of calls that came during another call, or after `destroy`.
+    /// The number of calls that overlapped another call, or came after `destroy`.
     wrong: AtomicUsize,
 }
 
@@ -77,7 +77,7 @@ unsafe extern "C" fn destroy(user_data: *mut c_void) {
     seen.destroyed.fetch_add(1, SeqCst);
 }
 
-/// The node as its state machine sees it. It notes the numbers of the requests that were answered.
+/// The node as its state machine sees it. It records the numbers of the answered requests.
 #[derive(Clone, Default)]
 struct Answered(Arc<Mutex<Vec<u64>>>);
 
@@ -136,7 +136,7 @@ pub fn the_node_ends_while_the_machine_works() {
         state_size: None,
         frees_space: None,
     };
-    // SAFETY: the struct is whole.
+    // SAFETY: the struct is fully initialised.
     let (machine, taken) = unsafe { Machine::take(&functions) };
     taken.expect("the struct is right");
     let ending = Arc::new(Ending::new(queue.queue(), 1, true));
@@ -145,7 +145,7 @@ pub fn the_node_ends_while_the_machine_works() {
     let machine = Arc::new(MachineThread::spawn(machine, move || gone.machine_gone()).expect("a thread"));
     let sink = NodeSink::new(queue.queue(), 1, ending, Some(Arc::clone(&machine)), slog::FilterLevel::Off);
     let answered = Answered::default();
-    // The driver sends requests to the state machine, and ends at any moment.
+    // The driver sends requests to the state machine, and may stop at any moment.
     let driver = thread::spawn(move || {
         sink.machine(batch(1));
         sink.machine(MachineRequest::Snapshot { id: 2, index: 1, term: 1 });
@@ -170,7 +170,7 @@ pub fn the_node_ends_while_the_machine_works() {
     queue.free();
 }
 
-/// A state machine that holds its own thread, and waits in a call for the end of that thread.
+/// A state machine that holds its own thread, and waits inside a call for that thread to exit.
 struct Impatient(Arc<Mutex<Option<Arc<MachineThread>>>>, Arc<AtomicUsize>);
 
 impl StateMachine for Impatient {

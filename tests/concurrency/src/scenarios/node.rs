@@ -1,6 +1,6 @@
-//! A node of one voter: the real core behind the real inbox, sink and queue. Its driver, log
-//! writer, state machine and callers each have a thread of the checker's. The driver does what
-//! `engine/src/node/driver.rs` does, without network and files.
+//! A single-voter node: the real core with the real inbox, sink and queue. Its driver, log writer, state machine
+//! and callers each run on a checker thread. The driver mirrors `engine/src/node/driver.rs`, without network or
+//! files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,8 +28,8 @@ use super::queueing::{new_queue, Seen, Shared};
 use super::record::{RAFTIFY_EVENT_APPLY, RAFTIFY_EVENT_CLOSED, RAFTIFY_EVENT_COMPLETION};
 use super::sink::{Ending, NodeSink};
 
-/// The outcomes of requests in all schedules so far. The lock is not one of the checker's, because
-/// no thread of a scenario signals another by it.
+/// The outcomes of requests in all schedules so far. This is not a checker lock, because scenario threads never use
+/// it to signal each other.
 pub static OUTCOMES: std::sync::Mutex<BTreeSet<&str>> = std::sync::Mutex::new(BTreeSet::new());
 
 const MILLI: u64 = 1000;
@@ -40,7 +40,7 @@ fn chance(n: u64) -> u64 {
     shuttle::rand::thread_rng().gen_range(0..n)
 }
 
-/// Returns the core of a leader that has applied all entries with which it begins, and its time.
+/// Returns the core of a leader that has applied all of its initial entries, and its time.
 fn leader() -> (Core, u64) {
     let founders = BTreeMap::from([(1, "h:1".to_owned())]);
     let identity = Identity { node_id: 1, directory: Uid(1), digest: 1, incarnation: None, cluster_id: String::new(), past: Default::default() };
@@ -156,8 +156,8 @@ impl Driver {
             while let Ok(more) = inputs.try_recv() {
                 turn.push(more);
             }
-            // Time passes or does not, so a deadline comes before, with or after the completion of
-            // its request.
+            // Time may or may not advance, so a deadline can pass before, with or after the completion of its
+            // request.
             self.now += chance(4) * MILLI;
             self.core.begin_turn(self.now, EPOCH + self.now);
             for input in turn {
@@ -187,7 +187,7 @@ struct Node {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// The node as its state machine in push form sees it.
+/// The node as its push-form state machine sees it.
 struct ByInbox(Arc<Inbox>);
 
 impl Answers for ByInbox {
@@ -208,19 +208,19 @@ impl Answers for ByInbox {
     }
 }
 
-/// Notes that a state machine in push form leaves about itself.
+/// What a push-form state machine records about itself.
 #[derive(Clone, Default)]
 struct Traces {
     last: Arc<AtomicU64>,
     gone: Arc<AtomicU64>,
-    /// Outcome of the request made inside the first call: 1 accepted, 2 refused, 0 none made yet.
+    /// The outcome of the request made inside the first call: 1 accepted, 2 rejected, 0 not made yet.
     asked: Arc<AtomicU64>,
 }
 
 /// Token of the request that the state machine makes.
 const ASKED: u64 = 201;
 
-/// A state machine in push form, which also makes a request to its node from inside a call.
+/// A push-form state machine that also sends a request to its node from inside a call.
 struct Pushed(Arc<Inbox>, Traces);
 
 impl StateMachine for Pushed {
@@ -251,7 +251,7 @@ impl Drop for Pushed {
     }
 }
 
-/// Starts a node. With `pushed` it has a state machine in push form, which leaves its notes there.
+/// Starts a node. With `pushed`, it has a push-form state machine that records its observations there.
 fn start(pushed: Option<&Traces>) -> Node {
     let queue = new_queue(RAFTIFY_WAKE_NONE);
     let (core, now) = leader();
@@ -296,8 +296,7 @@ fn entries(apply: &Seen) -> Vec<(u64, bool)> {
 }
 
 impl Node {
-    /// Submits requests from a thread of its own. The thread returns the tokens that were accepted,
-    /// and those that were refused.
+    /// Submits requests from a separate thread, which returns the accepted tokens and the rejected ones.
     fn caller(&self, tokens: std::ops::Range<u64>, timeout: fn() -> Timeout) -> JoinHandle<(Vec<u64>, Vec<u64>)> {
         let inbox = Arc::clone(&self.inbox);
         thread::spawn(move || {
@@ -323,8 +322,7 @@ impl Node {
         })
     }
 
-    /// Does the program's part: drains the queue, applies entries and answers, until `until` says
-    /// that enough was seen.
+    /// Acts as the application: drains the queue, applies entries and answers, until `until` is satisfied.
     fn serve(&self, seen: &mut Vec<Seen>, until: impl Fn(&[Seen]) -> bool) {
         while !until(seen) {
             assert_eq!(self.queue.wait(), 0);
@@ -335,7 +333,7 @@ impl Node {
                     let outcomes =
                         entries(&record).into_iter().filter(|e| e.1).map(|e| (e.0, Ok(command(e.0)))).collect();
                     self.sink.open.answered(record.token, &[Kind::Apply]).expect("it is open");
-                    // An answer is refused only once the node has ended.
+                    // An answer is rejected only after the node has stopped.
                     let _ = self.inbox.send(Input::Answer(MachineAnswer::Applied { id: record.token, outcomes }));
                 } else {
                     seen.push(record);
@@ -344,8 +342,8 @@ impl Node {
         }
     }
 
-    /// Serves until CLOSED, then checks everything that was seen. `at_closed` checks what must be
-    /// so when CLOSED is there.
+    /// Serves until CLOSED, then checks everything that was seen. `at_closed` checks what must hold when CLOSED
+    /// arrives.
     fn end(self, mut seen: Vec<Seen>, callers: Vec<JoinHandle<(Vec<u64>, Vec<u64>)>>, at_closed: impl Fn()) {
         self.serve(&mut seen, |seen| seen.last().is_some_and(|s| s.kind == RAFTIFY_EVENT_CLOSED));
         at_closed();

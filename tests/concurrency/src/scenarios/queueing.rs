@@ -1,5 +1,4 @@
-//! The completion queue through its C functions: producers, a consumer, each way of being woken,
-//! and the end.
+//! The completion queue, tested through its C functions: producers, a consumer, each wake-up mode, and shutdown.
 
 use std::collections::BTreeMap;
 use std::ffi::c_void;
@@ -16,7 +15,7 @@ use super::pointer::live;
 use super::queue::*;
 use super::record::{Event, Record};
 
-/// A handle that goes to other threads, as a handle in a C program would.
+/// A handle that is passed to other threads, as in a C program.
 #[derive(Clone, Copy)]
 pub struct Shared(pub *mut QueueHandle);
 
@@ -49,7 +48,7 @@ impl Shared {
     /// Drains one batch, and copies the bytes of its records.
     pub fn drain(&self, capacity: usize) -> Vec<Seen> {
         let mut events: Vec<Event> = Vec::with_capacity(capacity);
-        // SAFETY: there is room for `capacity` records, and as many are written as it says.
+        // SAFETY: there is room for `capacity` records, and the drain returns how many it wrote.
         unsafe {
             let n = raftify_queue_drain(self.0, events.as_mut_ptr(), capacity);
             events.set_len(n);
@@ -84,8 +83,7 @@ pub fn record(token: u64) -> Record {
     Record::completion(1, Completion { token, result: Ok(Reply::Applied { index: token, term: 1, data }) })
 }
 
-/// The program's side of a wake callback. It counts the calls, and lets one thread sleep until a
-/// call comes.
+/// The application's side of a wake callback. It counts the calls, and lets one thread sleep until the next call.
 #[derive(Default)]
 struct Bell {
     rung: Mutex<bool>,
@@ -114,7 +112,7 @@ unsafe extern "C" fn destroy(user_data: *mut c_void) {
 
 pub fn new_queue(kind: i32) -> Shared {
     let mut queue = null_mut();
-    // SAFETY: pointers are as the header demands.
+    // SAFETY: the pointers meet the header's requirements.
     assert_eq!(unsafe { raftify_queue_new(kind, None, null_mut(), None, &mut queue, null_mut()) }, 0);
     Shared(queue)
 }
@@ -148,7 +146,7 @@ fn producers(queue: Shared) -> Vec<JoinHandle<()>> {
         .collect()
 }
 
-/// The records that were drained. Checks that each came once, whole, and in its producer's order.
+/// The drained records. Checks that each arrived once, intact, and in its producer's order.
 #[derive(Default)]
 struct Got {
     last: BTreeMap<u64, u64>,
@@ -199,8 +197,8 @@ pub fn drains_only_when_called_back() {
         got.take(&queue.drain(capacity()));
     }
     join(producers);
-    // Each drain that took something allows for one more wake-up: the queue may become non-empty
-    // after it, or the drain itself has left something.
+    // Each non-empty drain allows one more wake-up: the queue may become non-empty after it, or the drain itself
+    // may have left records behind.
     let wakes = bell.wakes.load(SeqCst);
     assert!(wakes <= got.drains, "{wakes} wake-ups for {} drains", got.drains);
     queue.free();
@@ -222,7 +220,7 @@ pub fn drains_only_after_a_wait() {
 }
 
 fn readable(queue: Shared) -> bool {
-    // SAFETY: the scenario's queue lives.
+    // SAFETY: the scenario's queue is alive.
     let fd = unsafe { BorrowedFd::borrow_raw(raftify_queue_fd(queue.get())) };
     poll(&mut [PollFd::new(&fd, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).expect("poll") == 1
 }
@@ -232,14 +230,14 @@ pub fn drains_only_what_the_descriptor_says() {
     let producers = producers(queue);
     let mut got = Got::default();
     for turn in 0..6 {
-        // A program may also drain the queue without having been woken.
+        // An application may also drain the queue without a wake-up.
         if turn % 2 == 0 || readable(queue) {
             got.take(&queue.drain(capacity()));
         }
         thread::yield_now();
     }
     join(producers);
-    // When all producers are done, the descriptor says exactly whether something is there.
+    // Once all producers are done, the descriptor is readable exactly if the queue has records.
     while readable(queue) {
         let batch = queue.drain(capacity());
         assert!(!batch.is_empty(), "readable with nothing there: a busy loop");
@@ -260,9 +258,8 @@ pub fn all_who_wait_are_woken() {
     queue.free();
 }
 
-/// Frees a queue while other threads push and wait. The header forbids to free a queue in which a
-/// thread waits. If it is done all the same, the thread goes on, as a safety net. So the threads
-/// here wait on a share of the queue and not on its handle.
+/// Frees a queue while other threads push and wait. Freeing a queue releases its waiters. The threads here wait on
+/// a shared reference to the queue, not on its handle.
 pub fn free_races_push_and_wait() {
     let (queue, bell) = with_bell();
     let waiters: Vec<_> = (0..2)

@@ -1,5 +1,5 @@
-//! The log's writer, whose handle goes from thread to thread: small writes are made as jobs on the
-//! runtime, others on the log thread, and the node ends meanwhile.
+//! The log writer, whose handle moves between threads: small writes run as jobs on the runtime, others run on the
+//! log thread, and the node stops concurrently.
 
 use std::sync::Arc as StdArc;
 
@@ -13,8 +13,7 @@ use shuttle::thread;
 use super::inbox::Input;
 use super::log_writer::{log_writer, Job};
 
-/// A log that notes the numbers of its writes, in order. A write takes its time, and no two may run
-/// at once.
+/// A log that records the numbers of its writes, in order. Writes take time, and must not overlap.
 #[derive(Default)]
 struct Disk {
     numbers: Mutex<Vec<u64>>,
@@ -50,8 +49,8 @@ fn write(number: u64) -> LogWrite {
     LogWrite { number, entries: Some(StdArc::new(vec![Entry::default()])), ..LogWrite::default() }
 }
 
-/// Lets a driver hand over `count` writes, hear of some of them in between, and end. Returns the
-/// last number that was reported as written, and whether the disk was reported to have failed.
+/// Has a driver submit `count` writes, receive reports of some in between, and stop. Returns the last number
+/// reported as written, and whether a disk failure was reported.
 fn hand_over(disk: &Arc<Disk>, count: u64) -> (u64, bool) {
     let (tell, mut told) = crate::channel::mpsc::unbounded_channel();
     let (mut writer, log_thread) = log_writer(Box::new(OnDisk(Arc::clone(disk))), Arc::default(), tell);
@@ -59,8 +58,8 @@ fn hand_over(disk: &Arc<Disk>, count: u64) -> (u64, bool) {
     let (mut durable, mut failed) = (0, false);
     let mut jobs = Vec::new();
     for number in 1..=count {
-        // Each write goes one of two ways: to the log thread, or as a job to a thread of its own,
-        // which runs at some time.
+        // Each write goes either to the log thread, or as a job to a separate thread that runs at an arbitrary
+        // time.
         let ran = std::cell::RefCell::new(None);
         writer.write(write(number), Some(&|job: Job| *ran.borrow_mut() = Some(thread::spawn(job))));
         jobs.extend(ran.into_inner());
@@ -90,16 +89,15 @@ fn hand_over(disk: &Arc<Disk>, count: u64) -> (u64, bool) {
     (durable, failed)
 }
 
-/// Everything that was handed over is written, once, in order, one sync at a time; then the
-/// directory is free.
+/// Every submitted write happens once, in order, one sync at a time. The directory is then unlocked.
 pub fn writes_keep_their_order_whoever_makes_them() {
     let disk = Arc::new(Disk::default());
     assert_eq!(hand_over(&disk, 4), (4, false));
     assert_eq!(*disk.numbers.lock().unwrap(), [1, 2, 3, 4]);
 }
 
-/// Nothing is written after the first failure, on whichever thread it happened, and the driver
-/// hears of it (S10, first failure is the last).
+/// Nothing is written after the first failure, on whichever thread it happened, and the driver is told (S10, first
+/// failure is the last).
 pub fn the_first_failure_is_the_last_write() {
     let disk = Arc::new(Disk { fails: 2, ..Disk::default() });
     let (durable, failed) = hand_over(&disk, 4);
