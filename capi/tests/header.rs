@@ -226,6 +226,8 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         format: Some(FormatStatus { active: 1, since_index: 1, supported: [(1, 2)].into(), waiting_for: vec![1] }),
         languages: Some(String::new()),
         quota: Some(raftify_engine::status::QuotaStatus { size: 0, limit: None, enforced: false }),
+        code_notice: Some(String::new()),
+        other_code: [(2, String::new())].into(),
     };
     let ticket = Ticket {
         reserved_id: 1,

@@ -296,6 +296,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         enforce_state_quota: false,
         state_quota: 0,
+        code: String::new(),
     })
 }
 

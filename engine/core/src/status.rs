@@ -105,12 +105,15 @@ impl Core {
                 .or_else(|| self.jump_error())
                 .or_else(|| self.storage_error.clone())
                 .or_else(|| self.rivals())
-                .or_else(|| self.founders_without_version()),
+                .or_else(|| self.founders_without_version())
+                .or_else(|| self.config.code_error.clone()),
             uptime: Some(self.now as f64 / 1e6),
             versions: self.version_status(),
             format: self.format_status(),
             languages: self.languages(),
             quota: self.quota_status(),
+            code_notice: self.config.code_notice.clone(),
+            other_code: self.other_code(),
         }
     }
 }

@@ -44,6 +44,8 @@ impl NodeShared {
             format: None,
             languages: None,
             quota: None,
+            code_notice: None,
+            other_code: Default::default(),
         };
         NodeShared {
             status: Mutex::new(status),

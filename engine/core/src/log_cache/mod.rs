@@ -82,6 +82,8 @@ pub struct LogCache {
     /// The cumulative size at the start of the log.
     compacted_bytes: u64,
     total_bytes: u64,
+    /// Peers get the snapshot instead of the entries up to this index (S29, changed code).
+    withheld: u64,
 }
 
 /// The number of fetched runs of entries that are kept until raft asks for them again.
@@ -131,6 +133,7 @@ impl LogCache {
             sizes: VecDeque::new(),
             compacted_bytes: 0,
             total_bytes: 0,
+            withheld: 0,
         };
         let held = entries.iter().map(data_bytes).fold(0, u64::saturating_add);
         let before = entries.first().map_or(state.last_index, |first| first.index.saturating_sub(1));
@@ -162,6 +165,10 @@ impl LogCache {
 
     pub fn set_snapshot_meta(&mut self, meta: Arc<SnapshotMeta>) {
         self.snapshot = Some(meta);
+    }
+
+    pub fn withhold_through(&mut self, index: u64) {
+        self.withheld = index;
     }
 
     pub fn first(&self) -> u64 {
@@ -457,6 +464,9 @@ impl raft::Storage for LogCache {
         }
         let wish = max_size.into().unwrap_or(u64::MAX);
         let for_a_peer = context.can_async();
+        if for_a_peer && low <= self.withheld && self.snapshot.as_ref().is_some_and(|meta| low <= meta.index) {
+            return Err(StorageError::Compacted.into());
+        }
         if let Some(waiting) = self.quota.queue_for(low).filter(|_| for_a_peer) {
             waiting.push(context);
             return Err(StorageError::LogTemporarilyUnavailable.into());

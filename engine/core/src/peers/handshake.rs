@@ -58,6 +58,7 @@ impl Core {
             history: self.history().map(Box::new),
             versions: self.told_versions(),
             language: self.config.language.clone(),
+            code: self.config.code.clone(),
             format: self.config.format,
             state_quota: self.config.state_quota,
             enforce_state_quota: self.config.enforce_state_quota && self.config.state_quota > 0,

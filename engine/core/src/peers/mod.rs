@@ -1,6 +1,7 @@
 //! Peers: their identities, their handshakes, and which of them this node listens to (S11, who founds).
 
 pub(super) mod bootstrap;
+mod code;
 pub(crate) mod handshake;
 #[cfg(test)]
 pub(crate) mod handshake_tests;

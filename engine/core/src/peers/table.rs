@@ -12,7 +12,7 @@ use crate::log_cache::entry_context::EntryKind;
 use crate::machine_versions;
 use crate::prepare::quota::AnnouncedQuota;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
-use crate::types::config::language_name;
+use crate::types::config::{language_name, MAX_CODE_BYTES};
 use crate::types::machine_version::MachineVersion;
 use crate::types::roll_call::History;
 use crate::types::status::Event;
@@ -42,6 +42,8 @@ pub(crate) struct PeerInfo {
     /// The language runtime of the peer's state machine; empty if not announced.
     pub language: String,
     pub quota: AnnouncedQuota,
+    /// The fingerprint of the peer's code; empty if not announced.
+    pub code: String,
     pub at: Micros,
     pub connected: bool,
     /// The start number of the process that our own stream leads to; `None` until that process has
@@ -177,6 +179,7 @@ impl Core {
             format: hello.format.max(1),
             language: language_name(&hello.language),
             quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },
+            code: if hello.code.len() <= MAX_CODE_BYTES { hello.code.clone() } else { String::new() },
             at: self.now,
             connected: before.is_some_and(|s| s.connected),
             listener: before.and_then(|s| s.listener),

@@ -15,6 +15,10 @@ pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
 
 /// The maximum length of a language name, in characters.
 const MAX_LANGUAGE: usize = 64;
+/// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
+pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
+/// The settings that the state machine changes at run time. They are not offered to operators.
+const SET_BY_MACHINE: [&str; 4] = ["activate_format", "machine_paused", "code_error", "code_notice"];
 
 /// The storage engine for the log of a new directory. An existing directory keeps the engine that it was
 /// created with.
@@ -157,6 +161,14 @@ pub struct Config {
     /// The state machine's language runtime, including the version that its results may depend on, such as
     /// "Python 3.12". Empty if the application does not declare it.
     pub language: String,
+    /// An opaque fingerprint of the state machine's code, or empty (S29, changed code).
+    pub code: String,
+    /// The last index that different code may have applied. Peers get these entries as a snapshot, if there is
+    /// one.
+    pub code_changed_at: u64,
+    /// What the application has found out about changed code, for the status: an error, and a notice.
+    pub code_error: Option<String>,
+    pub code_notice: Option<String>,
     /// The maximum number of outstanding batches for the state machine; the next two fields limit the size of
     /// each. Not a public setting: the simulator makes them small.
     #[doc(hidden)]
@@ -250,6 +262,10 @@ impl Default for Config {
             enforce_state_quota: true,
             answers_queries: false,
             language: String::new(),
+            code: String::new(),
+            code_changed_at: 0,
+            code_error: None,
+            code_notice: None,
             machine_batches: 3,
             machine_batch_entries: 4096,
             machine_batch_bytes: 1 << 20,
@@ -316,6 +332,13 @@ pub(crate) fn language_name(text: &str) -> String {
 fn language(name: &str, value: &str) -> Result<String> {
     let said = format!("{value:?} is not one line of at most {MAX_LANGUAGE} characters, such as \"Node.js 22\"");
     Some(language_name(value)).filter(|shown| shown == value).ok_or_else(|| Error::config(name, said))
+}
+
+fn code_text(name: &str, value: &str) -> Result<Option<String>> {
+    if value.len() > MAX_CODE_BYTES {
+        return Err(Error::config(name, format!("must be at most {MAX_CODE_BYTES} bytes, got {}", value.len())));
+    }
+    Ok((!value.is_empty()).then(|| value.to_owned()))
 }
 
 fn seconds(name: &str, value: &str) -> Result<Duration> {
@@ -397,6 +420,10 @@ impl Config {
             "enforce_state_quota" => self.enforce_state_quota = boolean(name, value)?,
             "answers_queries" => self.answers_queries = boolean(name, value)?,
             "language" => self.language = language(name, value)?,
+            "code" => self.code = code_text(name, value)?.unwrap_or_default(),
+            "code_changed_at" => self.code_changed_at = number(name, value)?,
+            "code_error" => self.code_error = code_text(name, value)?,
+            "code_notice" => self.code_notice = code_text(name, value)?,
             "accept_older_copy" => self.accept_older_copy = boolean(name, value)?,
             _ => return Err(Error::config(name, "unknown setting")),
         }
@@ -408,8 +435,7 @@ impl Config {
     pub fn change(&mut self, name: &str, value: &str) -> Result<()> {
         let mut changed = self.clone();
         changed.set(name, value)?;
-        // The state machine sets these two itself, so they are not offered to operators.
-        if !CHANGEABLE.contains(&name) && !matches!(name, "activate_format" | "machine_paused") {
+        if !CHANGEABLE.contains(&name) && !SET_BY_MACHINE.contains(&name) {
             return Err(Error::config(
                 name,
                 format!(

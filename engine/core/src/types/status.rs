@@ -66,6 +66,12 @@ pub struct Status {
     /// The size of the state and its quota. `None` if the state machine reports no size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuotaStatus>,
+    /// A difference in code that is expected during an upgrade (S29, changed code).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code_notice: Option<String>,
+    /// The code fingerprints of the connected members whose fingerprint differs from this node's.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_code: BTreeMap<NodeId, String>,
 }
 
 /// The versions of the state machine, as a node knows them (S22, versions).

@@ -81,6 +81,9 @@ pub struct Hello {
     /// Whether the sender wants that quota enforced, and not only reported.
     #[prost(bool, tag = "28")]
     pub enforce_state_quota: bool,
+    /// The fingerprint of the sender's state machine code, or empty (S29, changed code).
+    #[prost(string, tag = "32")]
+    pub code: String,
 }
 
 /// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,

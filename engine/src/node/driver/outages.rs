@@ -203,6 +203,8 @@ mod tests {
             format: None,
             languages: None,
             quota: None,
+            code_notice: None,
+            other_code: Default::default(),
         }
     }
 
