@@ -149,7 +149,7 @@ from ._node.leadership import Leadership
 from ._node.legacy_handle import RaftNode
 from ._node.raft import Raft, wait_for_termination
 from ._node.run import run
-from ._replicated import Command, Query, Replicated, Timed, command, query
+from ._replicated import Command, Query, Replicated, Since, Timed, command, query
 from .cli import cli_main
 from .compat import AbstractLogEntry, AbstractStateMachine
 
@@ -268,6 +268,7 @@ __all__ = [
     "StatesDiffer",
     "Status",
     "StorageError",
+    "Since",
     "Timed",
     "TlsConfig",
     "TlsError",

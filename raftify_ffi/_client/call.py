@@ -45,13 +45,13 @@ async def call_client(
             interface = newest
         signature = interface.commands[method.name]
         try:
-            written = signature.write(arguments, named)
+            version, written = signature.write_oldest(arguments, named, interface.version)
         except InvalidArgument as error:
             if interface is newest or told:
                 raise with_active_version(error, interface, newest.version) from None
             interface = newest
             continue
-        data = interface.beginning(method.name) + written
+        data = interface.beginning(method.name, version) + written
         left = None if limit is None else max(0.0, begun + limit - time.monotonic())
         try:
             return signature.result(await client._propose_once(data, left))
@@ -77,15 +77,15 @@ async def call_client_at(
     named: dict[str, Any],
     limit: float | None,
 ) -> Any:
-    """Calls a command of a part from a client, which knows only the part's class. A part's command never changes its
-    arguments without changing its name, so the version that added it is enough to identify it.
+    """Calls a command of a part from a client, which knows only the part's class. A part's command only gains optional
+    arguments unless it changes its name, so the call uses the oldest version that can express it.
     """
     owner = owner_of(method)
     if not isinstance(method, Command):
         raise InvalidArgument(f"{method!r}: a client can only call @command or @query methods")
     signature = signature_of(method)
-    version = layout_of(owner).since.get(method.name, 1)
-    data = beginning_of(owner.__raftify__.name, version, method.name) + signature.write(arguments, named) + path.data
+    version, written = signature.write_oldest(arguments, named, layout_of(owner).since.get(method.name, 1))
+    data = beginning_of(owner.__raftify__.name, version, method.name) + written + path.data
     begun, left = time.monotonic(), limit
     while True:
         try:

@@ -39,9 +39,10 @@ async def call_command(
     deadline = None if limit is None else time.monotonic() + limit
     place = b"" if path is None else path.data
 
-    async def call_as(start: bytes) -> Any:
+    async def call_as(start: tuple[str, int]) -> Any:
         signature = signature_of(method)
-        data = start + signature.write(arguments, named) + place
+        version, written = signature.write_oldest(arguments, named, start[1])
+        data = _start(start[0], version, method.name, place) + written + place
         return signature.result(await client._propose_once(data, _left(deadline)))
 
     try:
@@ -60,8 +61,8 @@ async def call_command(
 
 async def _look_up(
     client: RaftServiceClient, method: Command[Any, Any, Any], path: bytes, deadline: float | None, refusal: Refused
-) -> bytes:
-    """Returns the call's prefix under the name of the cluster's class. Raises `refusal` if that class does not derive
+) -> tuple[str, int]:
+    """Returns the name and active version of the cluster's class. Raises `refusal` if that class does not derive
     from the method's class.
     """
     assert method.owner is not None
@@ -73,7 +74,7 @@ async def _look_up(
     theirs = msgpack.decode(answer.data, type=Description)
     if method.owner.__raftify__.name not in theirs.bases:
         raise refusal
-    signature = signature_of(method)
+    signature = signature_of(method).at(theirs.version)
     if msgpack.encode(describe_method(method.name, "command", signature)) not in map(msgpack.encode, theirs.methods):
         raise Refused(
             f"{theirs.cls} does not have {signature.where} with these parameters, defaults and result; call the method of "
@@ -81,7 +82,7 @@ async def _look_up(
             code="raftify.wrong_call",
             committed=False,
         )
-    return _start(theirs.cls, theirs.version, method.name, path)
+    return theirs.cls, theirs.version
 
 
 def _start(cls: str, version: int, name: str, path: bytes) -> bytes:

@@ -11,10 +11,10 @@ from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
 from .._errors import InvalidArgument, RaftTimeout, Refused
 from .._ffi.timeouts import Timeout, seconds
 from .._replicated.calls import Path, check_method, with_active_version
+from .._replicated.description import query_at
 from .._replicated.machine import Machine
-from .._replicated.methods import Command, Method, Query
+from .._replicated.methods import Command, Method
 from .._replicated.part_paths import PartMethod
-from .._replicated.replicated import signature_of
 from .._replicated.signature import Signature
 from .._replicated.versions import refused
 
@@ -45,7 +45,7 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
         signature = interface.commands.get(name)
         beginning = interface.beginning(name)
     else:
-        signature = signature_of(mine) if isinstance(mine, Query) else None
+        signature = query_at(mine, interface.version)
         beginning = None
     if signature is None:
         following = interface.version + 1

@@ -11,6 +11,8 @@
 - `machine.py`: the store. `versions.py`: which calls the active version accepts. `upgrades.py`: upgrade checks.
 - `snapshot.py`: the serialized state. `snapshot_chunks.py`: writing its rows, from the copies that
   `snapshot_parts.py` and `snapshot_columns.py` make. `snapshot_loader.py` and `snapshot_sharing.py`: loading them.
+- `codec/additions.py`: `Since`. `inactive_fields.py`: added fields before their version is active.
+- `fingerprint.py`: hashes of command bodies. `_node/changed_code.py`: reports about them.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
 - `_node/initial_state.py`: the initial state. `_node/rollout.py`: the initial state and snapshot that a node triggers.
 - `_node/call.py`: calls from members. `_client/call.py`: calls from clients. `calls.py`: calls to parts.
@@ -19,8 +21,9 @@
 
 from __future__ import annotations
 
+from .codec.additions import Since
 from .methods import Command, Query, command, query
 from .replicated import Replicated
 from .timed import Alarms, Timed
 
-__all__ = ["Alarms", "Command", "Query", "Replicated", "Timed", "command", "query"]
+__all__ = ["Alarms", "Command", "Query", "Replicated", "Since", "Timed", "command", "query"]

@@ -11,9 +11,10 @@ from msgspec import msgpack
 
 from .._errors import InvalidArgument
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from .description import query_at
 from .methods import Command, Method, P, Query, R, S
 from .part_paths import PartMethod, Place
-from .replicated import Interface, signature_of
+from .replicated import Interface
 from .signature import Signature
 from .versions import refused
 
@@ -65,7 +66,7 @@ class Path:
         if isinstance(method, Command):
             name = mine.name if isinstance(mine, Command) else method.name
             return place, name, interface.part_commands.get(f"{place.name}.{name}")
-        return place, method.__name__, signature_of(mine) if isinstance(mine, Query) else None
+        return place, method.__name__, query_at(mine, interface.version)
 
     def method_on(self, machine: Machine, method: Method[Any, Any, Any]) -> tuple[PartMethod, bytes | None]:
         """Returns the part's method in the active version, and the prefix of its encoded calls (None for a query)."""

@@ -20,13 +20,15 @@ RESERVED_ATTRIBUTE: Final = "raft"
 class Moment:
     """The context of the current or most recent command. It is identical on every node and in every replay."""
 
-    __slots__ = ("_alarmed", "_changed", "_entry", "_format", "_random", "_strict", "_term", "index", "now")
+    __slots__ = ("_alarmed", "_changed", "_entry", "_format", "_random", "_strict", "_term", "index", "now", "version")
 
     def __init__(self) -> None:
         #: The command's log index, which increases with every command.
         self.index = 0
         #: The log's clock, in seconds since 1970. It never goes backwards.
         self.now = 0.0
+        #: The active version of the class.
+        self.version = 1
         #: The encoded command while one is running, otherwise None.
         self._entry: bytes | None = None
         #: The index and the random number generator of the last command that used one.
@@ -73,6 +75,7 @@ class Moment:
             return RUNNING.moment
         twin = type(self)()
         twin.index, twin.now, twin._format = self.index, self.now, self._format
+        twin.version = self.version
         return twin
 
     def _bound(self, function: Callable[..., Any], state: object) -> Callable[..., Any]:
@@ -99,6 +102,8 @@ class _Running(threading.local):
     moment: Moment | None = None
     #: Whether this thread is running a query. If the query was abandoned, a command may be running on another thread.
     asks: bool = False
+    #: The running command's drafts of the fields that the active version lacks (`inactive_fields.py`).
+    drafts: Any = None
 
 
 RUNNING: Final = _Running()

@@ -9,6 +9,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec import msgpack
 
+from .codec.additions import strip
 from .formats import NEWEST_FORMAT
 from .layout import Layout, Part
 from .methods import Query
@@ -61,12 +62,19 @@ def base_names(cls: type[Any]) -> list[str]:
 @functools.cache
 def queries_of(interface: Interface) -> dict[str, Signature]:
     """Returns the query signatures of this version's class."""
-    return _queries_in(interface.cls)
+    return _queries_in(interface.cls, interface.version)
 
 
-def _queries_in(cls: type[Any]) -> dict[str, Signature]:
-    found = {name: getattr(cls, name, None) for name in dir(cls)}
-    return {name: signature_of(one) for name, one in found.items() if isinstance(one, Query)}
+def _queries_in(cls: type[Any], version: int) -> dict[str, Signature]:
+    found = {name: query_at(getattr(cls, name, None), version) for name in dir(cls)}
+    return {name: one for name, one in found.items() if one is not None}
+
+
+def query_at(method: object, version: int) -> Signature | None:
+    """Returns the signature of a query in a class version, or None if `method` is not a query of that version."""
+    if not isinstance(method, Query) or (method.since or 0) > version:
+        return None
+    return signature_of(method).for_queries(version)
 
 
 def description_of(interface: Interface) -> Description:
@@ -80,7 +88,7 @@ def description_of(interface: Interface) -> Description:
 def description_of_part(interface: Interface, part: Part) -> Description:
     """Describes a part, which has the version of the root class."""
     commands = _public_commands(part.layout, interface)
-    return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls)), base_names(part.cls))
+    return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls, interface.version)), base_names(part.cls))
 
 
 def _public_commands(layout: Layout, interface: Interface) -> dict[str, Signature]:
@@ -100,7 +108,7 @@ def describe_method(name: str, kind: Literal["command", "query"], signature: Sig
         ParameterDescription(
             name,
             signature.kinds[name].text,
-            msgspec.UNSET if one.default is one.empty else msgspec.Raw(msgpack.encode(one.default)),
+            msgspec.UNSET if one.default is one.empty else msgspec.Raw(strip(msgpack.encode(one.default), signature.kinds[name].hidden)),
             one.kind is inspect.Parameter.KEYWORD_ONLY,
         )
         for name, one in signature.parameters.items()

@@ -95,7 +95,7 @@ class StateWalk:
         for name, parent in interface.places():
             if parent:
                 part_fields[interface.parts[parent].cls].add(name.rpartition(".")[2])
-        hidden = [one for field in interface.fields.values() for one in getattr(field.own, "hidden", ())]
+        hidden = [one for field in interface.fields.values() for one in field.own.hidden]
         self._values = Canonicalizer(part_fields, {(one.cls, one.name) for one in hidden if one.cls})
         #: How to fetch each field, by its label. The fields of a dict of parts are covered by that dict.
         self._fields: dict[str, Fetch] = {}

@@ -8,20 +8,23 @@ library format instead, which rises once every member supports the next one. One
 - A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`.
 - A command that changes its behaviour branches on `self.raft._format`.
 
+A field that users mark with `Since` works the same way: in the versions that lack it, it counts as `Added(NO_FORMAT, …)`.
+
 The hash of a class version always describes format 1, so members on different releases agree on it.
 """
 
 from __future__ import annotations
 
-import typing
 from collections.abc import Callable
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from .methods import Command
 
 C = TypeVar("C", bound=Command[Any, Any, Any])
 
 NEWEST_FORMAT: Final = 2
+#: The format of a field that no library format has.
+NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
 INTERNAL_PREFIX: Final = b"\xc1raftify"
 
@@ -31,13 +34,6 @@ class Added(NamedTuple):
 
     format: int
     default: Callable[[], Any]
-
-
-def without_marker(annotation: Any) -> tuple[Any, Added | None]:
-    """Splits a field's annotation into its type and its `Added` marker."""
-    if typing.get_origin(annotation) is Annotated and isinstance(marker := annotation.__metadata__[0], Added):
-        return annotation.__origin__, marker
-    return annotation, None
 
 
 def added_in(format: int) -> Callable[[C], C]:

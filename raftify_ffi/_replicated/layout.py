@@ -9,28 +9,35 @@ from __future__ import annotations
 
 import copy
 import types
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from .._legacy.format_1_messages import message_in
 from .._util.introspect import signature
-from .codec.annotations import Kind
+from .codec.annotations import Kind, kind_at, look
 from .codec.shapes import Shape
 from .codec.validation import check_shape
 from .codec.values import Codec
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment
-from .formats import Added
+from .formats import NO_FORMAT, Added
 from .signature import Signature, look_at
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class Layout:
-    """The fields and commands of a class, independent of its versions."""
+class Marked(NamedTuple):
+    """A field or a part that is marked with `Since`."""
 
-    __slots__ = ("added", "attributes", "commands", "fields", "formats", "parts", "since")
+    version: int
+    default: Callable[[], Any]
+
+
+class Layout:
+    """The fields and commands of a class. `at` leaves out what was added after some version."""
+
+    __slots__ = ("added", "attributes", "commands", "fields", "formats", "marked", "marks", "parts", "since")
 
     def __init__(
         self,
@@ -40,6 +47,8 @@ class Layout:
         since: dict[str, int],
         added: dict[str, Added],
         formats: dict[str, range],
+        marked: dict[str, Marked],
+        marks: dict[int, str],
     ) -> None:
         #: The fields that hold plain values, and the fields that hold parts.
         self.fields, self.parts = fields, parts
@@ -50,6 +59,32 @@ class Layout:
         #: The fields and the commands that exist only in some library formats.
         self.added, self.formats = added, formats
         self.attributes = frozenset((*fields, *parts))
+        self.marked = marked
+        #: The versions that any marker names, also within types and parts, each with one such place. `since` is not
+        #: included.
+        self.marks = marks
+
+    def at(self, version: int) -> Layout:
+        """Returns the layout in a class version. Objects keep all their attributes: the later ones count as `added`."""
+        if version >= max(self.marks, default=0):
+            return self
+        later = {name: Added(NO_FORMAT, one.default) for name, one in self.marked.items() if one.version > version}
+        older = copy.copy(self)
+        older.added = self.added | later
+        older.fields = {name: kind_at(kind, version) for name, kind in self.fields.items() if name not in later}
+        older.parts = {name: part.at(version) for name, part in self.parts.items() if name not in later}
+        older.commands = {name: signature.at(version) for name, signature in self.commands.items()}
+        return older
+
+    def create_parts(self, version: int, state: Any) -> None:
+        """Creates the parts that this version adds, in the context of the entry that activates it."""
+        for name, part in self.parts.items():
+            if name in self.marked and self.marked[name].version == version:
+                state.__dict__[name] = self.marked[name].default()
+            elif part.layout.parts and version in part.layout.marks:
+                value = part.of(state.__dict__)
+                for one in (value,) if part.key is None else value.values():
+                    part.layout.create_parts(version, one)
 
     def commands_in(self, version: int, format: int | None) -> dict[str, Signature]:
         """Returns the commands of a class version in one library format, or in any if `format` is None."""
@@ -82,7 +117,12 @@ class Part:
         self._key = None if key is None else msgspec.msgpack.Decoder(key.annotation).decode
         self.text = self.kind if key is None else f"dict[{key.text}, {self.kind}]"
         #: Whether a part is created by the first call to its key, and deleted when it becomes falsy.
-        self.begins = key is not None and _needs_nothing(cls)
+        self.begins = key is not None and needs_no_arguments(cls)
+
+    def at(self, version: int) -> Part:
+        older = copy.copy(self)
+        older.layout = self.layout.at(version)
+        return older
 
     def within(self, whole: str, above: str) -> Part:
         """Returns a copy of this part, named by its position in the root class's state."""
@@ -165,6 +205,7 @@ class Part:
         if type(one) is self.cls:
             return one
         new = self.blank(moment)
+        new.__dict__.update(self.layout.defaults(NO_FORMAT - 1))
         for name in self.layout.fields:
             new.__dict__[name] = one.__dict__[name]
         for name, part in self.layout.parts.items():
@@ -172,7 +213,7 @@ class Part:
         return new
 
 
-def _needs_nothing(cls: type[Any]) -> bool:
+def needs_no_arguments(cls: type[Any]) -> bool:
     """Returns whether the class can be instantiated without arguments."""
     if cls.__init__ is object.__init__:
         return True
@@ -200,7 +241,7 @@ class Field:
             for part in reversed(above):
                 if part.key is not None:
                     annotation = types.GenericAlias(dict, (part.key.annotation, annotation))
-            self.kind = look_at(name, annotation)
+            self.kind = look(annotation, kind.version) if kind.hidden else look_at(name, annotation)
         self.codec = Codec(self.kind)
         self.shape = Shape(self.kind)
 

@@ -33,6 +33,7 @@ from .class_checks import enums_of, problems_of, problems_of_upgrade
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digests import DIGEST_VERSION, ClassDigests
 from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
+from .inactive_fields import Drafts, guard_fields
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
 from .queries import answer_query, run_query
@@ -42,7 +43,7 @@ from .signature import Signature
 from .snapshot import Reading, captured, head_of, whole
 from .snapshot_chunks import ROW
 from .timed import timed_parts
-from .upgrades import has_upgrade
+from .upgrades import check_marks, has_upgrade
 from .versions import Versions
 from .watch_index import Watched
 
@@ -50,6 +51,8 @@ from .watch_index import Watched
 _YIELD_INTERVAL_S: Final = 0.004
 #: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
 _MAX_COPY_BYTES: Final = 4096
+#: The maximum number of versions that a node can announce.
+_MAX_VERSIONS: Final = 64
 
 
 class Machine:
@@ -63,6 +66,7 @@ class Machine:
         self.interfaces = in_format(self._declared, 1)
         #: The interface of the active version, or of the newest version until there is a state.
         self.interface = self.interfaces[max(self.interfaces)]
+        check_marks(self.interface)
         check_fields(state, self.interface)
         lost: dict[str, str] = {}
         try:
@@ -111,6 +115,8 @@ class Machine:
         #: of the enums.
         self.snapshot_is_due = asyncio.Event()
         self._rested = 0.0
+        #: Whether the state has fields that the active version lacks.
+        self._has_inactive = False
 
     @property
     def index(self) -> int:
@@ -130,7 +136,7 @@ class Machine:
             restore=self.restore,
             restore_chunks=self.restore_chunks,
             applied_index=None,
-            versions=tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items()),
+            versions=tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items())[-_MAX_VERSIONS:],
             activates=type(self._own).__raftify__.activate == "auto",
             upgrade=self.upgrade,
             query=partial(answer_query, self),
@@ -180,6 +186,7 @@ class Machine:
             self.versions.check_call(self.interface, call.name, call.version)
         if signature is None or call.cls != self.interface.name:
             raise self._unknown(call)
+        signature = self.versions.for_callers(call.name, signature, call.version)
         return self._run(signature, call.arguments, entry, applied)
 
     def _raise_format(self, format: int) -> None:
@@ -208,7 +215,7 @@ class Machine:
         signature = self.interface.part_commands.get(f"{place.name}.{name}")
         if signature is None:
             raise self._wrong(f"{cls} has no command {name!r}")
-        method = self.of_part(place, signature, b"")
+        method = self.of_part(place, self.versions.for_callers(f"{place.name}.{name}", signature, version), b"")
         self.part_methods.keep((path, name, cls, version), method, len(path))
         return method
 
@@ -229,7 +236,9 @@ class Machine:
             raise self._taken()
         moment.index, moment._term, moment.now = applied
         moment._entry = entry
-        if self.interface.parts:
+        if self._has_inactive:
+            RUNNING.moment, RUNNING.drafts = moment, Drafts(moment.version)
+        elif self.interface.parts:
             RUNNING.moment = moment
         try:
             answer = signature.run(state, arguments)
@@ -246,6 +255,8 @@ class Machine:
             raise
         finally:
             moment._entry = RUNNING.moment = None
+            if self._has_inactive:
+                RUNNING.drafts = None
         if moment._changed is not None:
             self._watched.ran(signature)
         if len(attributes) != self._attributes and (strays := self._tidy()):
@@ -334,10 +345,11 @@ class Machine:
         if strict and (problems := problems_of_upgrade(old, new)):
             raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
         moment._entry, RUNNING.moment = b"", moment
+        RUNNING.drafts = Drafts(new.version) if guard_fields(new) else None
         try:
             state = self._upgraded(new)
         finally:
-            moment._entry = RUNNING.moment = None
+            moment._entry = RUNNING.moment = RUNNING.drafts = None
         if state is not old_state:
             await self._check_upgraded(new, state, strict)
         self.versions.switch(old, new, strict)
@@ -349,15 +361,18 @@ class Machine:
         """Builds the state of the new version. If this raises, the old version stays active."""
         old = self.state
         if new.cls is type(old):
+            new.layout.create_parts(new.version, old)
             return old
         state = self._object(new)
         attributes = state.__dict__
         for name in attributes.keys() - {RESERVED_ATTRIBUTE}:
             del attributes[name]  # set by `__init__` on this node only
+        inactive = new.layout.defaults(NEWEST_FORMAT)
+        attributes.update(inactive)
         if has_upgrade(new.cls):
             state.upgrade(old)
         else:
-            attributes.update({name: getattr(old, name) for name in new.attributes})
+            attributes.update({name: getattr(old, name) for name in new.attributes - inactive.keys()})
             for name in new.attributes & new.parts.keys():
                 attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
         for name, default in new.layout.defaults(1).items():
@@ -393,14 +408,15 @@ class Machine:
         """Switches to this version, its library format and this state."""
         self.interface, self.state = interface, state
         self.interfaces, self._moment._format = in_format(self._declared, interface.format), interface.format
-        self._moment._strict = self.versions.strict
+        self._moment._strict, self._moment.version = self.versions.strict, interface.version
+        self._has_inactive = guard_fields(interface)
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._name_at = len(interface.beginning("")) - 1
         since, in_force = self.versions.since, interface.version
         # Calls from older versions are accepted if the command has not changed since.
         self._beginnings = {
-            beginning: one
+            beginning: self.versions.for_callers(name, one, version)
             for name, one in interface.commands.items()
             for version in range(since.get(name, 1), in_force + 1)
             if len(beginning := interface.beginning(name, version)) == len(interface.beginning(name))

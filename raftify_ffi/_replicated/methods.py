@@ -36,6 +36,10 @@ class Method(Generic[S_contra, P, R_co]):
         self.__doc__ = function.__doc__
         self.__name__: str = function.__name__
         self._given = name
+        #: The version of the class that added the method, or None if the class has always had it.
+        self.since: int | None = None
+        #: The version from which the method behaves differently, if it has declared one.
+        self.changed: int | None = None
         #: The class that defines the method.
         self.home: type[Any] | None = None
         #: The class through which the method was accessed, and its signature in that class.
@@ -86,7 +90,6 @@ class Command(Method[S_contra, P, R_co]):
         self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None, since: int | None = None
     ) -> None:
         super().__init__(function, name)
-        #: The version of the class that added the command, or None if the class has always had it.
         self.since = since
         #: The library formats in which callers may use the command, or None for all (`formats.py`).
         self.formats: range | None = None
@@ -116,26 +119,53 @@ class Query(Method[S_contra, P, R_co]):
 def command(function: Callable[Concatenate[S, P], R], /) -> Command[S, P, R]: ...
 @overload
 def command(
-    *, name: str | None = None, since: int | None = None
+    *, name: str | None = None, since: int | None = None, changed: int | None = None
 ) -> Callable[[Callable[Concatenate[S, P], R]], Command[S, P, R]]: ...
-def command(function: Any = None, /, *, name: str | None = None, since: int | None = None) -> Any:
+def command(function: Any = None, /, *, name: str | None = None, since: int | None = None, changed: int | None = None) -> Any:
     """Marks a method that changes the state. It is written to the log and runs on every node, so it must be
     deterministic.
 
     Args:
         name: The command's name in the log. Set it to the old name when you rename the method.
         since: The version of the class that added the command: `@command(since=2)` in a class with `version=2`.
+        changed: The version from which the command behaves differently. The body must keep the old behaviour unless
+            `self.raft.version >= changed`.
     """
     # Dotted names are reserved for the commands of parts.
     if name is not None and (not isinstance(name, str) or not name or "." in name):
         raise TypeError(f"@command(name={name!r}): name must be a non-empty string without dots")
-    if since is not None and (type(since) is not int or since < 2):
-        raise TypeError(f"@command(since={since!r}): since must be an integer of at least 2")
-    if function is None:
-        return lambda function: Command(function, name, since)
-    return Command(function, name, since)
+    _check_version("@command", "since", since)
+    _check_version("@command", "changed", changed)
+
+    def mark(function: Any) -> Any:
+        method = Command(function, name, since)
+        method.changed = changed
+        return method
+
+    return mark if function is None else mark(function)
 
 
-def query(function: Callable[Concatenate[S, P], R], /) -> Query[S, P, R]:
-    """Marks a method that reads the state without changing it. A call is linearizable, and adds no log entry."""
-    return Query(function)
+@overload
+def query(function: Callable[Concatenate[S, P], R], /) -> Query[S, P, R]: ...
+@overload
+def query(*, since: int | None = None) -> Callable[[Callable[Concatenate[S, P], R]], Query[S, P, R]]: ...
+def query(function: Any = None, /, *, since: int | None = None) -> Any:
+    """Marks a method that reads the state without changing it. A call is linearizable, and adds no log entry.
+
+    Args:
+        since: Rejects the query until this version of the class is active. Without it, a new query is available on
+            each node as soon as that node runs the new code.
+    """
+    _check_version("@query", "since", since)
+
+    def mark(function: Any) -> Any:
+        method = Query(function)
+        method.since = since
+        return method
+
+    return mark if function is None else mark(function)
+
+
+def _check_version(decorator: str, keyword: str, version: int | None) -> None:
+    if version is not None and (type(version) is not int or version < 2):
+        raise TypeError(f"{decorator}({keyword}={version!r}): {keyword} must be an integer of at least 2")

@@ -11,10 +11,10 @@ from msgspec import msgpack
 from .._errors import Refused
 from .._model.call_format import EncodedCall, read_call
 from .context import RUNNING
-from .description import base_names, description_of, description_of_part, queries_of
+from .description import base_names, description_of, description_of_part, queries_of, query_at
 from .methods import Query
 from .part_paths import PartMethod, Place
-from .replicated import LIBRARY, signature_of
+from .replicated import LIBRARY
 from .signature import Signature
 from .versions import refused
 
@@ -76,7 +76,12 @@ def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
     query = getattr(part.cls, asked.name, None)
     if not isinstance(query, Query):
         raise _wrong(f"{asked.cls} has no query {asked.name!r} on this node")
-    return machine.of_part(place, signature_of(query), None)
+    active = machine.interface.version
+    signature = query_at(query, active)
+    if signature is None or (asked.version > active and asked.version in signature.marks):
+        needed = max(asked.version, query.since or 0)
+        raise refused(f"{part.kind}.{asked.name} needs version {needed}, but version {active} is active", active)
+    return machine.of_part(place, signature, None)
 
 
 def _place(machine: Machine, asked: EncodedCall) -> Place:
@@ -103,9 +108,11 @@ def _signature(machine: Machine, asked: EncodedCall) -> Signature:
     where, in_force = f"{interface.name}.{asked.name}", interface.version
     if mine is not None and (asked.version == in_force or (its is not None and its.text == mine.text)):
         return mine
+    if mine is not None and its is not None and its.declared is mine.declared and asked.version < in_force:
+        return mine  # it has only gained optional arguments and fields
     if mine is not None and meant is None and asked.version < in_force:
         return mine  # an old version that this node no longer has; the types are still checked
-    if mine is None and asked.version == in_force:
+    if mine is None and asked.version == in_force and not isinstance(getattr(interface.cls, asked.name, None), Query):
         have = ", ".join(queries_of(interface)) or "none"
         raise _wrong(f"{interface.name} has no query {asked.name!r} on this node; available queries: {have}")
     raise refused(f"{where} was called with version {asked.version}, but version {in_force} is active", in_force)

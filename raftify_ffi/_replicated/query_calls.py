@@ -51,6 +51,7 @@ class Called:
         signature_of(method)  # raises for a method outside of a class
         assert method.owner is not None
         self._name = method.__name__
+        self._since = method.since or 1
         self._arguments = arguments
         self._named = named
         self._interfaces = versions_of(method.owner)
@@ -69,8 +70,9 @@ class Called:
         return signature_of(there if isinstance(there, Query) else getattr(self._newest.cls, self._name))
 
     def write(self) -> bytes:
-        written = self._signature().write(self._arguments, self._named)
-        return self._newest.beginning(self._name, self._version) + written
+        oldest = max(self._version, self._since)
+        version, written = self._signature().write_oldest(self._arguments, self._named, oldest)
+        return self._newest.beginning(self._name, version) + written
 
     def read(self, answer: bytes) -> Any:
         return _read(self._signature(), answer)
@@ -92,8 +94,8 @@ class OfPart:
     ) -> None:
         self._signature = signature_of(method)  # raises for a method outside of a class
         assert method.owner is not None
-        beginning = beginning_of(method.owner.__raftify__.name, 1, method.__name__)
-        self._data = beginning + self._signature.write(arguments, named) + path.data
+        version, written = self._signature.write_oldest(arguments, named, method.since or 1)
+        self._data = beginning_of(method.owner.__raftify__.name, version, method.__name__) + written + path.data
 
     def write(self) -> bytes:
         return self._data

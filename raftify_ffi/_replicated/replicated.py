@@ -4,23 +4,27 @@ depend on.
 
 from __future__ import annotations
 
+import dataclasses
+import functools
 import hashlib
 import inspect
 import types
 import typing
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec import msgpack
 
 from .._errors import InvalidConfig
 from .._legacy.format_1_messages import message_in
+from .codec import additions
 from .codec.annotations import Kind
 from .codec.generics import filled, home_of, open_parameters, types_given
 from .codec.hints import enclosing_names, field_hints, method_hints
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
-from .formats import NEWEST_FORMAT, Added, without_marker
-from .layout import Field, Layout, Part, rows
+from .formats import NEWEST_FORMAT, Added
+from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
 from .signature import Signature, look_at
 from .upgrades import check_upgrade, lowest_version
@@ -34,8 +38,8 @@ LIBRARY: Final = "raftify"
 class Interface:
     """One version of a class as the log and snapshots see it: its name, fields and commands.
 
-    If the newest versions of a class only added commands (`@command(since=…)`), each version has its own interface, and
-    they share their fields and signatures.
+    If the newest versions of a class only added things (`Since`, `since=`), each version has its own interface, and they
+    share the class.
 
     An interface without a `format` is the caller's view: it has the commands of all library formats. A node uses
     `in_format`.
@@ -146,6 +150,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     fields: dict[str, Kind] = {}
     parts: dict[str, Part] = {}
     added: dict[str, Added] = {}
+    marked: dict[str, Marked] = {}
+    marks: dict[int, str] = {}
     for field, annotation in hints.items():
         where = f"{cls.__name__}.{field}"
         if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
@@ -155,7 +161,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 f"{where}: Final is ambiguous, because it could mark a field or a constant; for a constant, write "
                 f"`{field}: ClassVar[…] = …`"
             )
-        annotation, marker = without_marker(annotation)
+        annotation, new = additions.split_marker(annotation)
+        annotation, marker = additions.split_marker(annotation, Added)
         if marker is not None:
             added[field] = marker
         annotation = filled(annotation, given[home_of(cls, field)])
@@ -163,8 +170,14 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             if marker is not None:
                 raise TypeError(f"{where}: a library format can add plain fields, but not parts")
             parts[field] = part
+            marks |= part.layout.marks
         else:
             fields[field] = look_at(where, annotation)
+            marks |= {one.version: f"{one.name} in {where}" for one in fields[field].additions}
+        if new is not None:
+            marks[new.version] = where
+            default = _default_of(cls, field, new.version, fields[field]) if part is None else _new_part(part)
+            marked[field] = Marked(new.version, default)
     commands: dict[str, Signature] = {}
     since: dict[str, int] = {}
     formats: dict[str, range] = {}
@@ -177,6 +190,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         method.signature = Signature(
             where, method.function, {name: filled(one, types_here) for name, one in annotations.items()}
         )
+        declared = (method.changed, None if isinstance(method, Command) else method.since)
+        marks |= {mark: where for mark in (*method.signature.marks, *declared) if mark is not None}
         if isinstance(method, Command):
             if method.name in commands:
                 raise TypeError(f"{where}: another command already uses the name {method.name!r} in the log")
@@ -185,7 +200,26 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 since[method.name] = method.since
             if method.formats is not None:
                 formats[method.name] = method.formats
-    return Layout(fields, parts, commands, since, added, formats)
+    return Layout(fields, parts, commands, since, added, formats, marked, marks)
+
+
+def _default_of(cls: type[Any], name: str, version: int, kind: Kind) -> Callable[[], Any]:
+    """Returns a function that creates the default of an added field. Each object gets its own copy."""
+    value = getattr(cls, name, getattr(cls, "__dataclass_fields__", {}).get(name, dataclasses.MISSING))
+    if isinstance(value, dataclasses.Field):
+        factory = additions.factory_of(value)
+    else:
+        factory = None if value is dataclasses.MISSING else lambda: value
+    (addition,) = additions.added(f"{cls.__name__}.{name}", name, version, kind.annotation, factory, ())
+    return functools.partial(msgpack.Decoder(kind.annotation).decode, addition.default.data)
+
+
+def _new_part(part: Part) -> Callable[[], Any]:
+    if part.key is None and not needs_no_arguments(part.cls):
+        raise TypeError(
+            f"{part.where} is added to an existing state, so {part.cls.__name__}() must work without arguments"
+        )
+    return part.cls if part.key is None else dict
 
 
 def _part(where: str, field: str, annotation: Any) -> Part | None:
@@ -235,9 +269,11 @@ def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
     layout = _layout_of(cls)
     marks = {mark for one in rows(name, layout, 1) if isinstance(one, Part) for mark in one.layout.since.values()}
     older = {} if before is None else dict(versions_of(before))
-    lowest = lowest_version(cls, version, max(older, default=0), set(layout.since.values()), marks)
+    lowest = lowest_version(cls, version, max(older, default=0), set(layout.since.values()), marks | set(layout.marks))
+    if before is not None and lowest != max(older) + 1:
+        raise TypeError(_wrong_before(cls, version, before))
     for number in range(lowest, version + 1):
-        older[number] = Interface(cls, name, number, layout)
+        older[number] = Interface(cls, name, number, layout.at(number))
     return older
 
 
@@ -265,7 +301,9 @@ class Replicated:
     - `name="Accounts"`: the class's name in the log. Set it to the old name when you rename the class.
     - `version=2`: the version of the fields and commands. The cluster keeps running its active version until you
       call `set_version`.
-    - `before=AccountsV1`: the class of the previous version. It runs all commands up to the activation of the new
+      Mark what the version adds with `Since(2)` or `since=2`.
+    - `before=AccountsV1`: for other changes, the class of the previous version.
+      It runs all commands up to the activation of the new
       version, also when the log is replayed. `upgrade(old)` then creates the new state.
     - `activate="auto"`: activates the new version as soon as every member reports that it supports it.
 
@@ -341,7 +379,30 @@ class Replicated:
         def __new__(cls, *arguments, **named):
             self = super().__new__(cls)
             self.__dict__[RESERVED_ATTRIBUTE] = RUNNING.moment or MomentAlone()
+            if cls is not Replicated:
+                _set_defaults(self)
             return self
+
+
+def _set_defaults(state: Any) -> None:
+    """Gives a new object the defaults of its `Since` fields, so that `__init__` need not set them."""
+    declared: Declared = state.__raftify__
+    if not declared.layouts:
+        with suppress(TypeError):  # reported when the class is used on a node
+            layout_of(type(state))
+    for layout in declared.layouts:
+        for name, marked in layout.marked.items():
+            state.__dict__[name] = marked.default()
+        if type(moment := state.__dict__[RESERVED_ATTRIBUTE]) is MomentAlone and moment is not RUNNING.moment:
+            moment.version = max([declared.version, *layout.marks])
+
+
+def _wrong_before(cls: type[Any], version: int, before: type[Any]) -> str:
+    old = before.__raftify__.version
+    return (
+        f"class {cls.__name__}(version={version}, before={before.__name__}): {before.__name__} has version {old}, "
+        f"so this class must have version {old + 1}, or mark what each later version added with `Since` or `since=`"
+    )
 
 
 def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
@@ -351,11 +412,8 @@ def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
             f"class {kind}(before={before!r}): before must be the previous version's class, a subclass of Replicated"
         )
     old = before.__raftify__
-    if old.version != version - 1:
-        raise TypeError(
-            f"class {kind}(version={version}, before={before.__name__}): {before.__name__} has version {old.version}, "
-            f"so this class must have version {old.version + 1}"
-        )
+    if old.version >= version:
+        raise TypeError(_wrong_before(cls, version, before))
     if old.name != name:
         raise TypeError(
             f"class {kind}(before={before.__name__}): both classes must have the same name in the log, but the old "
@@ -398,7 +456,8 @@ def _versions_of(cls: type[Any]) -> dict[int, Interface]:
     if not declared.versions:
         declared.versions.update(_look_at(cls, declared))
         if declared.before is not None:
-            old, new = (declared.versions[one] for one in (declared.version - 1, declared.version))
+            previous = declared.before.__raftify__.version
+            old, new = declared.versions[previous], declared.versions[previous + 1]
             try:
                 check_upgrade(cls, declared.before, old, new)
             except TypeError:

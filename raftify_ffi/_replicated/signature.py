@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import copy
+import functools
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -12,10 +14,12 @@ from msgspec import msgpack
 from .._errors import InvalidArgument, Refused
 from .._ffi.logs import raft_log
 from .._util.canonical import ordered
-from .codec.annotations import look
+from .codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
+from .codec.annotations import kind_at, look
 from .codec.compare import identical, loss
 from .codec.validation import check_shape
 from .codec.values import Codec, answering, has_offsets, is_exact
+from .context import RUNNING
 
 _encode: Final = msgpack.Encoder().encode
 _values_of: Final = msgspec.structs.astuple
@@ -61,21 +65,37 @@ class Signature:
                 raise TypeError(f"{where}: {one.name} needs a type annotation, which determines how it is serialized")
         if "return" not in hints:
             raise TypeError(f"{where}: a return annotation is required; write `-> None` if the method returns nothing")
+        markers = {one.name: split_marker(hints[one.name]) for one in parameters}
+        hints = {**hints, **{name: annotation for name, (annotation, _) in markers.items()}}
         #: The type information of each parameter.
         self.kinds = kinds = {one.name: look_at(f"{where}: {one.name}", hints[one.name]) for one in parameters}
         for one in parameters:
             if one.default is not _Parameter.empty:
                 _check_default(f"{where}: {one}", one.default, hints[one.name])
         result = look_at(f"{where}: return type", hints["return"])
+        additions: list[Addition] = []
+        for one in parameters:
+            annotation, marker = markers[one.name]
+            if marker is None:
+                additions += [inner.below(("key", one.name)) for inner in kinds[one.name].additions]
+            else:
+                factory = None if one.default is one.empty else functools.partial(copy.copy, one.default)
+                inner = kinds[one.name].additions
+                additions += added(f"{where}({one.name})", one.name, marker.version, annotation, factory, inner)
+        #: The arguments, and the dataclass fields within them, that are marked with `Since`, oldest first.
+        self.additions = sorted(additions, key=lambda one: one.version)
+        #: The versions that added something to the arguments or the result.
+        self.marks = {one.version for one in (*additions, *result.additions)}
+        #: The signature as declared. `at` and `accepting` return copies of it.
+        self.declared = self
+        self._at: dict[int, Signature] = {}
+        #: The class version of such a copy, and the defaults that it adds to each call.
+        self._version: int | None = None
+        self._defaults: tuple[Default, ...] = ()
         self.result_kind = result
-        self.result_text = result.text
         #: The `inspect.Parameter` objects, by name.
         self.parameters = {one.name: one for one in parameters}
-        named = [f"{name}: {kind.text}" for name, kind in kinds.items()]
-        #: The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter.
-        self.text = f"({', '.join(sorted(named))}) -> {result.text}"
-        #: The method as shown in messages.
-        self._shown = f"{where}({', '.join(named)}) -> {result.text}"
+        self._describe()
         #: Whether every parameter is positional-or-keyword. With keyword-only parameters among the others, msgspec's
         #: constructor would accept arguments that Python rejects.
         self._plain = all(one.kind is _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
@@ -100,8 +120,82 @@ class Signature:
         #: How many more calls are checked for state changes when it runs as a query.
         self._looks_left = _MAX_CHECKED_CALLS
 
+    def _describe(self) -> None:
+        named = [f"{name}: {kind.text}" for name, kind in self.kinds.items()]
+        self.result_text = result = self.result_kind.text
+        #: The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter.
+        self.text = f"({', '.join(sorted(named))}) -> {result}"
+        #: The method as shown in messages.
+        self._shown = f"{self.where}({', '.join(named)}) -> {result}"
+
+    # ---- versions ----------------------------------------------------------------------------------------------------
+
+    def at(self, version: int) -> Signature:
+        """Returns the signature in a class version, without the arguments and dataclass fields that were added later."""
+        if version >= max(self.marks, default=0):
+            return self
+        if version not in self._at:
+            hidden = [one for one in self.additions if one.version > version]
+            older = self.accepting([one.default for one in hidden])
+            older._version = version
+            absent = {one.name for one in hidden if not one.default.path}
+            older.kinds = {name: kind_at(kind, version) for name, kind in self.kinds.items() if name not in absent}
+            older.parameters = {name: self.parameters[name] for name in older.kinds}
+            older.result_kind = kind_at(self.result_kind, version)
+            older._describe()
+            if older.result_kind.hidden:
+                older._answer = functools.partial(_older_answer, self._answer, older.result_kind.hidden)
+            self._at[version] = older
+        return self._at[version]
+
+    def accepting(self, defaults: Iterable[Default]) -> Signature:
+        """Returns a signature that also runs the calls of older callers, which lack these arguments and fields."""
+        if not (defaults := tuple(defaults)):
+            return self
+        other = copy.copy(self)
+        vars(other).pop("ask", None)  # it may be bound to this signature
+        other._defaults = (*defaults, *self._defaults)
+        return other
+
+    def for_queries(self, version: int) -> Signature:
+        """Like `at`, but also runs the queries of older callers."""
+        if -version not in self._at:
+            self._at[-version] = self.at(version).accepting(
+                one.default for one in self.additions if one.version <= version
+            )
+        return self._at[-version]
+
+    def write_oldest(self, arguments: tuple[Any, ...], named: dict[str, Any], version: int) -> tuple[int, bytes]:
+        """Encodes a call in the oldest version, from `version` on, that can express it. Returns that version too."""
+        data = self.declared._write(arguments, named)
+        while hidden := [one for one in self.additions if one.version > version]:
+            try:
+                return version, strip(data, hidden, only_defaults=True)
+            except NotDefault as error:
+                version = error.addition.version
+        return version, data
+
+    # ---- calls -------------------------------------------------------------------------------------------------------
+
     def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """Encodes the arguments of a call. Raises `InvalidArgument` for invalid ones, before anything is sent."""
+        """Encodes the arguments of a call. Raises `InvalidArgument` for invalid ones, and `Refused` for ones that need a
+        later version, before anything is sent.
+        """
+        if self._version is None:
+            return self._write(arguments, named)
+        data, active = self.declared._write(arguments, named), self._version
+        try:
+            return strip(data, [one for one in self.additions if one.version > active], only_defaults=True)
+        except NotDefault as error:
+            raise Refused(
+                f"{self.where}: {error.addition.name} was added in version {error.addition.version}, but version "
+                f"{active} is active; leave it at its default, or run `raftify_cli version set ADDR {active + 1}` once "
+                "every member has the new code",
+                code="raftify.version",
+                data={"version": active},
+            ).of_the_library() from None
+
+    def _write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         try:
             if self._plain:
                 call = self._call(*arguments, **named)
@@ -155,6 +249,8 @@ class Signature:
         not trusted. `ended` is called after the method returns and before the result is encoded.
         """
         try:
+            if self._defaults:
+                data = fill(data, self._defaults, self._version)
             read = self._decode(data)
             if self._exactly:
                 again = self._encode(read) if self._dates and is_exact(state) else _encode(read)
@@ -200,6 +296,15 @@ class Signature:
                 self.where, ", ".join(changed), extra={"node_id": None, "term": None},
             )  # fmt: skip
         return answer
+
+
+def _older_answer(answer: Callable[..., bytes], hidden: Iterable[Addition], value: Any, state: Any) -> bytes:
+    """Encodes a result without the fields that the active version lacks."""
+    drafts, RUNNING.drafts = RUNNING.drafts, None  # the result is compared with its decoded copy, which has no drafts
+    try:
+        return strip(answer(value, state), hidden)
+    finally:
+        RUNNING.drafts = drafts
 
 
 def _size(field: Any) -> int:

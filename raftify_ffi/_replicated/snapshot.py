@@ -23,6 +23,7 @@ from .read_back import ReadBack
 from .replicated import Interface, in_format, versions_of
 from .snapshot_chunks import ROW, Job, capture, chunks_of, row
 from .snapshot_loader import Filling
+from .upgrades import cure
 from .versions import Versions
 
 _MAGIC: Final = "raftify"
@@ -185,10 +186,10 @@ class Reading:
         self.interface = self.interface.in_format(theirs["format"])
         mine = self.interface.described()
         if found := _difference(mine, theirs):
-            cure = _cure(kind, mine, theirs, self.interface.version + 1)
+            advice = cure(kind, mine, theirs, self.interface.version + 1)
             raise WrongDirectory(
                 f"the cluster's state does not match this {kind}: {found}; run the application that wrote the "
-                f"state{cure}"
+                f"state{advice}"
             )
         recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)
         if change := next(renumbered(recorded, enums_of(self.interface)), ""):
@@ -225,17 +226,3 @@ def _difference(mine: dict[str, Any], theirs: dict[str, Any]) -> str:
             if here != there:
                 return f"the {one} {name} is {there} in the cluster, but {here} here"
     return ""
-
-
-def _cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int) -> str:
-    """Returns advice on how to declare the change, in case it was intentional."""
-    if mine["class"] != theirs["class"]:
-        return f". If you renamed the class, keep its name in the log: `class {kind}(Replicated, name={theirs['class']!r})`"
-    before = theirs.get("commands", {})
-    added = sorted(mine["commands"].keys() - before.keys())
-    if mine["fields"] == theirs.get("fields") and before.items() <= mine["commands"].items():
-        return f". To add commands, write `class {kind}(Replicated, version={version})`, and `@command(since={version})` above {', '.join(added)}"
-    return (
-        ". To change fields or commands, keep the old class, and declare the new one as "
-        f"`class {kind}(Replicated, version={version}, before=…)`"
-    )

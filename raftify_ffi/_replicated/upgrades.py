@@ -4,6 +4,7 @@ defined.
 
 from __future__ import annotations
 
+import re
 import types
 from typing import TYPE_CHECKING, Any
 
@@ -42,7 +43,7 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
     for name, signature in new.part_commands.items():
         part = name.rpartition(".")[0]
         was = old.part_commands.get(name)
-        if was is not None and was.text != signature.text and old.parts[part].kind == new.parts[part].kind:
+        if was is not None and was.text != signature.text and was.declared is not signature.declared and old.parts[part].kind == new.parts[part].kind:
             raise TypeError(
                 f"{signature.where} has the same name in the log as {was.where}, but different parameter or return "
                 "types; callers of a part do not know which version is active, so give it a new name with "
@@ -65,3 +66,41 @@ def has_upgrade(cls: type[Any]) -> bool:
     a different version.
     """
     return isinstance(cls.__dict__.get("upgrade"), types.FunctionType)
+
+
+def check_marks(newest: Interface) -> None:
+    """Raises `TypeError` for a marker of a version that the class does not have, which would never become active."""
+    marks = newest.layout.marks
+    if (version := max(marks, default=0)) > newest.version:
+        kind = newest.cls.__name__
+        raise TypeError(
+            f"{marks[version]} is marked with version {version}, but {kind} has version {newest.version}; write "
+            f"`class {kind}(…, version={version})`"
+        )
+
+
+def cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int) -> str:
+    """Returns advice on how to declare the difference between two descriptions, in case it was intentional."""
+    if mine["class"] != theirs["class"]:
+        return f". If you renamed the class, keep its name in the log: `class {kind}(Replicated, name={theirs['class']!r})`"
+    fields, commands = theirs.get("fields", {}), theirs.get("commands", {})
+    statement = f"class {kind}(Replicated, version={version}"
+    new = sorted(mine["commands"].keys() - commands.keys())
+    if mine["fields"] == fields and commands.items() <= mine["commands"].items():
+        return f". To add commands, write `{statement})`, and `@command(since={version})` above {', '.join(new)}"
+    other = f"keep the old class in the application, and write `{statement}, before=…)` for the new one"
+    pairs = [(text, mine[what].get(name, "")) for what in ("fields", "commands") for name, text in theirs[what].items()]
+    if not all(_only_grew(old, now) for old, now in pairs):
+        return f". To remove, rename or retype a field, argument or command, {other}"
+    return (
+        f". To add a field or an optional argument, write `{statement})`, and declare it as "
+        f"`name: Annotated[type, Since({version})] = default`"
+        f"{f', with `@command(since={version})` above new commands' if new else ''}. For other changes, {other}"
+    )
+
+
+def _only_grew(old: str, new: str) -> bool:
+    """Returns whether the text of a type or signature is the old one, or that with more named entries."""
+    words = iter(re.findall(r"\w+:?", new))
+    kept = all(word in words for word in re.findall(r"\w+:?", old))
+    return old == new or (kept and new.count(":") > old.count(":"))

@@ -12,7 +12,9 @@ import msgspec
 
 from .._errors import Refused
 from .class_checks import Enums, enums_of_command, renumbered
+from .codec.additions import Default
 from .replicated import Interface
+from .signature import Signature
 
 
 class _Facts(msgspec.Struct):
@@ -21,6 +23,7 @@ class _Facts(msgspec.Struct):
     since: dict[str, int] = {}
     strict: bool = False
     enums: Enums | None = None
+    defaults: dict[str, list[Default]] = {}
 
 
 def refused(text: str, in_force: int) -> Refused:
@@ -43,6 +46,9 @@ class Versions:
         self.strict = facts.strict
         #: The enums that the head has recorded.
         self.enums = facts.enums
+        #: What the calls of older versions lack, by command. It is part of the state, so that every node completes
+        #: these calls alike, even if the markers have been removed from its code.
+        self.defaults = facts.defaults
 
     @classmethod
     def first(cls, interfaces: dict[int, Interface]) -> Versions:
@@ -58,7 +64,7 @@ class Versions:
 
     def head(self) -> dict[str, Any]:
         """Returns the keys to store in a state's head, omitting empty ones."""
-        facts = {"since": dict(sorted(self.since.items())), "strict": self.strict}
+        facts = {"since": dict(sorted(self.since.items())), "strict": self.strict, "defaults": self.defaults}
         return {key: value for key, value in facts.items() if value}
 
     def check_call(self, interface: Interface, command: str, version: int) -> None:
@@ -77,14 +83,25 @@ class Versions:
                 self.in_force,
             )
 
+    def for_callers(self, command: str, signature: Signature, version: int) -> Signature:
+        """Returns the active signature of a command, adapted to the calls of that version."""
+        return signature.accepting(one for one in self.defaults.get(command, ()) if one.version > version)
+
     def switch(self, old: Interface, new: Interface, strict: bool) -> None:
         """Switches to the new version."""
         since = {}
         for command, signature in new.commands.items():
             before = old.commands.get(command)
-            same = before is not None and before.text == signature.text
+            same = before is not None and (before.text == signature.text or before.declared is signature.declared)
             if before is not None and strict:
                 same &= not any(renumbered(enums_of_command(command, before), enums_of_command(command, signature)))
             since[command] = self.since.get(command, 1) if same else new.version
         self.since = {command: version for command, version in since.items() if version > 1}
+        earlier, defaults = old.commands | old.part_commands, {}
+        for command, signature in sorted((new.commands | new.part_commands).items()):
+            if command in earlier and self.since.get(command, 1) < new.version:
+                added = signature.additions if earlier[command].declared is signature.declared else ()
+                kept = self.defaults.get(command, [])
+                defaults[command] = kept + [one.default for one in added if one.version == new.version]
+        self.defaults = {command: found for command, found in defaults.items() if found}
         self.in_force, self.strict = new.version, strict

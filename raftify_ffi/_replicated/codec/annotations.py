@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import Meta
 from msgspec import inspect as seen
 
+from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
 
 #: The supported types, for messages.
@@ -98,6 +99,11 @@ class Kind(NamedTuple):
     flat: frozenset[type]
     #: The container type (dict, list or set) if a field of this type is written in pieces, otherwise None.
     container: type | None
+    #: The class version that `text` describes, or None for the newest.
+    version: int | None = None
+    #: The dataclass fields in it that are marked with `Since`, and those of them that this version lacks.
+    additions: tuple[Addition, ...] = ()
+    hidden: tuple[Addition, ...] = ()
 
 
 _RECORD_KINDS: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
@@ -106,7 +112,9 @@ _RECORD_KINDS: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType
 class _Look:
     """Walks a type once. Raises `TypeError` if a value would not survive a round trip through the codec."""
 
-    def __init__(self) -> None:
+    def __init__(self, version: int | None = None) -> None:
+        self._version = version
+        self.has_additions = False
         self.fixed = True
         self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = (
             self.unassigned
@@ -214,10 +222,16 @@ class _Look:
         self._within.append(kind.cls)
         # Defaults do not count, because every field is written.
         absent = isinstance(kind, seen.TypedDictType)
-        fields = [
-            f"{one.encode_name}{'?' if absent and not one.required else ''}: {self.text(one.type, f'{path}.{one.encode_name}')}"
-            for one in kind.fields
-        ]
+        marked = marked_fields(cls)
+        self.has_additions |= bool(marked)
+        fields = []
+        for one in kind.fields:
+            enums = dict(self.enums)
+            text = self.text(one.type, f"{path}.{one.encode_name}")
+            if one.name in marked and self._version is not None and marked[one.name][1] > self._version:
+                self.enums = enums
+            else:
+                fields.append(f"{one.encode_name}{'?' if absent and not one.required else ''}: {text}")
         self._within.pop()
         named = ", ".join(filter(None, [tag, *(fields if ordered else sorted(fields))]))
         return f"({named})" if ordered else f"{{{named}}}"
@@ -274,12 +288,14 @@ def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
         _reject_crashing_unions(one, visited)
 
 
-def look(annotation: Any) -> Kind:
+def look(annotation: Any, version: int | None = None) -> Kind:
     """Inspects an annotation. Raises `TypeError` for an unsupported type."""
+    reject_misplaced(annotation)
     _reject_crashing_unions(annotation, [])
     kind = bare(seen.type_info(annotation))
-    found = _Look()
+    found = _Look(version)
     text = found.text(kind)
+    additions = tuple(sorted(additions_in(kind), key=lambda one: one.version)) if found.has_additions else ()
     parts = kind.types if isinstance(kind, seen.UnionType) else (kind,)
     plain = all(type(part) in _LOSSLESS_TYPES and not _limits(part) for part in parts)
     containers: dict[type[seen.Type], type] = {seen.DictType: dict, seen.ListType: list, seen.SetType: set}
@@ -304,7 +320,15 @@ def look(annotation: Any) -> Kind:
             part.cls for part in parts if isinstance(part, _RECORD_KINDS) and all(map(_is_plain, part.fields))
         ),
         container=containers.get(type(kind)) if not _limits(kind) else None,
+        version=version,
+        additions=additions,
+        hidden=tuple(one for one in additions if version is not None and one.version > version),
     )
+
+
+def kind_at(kind: Kind, version: int) -> Kind:
+    """Returns the type as a class version sees it: without the dataclass fields that were added later."""
+    return look(kind.annotation, version) if any(one.version > version for one in kind.additions) else kind
 
 
 def _is_plain(field: seen.Field) -> bool:

@@ -71,7 +71,7 @@ class Shape:
         return {typing.get_origin(cls) or cls: one for cls, one in zip(classes, members) if cls is not None}
 
     def _nested(self, annotation: Any) -> Shape:
-        return Shape(look(annotation))
+        return Shape(look(annotation, self.kind.version))
 
     def _shape_of(self, info: seen.Type) -> Shape:
         if id(info) not in self._inner:  # `_members` keeps `info` alive
@@ -118,7 +118,9 @@ class Shape:
         # `__post_init__` must see the whole object.
         if not isinstance(info, (seen.DataclassType, seen.StructType)) or hasattr(cls, "__post_init__"):
             return None
-        fields = [(one.encode_name, self._shape_of(one.type), getattr(value, one.name, _UNSET)) for one in info.fields]
+        hidden = {one.name for one in self.kind.hidden if one.cls is cls}
+        active = [one for one in info.fields if one.name not in hidden]
+        fields = [(one.encode_name, self._shape_of(one.type), getattr(value, one.name, _UNSET)) for one in active]
         if has_extra_attributes(cls, [value]) or any(item is _UNSET for _, _, item in fields):
             return None
         if isinstance(info, seen.StructType) and info.tag_field is not None:

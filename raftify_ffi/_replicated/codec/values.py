@@ -16,6 +16,7 @@ from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
+from .additions import fill, strip
 from .annotations import Kind
 from .compare import identical, loss
 from .stored import StoredDecoder
@@ -36,6 +37,9 @@ class Codec:
     read: Callable[[Any], Any]
     #: Like `read`, but `__post_init__` cannot change a field.
     read_result: Callable[[Any], Any]
+
+    def __new__(cls, kind: Kind) -> Codec:
+        return object.__new__(_OlderCodec if kind.hidden else cls)
 
     def __init__(self, kind: Kind) -> None:
         self._kind = kind
@@ -99,6 +103,27 @@ class Codec:
                 raise
             return data, back
         return data, self._strict(data)
+
+
+class _OlderCodec(Codec):
+    """The codec of a class version that lacks some dataclass fields. They are not encoded, and decode as defaults."""
+
+    def __init__(self, kind: Kind) -> None:
+        super().__init__(kind)
+        self._newest = newest = Codec(kind._replace(hidden=()))
+        self._defaults = defaults = [one.default for one in kind.hidden]
+        self.read = lambda data: newest.read(fill(data, defaults))
+        self.read_result = lambda data: newest.read_result(fill(data, defaults))
+
+    def restore(self, data: Any) -> Any:
+        return self._newest.restore(fill(data, self._defaults))
+
+    def encode(self, value: Any) -> bytes:
+        return strip(self._newest.encode(value), self._kind.hidden)
+
+    def round_trip(self, value: Any, keep_ints: bool) -> tuple[bytes, Any]:
+        data, decoded = self._newest.round_trip(value, keep_ints)
+        return strip(data, self._kind.hidden), decoded
 
 
 def types_in(value: Any) -> set[type]:
