@@ -114,6 +114,10 @@ class Applier:
         #: True until `apply` first suspends. After that, starting batches eagerly is not worthwhile.
         self._plain = True
         self._stopping = False
+        #: Whether commands are only applied if a snapshot waits for them.
+        self._held = False
+        #: Called if the task is cancelled between two requests. If it returns True, the task continues.
+        self.outlives_cancellation: Callable[[], bool] = lambda: False
 
         # Command outcomes and their recipients.
         #: Local proposers get their outcomes directly through these, bypassing the library.
@@ -154,7 +158,7 @@ class Applier:
             return
         wake = self._wake
         idle = wake is not None and not wake.done() and not self._step.going_on
-        idle = idle and self._plain and not self.turns.reading
+        idle = idle and self._plain and not self.turns.reading and not self._held
         if not (idle and type(request) is ApplyRequest and self._begin(request, turn)):
             self._requests.append(request)
             self._wake_up()
@@ -198,7 +202,7 @@ class Applier:
             self._measure_state()
             self._answers.send_state_size()
             while not self._stopping:
-                if self._requests:
+                if self._requests and not (self._held and all(type(one) is ApplyRequest for one in self._requests)):
                     if self.turns.reading and not isinstance(self._requests[0], SnapshotRequest):
                         await self.turns.unread()
                         if self._stopping:
@@ -230,9 +234,10 @@ class Applier:
         try:
             await self._wake
         except asyncio.CancelledError as error:
-            if not self._step.half_way:
+            if self._step.half_way:
+                return error
+            if not self.outlives_cancellation():
                 raise
-            return error
         finally:
             self._wake = None
         return None
@@ -458,6 +463,15 @@ class Applier:
         return self._stopping or self.fault is not None
 
     # ---- shutdown ----------------------------------------------------------------------------------------------------
+
+    def hold(self) -> None:
+        """Applies no further batch, except those that precede a snapshot or a restore."""
+        self._held = True
+
+    @property
+    def is_applying(self) -> bool:
+        """Whether a request is being served."""
+        return self._wake is None or self._step.half_way
 
     def begin_nothing_more(self) -> None:
         """Prevents any entry after the current one from being applied, for a node whose home loop is stalled.

@@ -40,7 +40,9 @@ class Opening:
         applied_index: int | None,
         log_level: str,
         methods: StoreMethods,
+        code_settings: Mapping[str, object],
     ) -> None:
+        self._code_settings = code_settings
         self._runtime = runtime
         self._queue = queue
         self._config = config
@@ -70,6 +72,7 @@ class Opening:
     def _open(self) -> Any:
         settings = {
             **self._config.settings(),
+            **self._code_settings,
             "log_level": self._log_level,
             "answers_queries": self._answers_queries,
             "language": language(),

@@ -41,7 +41,7 @@ _CHANGEABLE: Final = (
     "trailing_entries",
 )
 #: The settings that are implemented in Python, and unknown to the engine.
-_PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters")
+_PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters", "shutdown_snapshot_timeout")
 #: The minimum number of election timeouts for which a voter must be silent before it may be replaced.
 _MIN_SILENT_ELECTIONS: Final = 10
 #: The default election timeout, in ticks.
@@ -97,6 +97,8 @@ class Config:
         terminate_on_remove: Whether the node stops when it is removed from the cluster.
         replace_lost_voters: How long a voter may be silent before the leader removes it, and promotes an up-to-date
             learner in its place. Use the same value on every node.
+        shutdown_snapshot_timeout: How long a graceful stop may take for the snapshot of a `Replicated` store. 0 skips
+            the snapshot.
         accept_older_copy: Lets the node take part even though its directory is an older copy. Use it for a single
             start, when there is no majority without such members.
 
@@ -146,6 +148,7 @@ class Config:
         tls: TlsConfig | None = None,
         hung_program: float | None = None,
         replace_lost_voters: float | None = None,
+        shutdown_snapshot_timeout: float = 20.0,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -181,6 +184,7 @@ class Config:
         self.hung_write = hung_write
         self.hung_program = hung_program
         self.replace_lost_voters = replace_lost_voters
+        self.shutdown_snapshot_timeout = shutdown_snapshot_timeout
         self.on_apply_error: str = _or_default("on_apply_error", on_apply_error)
         self.verify_results = verify_results
         self.accept_older_copy = accept_older_copy
@@ -202,6 +206,7 @@ class Config:
         if self.on_apply_error not in APPLY_ERROR_POLICIES:
             raise invalid("on_apply_error", self.on_apply_error, f"must be one of {', '.join(APPLY_ERROR_POLICIES)}")
         self.to_native()
+        checked("shutdown_snapshot_timeout", "seconds", self.shutdown_snapshot_timeout)
         if self.replace_lost_voters is not None:
             checked("replace_lost_voters", "seconds", self.replace_lost_voters)
             ticks = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)

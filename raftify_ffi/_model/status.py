@@ -122,6 +122,8 @@ class Status:
     uptime: float | None = None
     #: The library format. None if no member is known to support a format above 1.
     format: LibraryFormat | None = None
+    #: A difference in the code of commands that is expected during an upgrade. Any other one is reported as `error`.
+    code_notice: str | None = None
     #: The comparison of the members' states. None if no member is known to compute state digests.
     verification: Verification | None = None
     #: The cluster's latest repair. None if there has been none.
@@ -134,7 +136,7 @@ class Status:
         facts = dataclasses.asdict(self)
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in ("versions", "languages", "format", "verification", "repair", "quota"):
+        for name in ("versions", "languages", "code_notice", "format", "verification", "repair", "quota"):
             if facts[name] is None:
                 del facts[name]
         return facts
@@ -163,6 +165,7 @@ class Status:
             error=facts.get("error"),
             versions=_versions(facts.get("versions")),
             languages=facts.get("languages"),
+            code_notice=facts.get("code_notice"),
             uptime=facts.get("uptime"),
             format=_format(facts.get("format")),
             verification=Verification.from_json(facts["verification"]) if "verification" in facts else None,

@@ -32,6 +32,7 @@ from .._ffi.event_queue import Record
 from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, hand_over, level_name, loggers_of
 from .._ffi.pointer import Pointer
+from .._ffi.timeouts import milliseconds
 from .._model.config import Config
 from .._model.events import event_from_json
 from .._model.native_config import checked
@@ -39,8 +40,11 @@ from .._model.reentrancy import as_store
 from .._model.status import Role
 from .._model.store import StoreMethods
 from .._model.store_requests import ApplyRequest, PrepareRequest, RestoreRequest, SnapshotRequest
+from .._replicated.machine import Machine
 from .._telemetry.tracing import ApplySpans
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
+from .changed_code import CodeWatch
+from .final_snapshot import take_final_snapshot
 from .requests import NodeCalls
 
 _EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
@@ -68,11 +72,15 @@ class RunningNode(NodeCalls):
         config: Config,
         peers: Mapping[int, str] | None,
         logger: object = None,
+        machine: Machine | None = None,
     ) -> None:
         super().__init__(node_id, addr, config.request_timeout)
         self._methods = methods
         self._config = config
         self._peers = peers
+        #: The state machine of a `Replicated` class, and the checks of its code.
+        self._machine = machine
+        self.code: CodeWatch | None = None
         self._loggers = loggers_of(logger)
         #: The lowest level at which the engine emits log records.
         self._level = level_name(self._loggers)
@@ -103,6 +111,8 @@ class RunningNode(NodeCalls):
         #: Whether shutdown has begun, and the task that completes it.
         self._finishing = False
         self._finisher: asyncio.Task[None] | None = None
+        #: The task that takes the final snapshot.
+        self._stopper: asyncio.Task[None] | None = None
         #: Whether the directory was released without the home loop. The home loop completes the shutdown if it ever
         #: runs again.
         self._released = False
@@ -127,6 +137,9 @@ class RunningNode(NodeCalls):
             await self._end(error if isinstance(error, RaftError) and not self._closing else None)
             raise
         self._pointer = pointer
+        if self.code is not None:
+            facts = json.loads(self._status_text())
+            self.code.begin(self, facts["held_index"], facts["snapshot_index"])
         self._begin_to_serve(pointer)
         self.bridge.sources.attach(pointer.number, self)
         self.bridge.sources.started()
@@ -140,6 +153,10 @@ class RunningNode(NodeCalls):
     async def _open(self) -> Pointer:
         """Opens the node in the engine. From then on, it holds its directory."""
         applied_index = await self._applied_index()
+        code_settings: dict[str, object] = {}
+        if self._machine is not None:
+            self.code = CodeWatch(self.node_id, self._machine, self._config.log_dir)
+            code_settings = self.code.settings()
         if self._closing:
             raise self._closed_while_it_started()
         bridge = self.bridge
@@ -153,6 +170,7 @@ class RunningNode(NodeCalls):
             applied_index,
             self._level,
             self._methods,
+            code_settings,
         )
         raw = await bridge.open(opening)
         return Pointer(raw, lib.raftify_node_number(raw), self.name)
@@ -245,11 +263,25 @@ class RunningNode(NodeCalls):
         """Runs the applier until the node stops. If the applier exits first, this closes the node, because commands
         would no longer be applied.
         """
+        cancelled = False
+
+        def stop_gracefully() -> bool:
+            # Before Python 3.11, Ctrl-C makes `asyncio.run` cancel all tasks at the same time.
+            nonlocal cancelled
+            if cancelled or self._machine is None or self._closing:
+                return False
+            cancelled = True
+            self.close_gracefully(self._config.shutdown_snapshot_timeout, 1.0)
+            return True
+
+        applier.outlives_cancellation = stop_gracefully
         try:
             await applier.run()
+            if cancelled:
+                raise asyncio.CancelledError
         except asyncio.CancelledError:
             self._applier_done.set()
-            if not self._finishing:
+            if cancelled or not self._finishing:
                 await self._end_with_loop()
             raise
         except BaseException as error:
@@ -321,6 +353,28 @@ class RunningNode(NodeCalls):
     # ---- shutdown
     # --------------------------------------------------------------------------------------------------------
 
+    def close_gracefully(self, snapshot_limit: float, limit: float | None) -> None:
+        """Takes the final snapshot of a `Replicated` class, and then asks the engine to stop the node. Thread-safe."""
+        machine = self._machine
+        if machine is None or snapshot_limit <= 0 or self._closing or self.applier is None or not self.is_open:
+            self.begin_close(milliseconds(limit))
+        elif not self._draining:
+            self._draining = True
+            self.outboxes.clear()
+            self.once_outboxes.clear()
+
+            def start() -> None:
+                self._stopper = self.home.create_task(self._final_snapshot(machine, snapshot_limit))
+                self._stopper.add_done_callback(lambda _: self.begin_close(milliseconds(limit)))
+                self.bridge.keep(self._stopper)
+
+            tell(self.home, start)
+
+    async def _final_snapshot(self, machine: Machine, limit: float) -> None:
+        # Without a snapshot, the previous code can still rebuild the state that was acknowledged.
+        if not (self._closing or (self.code is not None and self.code.has_rewritten_history)):
+            await take_final_snapshot(self, machine, limit)
+
     def begin_close(self, timeout_ms: int) -> None:
         """Asks the engine to stop the node. The CLOSED record that follows completes the shutdown. Thread-safe."""
         self._closing = True
@@ -354,6 +408,13 @@ class RunningNode(NodeCalls):
         try:
             error = self._reason_of_end(applier, error)
             await self._stop_store(applier)
+            if self._stopper is not None:
+                self._stopper.cancel()
+                await asyncio.wait([self._stopper])
+            last = self.status()
+            if self.code is not None and self._machine is not None and not last.peers and not self._released:
+                # In a larger cluster, other members may have applied the rest of this node's log.
+                self.code.end(self._machine.index)
             await in_thread(lambda: pointer.retire(lib.raftify_node_free))
         except asyncio.CancelledError:
             # The event loop is shutting down, so do the rest without awaiting.

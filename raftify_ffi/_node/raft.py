@@ -18,7 +18,7 @@ from .._errors import (
     RaftTimeout,
     plain_copy,
 )
-from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
+from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._legacy.aliases import also
 from .._model.config import Config
 from .._model.reentrancy import inside_store, refuse_inside_store
@@ -152,7 +152,9 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             what = "has stopped; build a new one" if self.is_finished() else "is already running"
             raise InvalidArgument(f"node {self._node_id} {what}")
         limit = seconds(timeout, None)
-        node = RunningNode(self._node_id, self._raft_addr, self._methods, self._config, self._peers, self._logger)
+        node = RunningNode(
+            self._node_id, self._raft_addr, self._methods, self._config, self._peers, self._logger, self._machine
+        )
         self._running = node
         proposing = ("propose", "propose_many", "_propose_once")
         node.spans = trace_proposals(self, proposing, {"raftify.node_id": self._node_id}, applies=True)
@@ -219,6 +221,9 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
     async def close(self, *, timeout: Timeout = DEFAULT) -> None:
         """Stops the node and releases its directory. Pending calls raise `Closed`.
 
+        With a `Replicated` store, the node first takes a snapshot, so that the next start replays nothing. That takes
+        at most `Config.shutdown_snapshot_timeout`, or `timeout` if you pass a shorter one.
+
         Closing is idempotent. Inside a method of the store, this only requests the shutdown and returns immediately,
         because the node cannot stop until that method returns.
         """
@@ -228,7 +233,10 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         if node is None or node.is_over or node.bridge.home_is_gone():
             return
         node.bridge.check()
-        node.begin_close(milliseconds(limit))
+        snapshot_limit = self._config.shutdown_snapshot_timeout
+        if timeout is not DEFAULT and limit is not None:
+            snapshot_limit = min(snapshot_limit, limit)
+        node.close_gracefully(snapshot_limit, limit)
         if not inside_store():
             await node.closed(limit)
             for task in (self._tending, self._replacing):

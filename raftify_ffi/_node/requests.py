@@ -60,6 +60,8 @@ class NodeCalls:
         #: Set when a command is applied or an event occurs.
         self._progress = asyncio.Event()
         self._last_status: Status | None = None
+        #: Whether the node rejects proposals, because it is taking its final snapshot.
+        self._draining = False
 
     @property
     def name(self) -> str:
@@ -116,6 +118,8 @@ class NodeCalls:
     def outbox(self, *, once: bool = False) -> Outbox:
         """Returns the calling event loop's outbox. With `once`, returns the one for at-most-once commands."""
         self.bridge.check()
+        if self._draining:
+            raise Closed(f"{self.name} is closed", committed=False)
         outboxes, way = (self.once_outboxes, ONCE_FROM_NODE) if once else (self.outboxes, FROM_NODE)
         return outbox_of(outboxes, self.bridge, self.pointer, way, self.measures, self.request_timeout)
 

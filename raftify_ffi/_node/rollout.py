@@ -1,5 +1,5 @@
 """A node's background work for a `Replicated` class: it proposes the initial state of a new cluster, takes a snapshot
-after a failed upgrade, and fires alarms.
+after a failed upgrade, fires alarms, and compares its code with that of the other members.
 """
 
 from __future__ import annotations
@@ -25,12 +25,15 @@ _RETRY_DELAY_S: Final = 1.0
 
 async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
-    time = asyncio.ensure_future(keep_time(raft, machine))
+    tasks = [asyncio.ensure_future(keep_time(raft, machine))]
+    if node.code is not None:
+        tasks.append(asyncio.ensure_future(node.code.watch()))
     try:
         await _tend_state(raft, node, machine)
     finally:
-        time.cancel()
-        await asyncio.gather(time, return_exceptions=True)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def _tend_state(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:

@@ -88,7 +88,9 @@ def description_of(interface: Interface) -> Description:
 def description_of_part(interface: Interface, part: Part) -> Description:
     """Describes a part, which has the version of the root class."""
     commands = _public_commands(part.layout, interface)
-    return Description(part.kind, interface.version, _methods(commands, _queries_in(part.cls, interface.version)), base_names(part.cls))
+    return Description(
+        part.kind, interface.version, _methods(commands, _queries_in(part.cls, interface.version)), base_names(part.cls)
+    )
 
 
 def _public_commands(layout: Layout, interface: Interface) -> dict[str, Signature]:
@@ -108,7 +110,9 @@ def describe_method(name: str, kind: Literal["command", "query"], signature: Sig
         ParameterDescription(
             name,
             signature.kinds[name].text,
-            msgspec.UNSET if one.default is one.empty else msgspec.Raw(strip(msgpack.encode(one.default), signature.kinds[name].hidden)),
+            msgspec.UNSET
+            if one.default is one.empty
+            else msgspec.Raw(strip(msgpack.encode(one.default), signature.kinds[name].hidden)),
             one.kind is inspect.Parameter.KEYWORD_ONLY,
         )
         for name, one in signature.parameters.items()

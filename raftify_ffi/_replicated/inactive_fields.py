@@ -34,7 +34,10 @@ def guard_fields(interface: Interface) -> bool:
     """Guards the fields that this version lacks, and returns whether there are any."""
     found = [
         (cls, name, *marked)
-        for cls, layout in [(interface.cls, interface.layout), *((one.cls, one.layout) for one in interface.parts.values())]
+        for cls, layout in [
+            (interface.cls, interface.layout),
+            *((one.cls, one.layout) for one in interface.parts.values()),
+        ]
         for name, marked in layout.marked.items()
         if marked.version > interface.version
     ]

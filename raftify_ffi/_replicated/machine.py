@@ -32,6 +32,7 @@ from .._util.restore_memory import check_headroom
 from .class_checks import enums_of, problems_of, problems_of_upgrade
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digests import DIGEST_VERSION, ClassDigests
+from .fingerprint import command_name
 from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
 from .inactive_fields import Drafts, guard_fields
 from .methods import Method
@@ -62,8 +63,8 @@ class Machine:
 
     def __init__(self, state: Replicated) -> None:
         #: The interfaces of all versions: as callers see them, and in the library format of the last command.
-        self._declared = versions_of(type(state))
-        self.interfaces = in_format(self._declared, 1)
+        self.declared = versions_of(type(state))
+        self.interfaces = in_format(self.declared, 1)
         #: The interface of the active version, or of the newest version until there is a state.
         self.interface = self.interfaces[max(self.interfaces)]
         check_marks(self.interface)
@@ -117,6 +118,9 @@ class Machine:
         self._rested = 0.0
         #: Whether the state has fields that the active version lacks.
         self._has_inactive = False
+        #: The last index that other code may have applied, and the function that checks those entries.
+        self._replays_until = 0
+        self._on_replay: Callable[[str | None, int], None] = lambda name, index: None
 
     @property
     def index(self) -> int:
@@ -127,6 +131,17 @@ class Machine:
     def alarmed(self) -> asyncio.Event:
         """Set when the state's alarms need to be checked."""
         return self._moment._alarmed
+
+    def watch_replay(self, until: int, on_replay: Callable[[str | None, int], None]) -> None:
+        """Calls `on_replay` with the name and index of each command up to `until`, and with None after a restore."""
+        self._replays_until, self._on_replay = until, on_replay
+
+    def _replaying(self, method: Signature | PartMethod, index: int) -> None:
+        part = method.place.part if isinstance(method, PartMethod) else None
+        signature = method.signature if isinstance(method, PartMethod) else method
+        for name, one in (part or self.interface).layout.commands.items():
+            if one.declared is signature.declared:
+                self._on_replay(command_name(part.kind if part else self.interface.name, name), index)
 
     def methods(self) -> StoreMethods:
         return StoreMethods(
@@ -191,7 +206,7 @@ class Machine:
 
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:
-            self._enter(self._declared[self.interface.version].in_format(format), self.state)
+            self._enter(self.declared[self.interface.version].in_format(format), self.state)
 
     def _internal(self, call: EncodedCall) -> Signature | PartMethod:
         """Returns the command of a call that a node has made on its own behalf."""
@@ -236,6 +251,8 @@ class Machine:
             raise self._taken()
         moment.index, moment._term, moment.now = applied
         moment._entry = entry
+        if moment.index <= self._replays_until:
+            self._replaying(signature, moment.index)
         if self._has_inactive:
             RUNNING.moment, RUNNING.drafts = moment, Drafts(moment.version)
         elif self.interface.parts:
@@ -354,6 +371,8 @@ class Machine:
             await self._check_upgraded(new, state, strict)
         self.versions.switch(old, new, strict)
         self._enter(new, state)
+        if moment.index <= self._replays_until:
+            self._on_replay(command_name(new.name, "upgrade()" if state is not old_state else ""), moment.index)
         if enums_of(new) != enums_of(old):
             self.snapshot_is_due.set()
 
@@ -407,7 +426,7 @@ class Machine:
     def _enter(self, interface: Interface, state: Any) -> None:
         """Switches to this version, its library format and this state."""
         self.interface, self.state = interface, state
-        self.interfaces, self._moment._format = in_format(self._declared, interface.format), interface.format
+        self.interfaces, self._moment._format = in_format(self.declared, interface.format), interface.format
         self._moment._strict, self._moment.version = self.versions.strict, interface.version
         self._has_inactive = guard_fields(interface)
         self.alarmed.set()  # the state may have alarms that no command has set on this node
@@ -486,13 +505,13 @@ class Machine:
 
     def restore(self, data: bytes) -> None:
         """Restores a state in a single step."""
-        reading = Reading(self._declared, self._moment)
+        reading = Reading(self.declared, self._moment)
         for _ in reading.take(data):
             pass
         self._take(reading)
 
     async def restore_chunks(self, chunks: Any) -> None:
-        reading = Reading(self._declared, self._moment)
+        reading = Reading(self.declared, self._moment)
         self._rested = time.monotonic()
         async for chunk in chunks:
             for _ in without_collections(reading.take(chunk)):
@@ -512,6 +531,7 @@ class Machine:
         self.has_begun = True
         self._enter(interface, state)
         self.first = b""
+        self._on_replay(None, 0)
         if versions.enums is None and enums_of(interface):
             self.snapshot_is_due.set()
         for problem in (*problems_of(interface), *self.problems):

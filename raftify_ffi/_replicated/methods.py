@@ -121,7 +121,9 @@ def command(function: Callable[Concatenate[S, P], R], /) -> Command[S, P, R]: ..
 def command(
     *, name: str | None = None, since: int | None = None, changed: int | None = None
 ) -> Callable[[Callable[Concatenate[S, P], R]], Command[S, P, R]]: ...
-def command(function: Any = None, /, *, name: str | None = None, since: int | None = None, changed: int | None = None) -> Any:
+def command(
+    function: Any = None, /, *, name: str | None = None, since: int | None = None, changed: int | None = None
+) -> Any:
     """Marks a method that changes the state. It is written to the log and runs on every node, so it must be
     deterministic.
 

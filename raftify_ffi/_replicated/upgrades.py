@@ -43,7 +43,12 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
     for name, signature in new.part_commands.items():
         part = name.rpartition(".")[0]
         was = old.part_commands.get(name)
-        if was is not None and was.text != signature.text and was.declared is not signature.declared and old.parts[part].kind == new.parts[part].kind:
+        if (
+            was is not None
+            and was.text != signature.text
+            and was.declared is not signature.declared
+            and old.parts[part].kind == new.parts[part].kind
+        ):
             raise TypeError(
                 f"{signature.where} has the same name in the log as {was.where}, but different parameter or return "
                 "types; callers of a part do not know which version is active, so give it a new name with "

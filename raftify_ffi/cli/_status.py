@@ -219,7 +219,8 @@ class View:
         if wrong or len(up) < len(voters):
             return Verdict(False, counted, wrong)
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
-        notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest))
+        changes = [f"node {one['node_id']}: {one['code_notice']}" for one in self.statuses if one.get("code_notice")]
+        notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest), *changes[:1])
         return Verdict(True, "; ".join(filter(None, notes)), [])
 
     def judge(self) -> tuple[bool, str]:

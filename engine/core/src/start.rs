@@ -208,7 +208,7 @@ impl Core {
         let older_copies = OlderCopies::new(config.accept_older_copy, now);
         let mut log_cache = LogCache::new(&log, hard_state.clone(), cluster.conf_state(), entries);
         log_cache.quota_mut().set_limit(config.max_size_per_msg);
-        log_cache.withhold_through(config.code_changed_at);
+        log_cache.withhold_through(config.code_changed_at.min(log.last_index));
         // Discard raft's own logging: everything important is reported as an event.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config(node_id, &config, log.cluster.index), log_cache, &logger)

@@ -250,7 +250,9 @@ def fill(data: Any, defaults: Iterable[Default], active: int | None = None) -> A
             record[default.name] = msgspec.Raw(default.data)
         elif active is not None and default.version > active:
             name = default.name
-            raise ValueError(f"unknown or missing: {name}" if default.path else f"Object contains unknown field `{name}`")
+            raise ValueError(
+                f"unknown or missing: {name}" if default.path else f"Object contains unknown field `{name}`"
+            )
 
     for one in defaults:
         data = _edited(data, one.path, functools.partial(add, one))
