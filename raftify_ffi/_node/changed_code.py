@@ -18,6 +18,7 @@ import msgspec
 
 from .._errors import RaftError
 from .._ffi.logs import raft_log
+from .._model.paths import expand_path
 from .._replicated.fingerprint import Fingerprint, fingerprint_of
 from .._util.escape import escape
 
@@ -50,9 +51,9 @@ class CodeWatch:
     """Compares one node's code with the code that ran here before, and with that of the other members."""
 
     def __init__(self, node_id: int, machine: Machine, log_dir: str | os.PathLike[str]) -> None:
-        directory = Path(os.path.expanduser(log_dir), f"node-{node_id}").absolute()
+        name = f"node-{node_id}"
+        directory = Path(expand_path("log_dir", log_dir, holding=name), name).absolute()
         self._node_id, self._machine, self._file = node_id, machine, directory / _FILE_NAME
-        self._code = fingerprint_of(machine.declared)
         self._history, self._saved = _History(), b""
         #: The last index that this code may have applied before this start.
         self._applied_before = 0
@@ -62,6 +63,11 @@ class CodeWatch:
         self._reported = {"code_error": "", "code_notice": ""}
         self._logged: set[str] = set()
         self._node: RunningNode | None = None
+        try:
+            self._code = fingerprint_of(machine.declared)
+        except Exception as error:  # it inspects arbitrary objects, and must not keep the node from starting
+            self._code = Fingerprint("", [])
+            self._log(logging.WARNING, f"cannot inspect the commands, so changes to them will go unnoticed: {error!r}")
 
     @property
     def has_rewritten_history(self) -> bool:

@@ -204,6 +204,7 @@ class _Walk:
             value = value.__func__
         elif isinstance(value, (functools.partial, functools.cached_property)):
             return self.refer(value.func, owner)
+        module: str | None
         if isinstance(value, type):
             module, owner = value.__module__, value
         elif isinstance(value, types.FunctionType):
@@ -411,7 +412,8 @@ class _Scope(typing.NamedTuple):
     """The names that a syntax tree can use."""
 
     names: dict[str, Any]
-    function: types.FunctionType | None
+    #: The function that has the tree, or None at the top level.
+    function: Any
     owner: type[Any] | None
     local: dict[str, str]
 
@@ -441,7 +443,7 @@ def _parsed(text: str) -> _Source | None:
     trees: dict[tuple[str, int], Any] = {}
     for node in ast.walk(module):
         if isinstance(node, ast.FunctionDef):
-            trees[node.name, min(one.lineno for one in (node, *node.decorator_list))] = node
+            trees[node.name, min([node.lineno, *(one.lineno for one in node.decorator_list)])] = node
         elif isinstance(node, ast.Lambda):
             trees["<lambda>", node.lineno] = None if ("<lambda>", node.lineno) in trees else node
     for code in codes:  # it grows meanwhile

@@ -140,7 +140,7 @@ def command(
     _check_version("@command", "changed", changed)
 
     def mark(function: Any) -> Any:
-        method = Command(function, name, since)
+        method: Any = Command(function, name, since)
         method.changed = changed
         return method
 
@@ -161,7 +161,7 @@ def query(function: Any = None, /, *, since: int | None = None) -> Any:
     _check_version("@query", "since", since)
 
     def mark(function: Any) -> Any:
-        method = Query(function)
+        method: Any = Query(function)
         method.since = since
         return method
 

@@ -189,7 +189,7 @@ def test_only_changes_that_a_command_reaches_count(fingerprint: Callable[[str], 
 @pytest.mark.parametrize("fingerprint", ["source"], indirect=True)
 def test_the_hash_is_the_same_on_every_python_version(fingerprint: Callable[[str], Fingerprint]) -> None:
     ((_, _, bodies),) = fingerprint(SOURCE).classes
-    assert bodies["Shop.buy"].source == "HASH"
+    assert bodies["Shop.buy"].source == "4be1ca09c01a"
 
 
 def test_the_kit_has_no_fingerprint() -> None:

@@ -137,7 +137,8 @@ impl Core {
         if known.iter().any(|one| one.number == number) {
             return format!(
                 "version {number} of the state machine is active{since}, but this application defines that \
-                 version differently; run the same application as the other members"
+                 version differently; run the same application as the other members. To change a Python class, raise its `version=`, \
+                 and mark additions with `Since` or name the old class with `before=`"
             );
         }
         if number > known.last().map_or(1, |newest| newest.number) {

@@ -106,8 +106,8 @@ def split_marker(annotation: Any, marker: Any = Since) -> tuple[Any, Any]:
     found = next((one for one in metadata if isinstance(one, marker)), None)
     if found is None:
         return annotation, None
-    rest = tuple(one for one in metadata if one is not found)
-    return (Annotated[(annotation.__origin__, *rest)] if rest else annotation.__origin__), found
+    kept = (annotation.__origin__, *(one for one in metadata if one is not found))
+    return (Annotated[kept] if len(kept) > 1 else kept[0]), found
 
 
 def reject_misplaced(annotation: Any) -> None:
@@ -263,8 +263,10 @@ def _edited(data: Any, path: Path, edit: Callable[[dict[str, msgspec.Raw]], None
     """Calls `edit` on each map at `path`. A value of another shape stays as it is: it is another member of a union, or
     the decoder will reject it.
     """
-    (step, at), rest = path[0] if path else ("", 0), path[1:]
+    at: Any
     entries: Any
+    selected: Any
+    (step, at), rest = path[0] if path else ("", 0), path[1:]
     try:
         if step == "values":
             header, entries = _map_as_array(bytes(data))
