@@ -30,8 +30,8 @@ class Drafts(dict[tuple[int, str], tuple[object, Any]]):
         self.version = version
 
 
-def guard_fields(interface: Interface) -> bool:
-    """Guards the fields that this version lacks, and returns whether there are any."""
+def inactive_fields(interface: Interface) -> list[tuple[type[Any], str, int, Callable[[], Any]]]:
+    """Returns the class, name, version and default of each field that this version lacks."""
     found = [
         (cls, name, *marked)
         for cls, layout in [
@@ -45,8 +45,14 @@ def guard_fields(interface: Interface) -> bool:
         for one in field.own.hidden:
             default = functools.partial(msgpack.Decoder(one.annotation).decode, one.default.data)
             found.append((cast("type[Any]", one.cls), one.name, one.version, default))
-    for field_to_guard in found:
-        _guard(*field_to_guard)
+    return found
+
+
+def guard_fields(interface: Interface) -> bool:
+    """Guards the fields that this version lacks, and returns whether there are any."""
+    found = inactive_fields(interface)
+    for field in found:
+        _guard(*field)
     return bool(found)
 
 

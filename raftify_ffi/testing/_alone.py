@@ -12,6 +12,7 @@ from msgspec import msgpack
 from .._apply.replies import text_of
 from .._errors import InvalidArgument
 from .._model.store import Applied, inspect_store, placed
+from .._replicated.inactive_fields import inactive_fields
 from .._replicated.machine import machine_of
 from .._replicated.part_paths import Place
 from .._replicated.replicated import signature_of
@@ -58,7 +59,9 @@ class Alone:
     async def state(self) -> State:
         """Returns the state as text, by path. For a byte-level store, only the snapshot is available."""
         if self.machine is not None:
-            return state_of_object(self.machine.state, self.machine.interface.name)
+            interface = self.machine.interface if self.machine.has_begun else self.machine.interfaces[self._version]
+            inactive = {(cls, name) for cls, name, _, _ in inactive_fields(interface)}
+            return state_of_object(self.machine.state, interface.name, inactive)
         return {"its snapshot": repr(await self.snapshot())}
 
     async def snapshot(self) -> bytes:

@@ -6,7 +6,7 @@ import dataclasses
 import datetime
 import inspect
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -33,8 +33,8 @@ def without_addresses(text: str) -> str:
     return re.sub(r" at 0x[0-9a-fA-F]+", "", text)
 
 
-def places(where: str, value: Any, deep: int = 0) -> Iterator[tuple[str, str]]:
-    """Yields the path and text of each value nested in `value`.
+def places(where: str, value: Any, deep: int = 0, skip: Container[tuple[type, str]] = ()) -> Iterator[tuple[str, str]]:
+    """Yields the path and text of each value nested in `value`, except for the fields in `skip`.
 
     The order of a dict is significant, because later iteration depends on it. The order of a set is not.
     """
@@ -42,24 +42,25 @@ def places(where: str, value: Any, deep: int = 0) -> Iterator[tuple[str, str]]:
         yield where, "…"
     elif isinstance(value, Replicated):
         for name, one in sorted(value.__dict__.items()):
-            if name != RESERVED_ATTRIBUTE:
-                yield from places(f"{where}.{name}", one, deep + 1)
+            if name != RESERVED_ATTRIBUTE and (type(value), name) not in skip:
+                yield from places(f"{where}.{name}", one, deep + 1, skip)
     elif isinstance(value, (set, frozenset)):
         yield where, "{" + ", ".join(sorted(_text(one, deep + 1) for one in value)) + "}"
     elif isinstance(value, Mapping):
         for key, one in value.items():
-            yield from places(f"{where}[{key!r}]", one, deep + 1)
+            yield from places(f"{where}[{key!r}]", one, deep + 1, skip)
         yield f"the order of {where}", repr([without_addresses(repr(key)) for key in value])
     elif isinstance(value, (list, tuple)):
         for number, one in enumerate(value):
-            yield from places(f"{where}[{number}]", one, deep + 1)
+            yield from places(f"{where}[{number}]", one, deep + 1, skip)
         yield f"the length of {where}", str(len(value))
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
         for field in dataclasses.fields(value):
-            yield from places(f"{where}.{field.name}", getattr(value, field.name, None), deep + 1)
+            if (type(value), field.name) not in skip:
+                yield from places(f"{where}.{field.name}", getattr(value, field.name, None), deep + 1, skip)
     elif isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
-            yield from places(f"{where}.{name}", getattr(value, name, None), deep + 1)
+            yield from places(f"{where}.{name}", getattr(value, name, None), deep + 1, skip)
     elif isinstance(value, datetime.datetime) and value.tzinfo is not None:
         yield where, value.isoformat()  # a restore turns ZoneInfo("UTC") into timezone.utc
     elif isinstance(value, _SCALAR_TYPES):
@@ -74,9 +75,9 @@ def _text(value: Any, deep: int) -> str:
     return found[0] if len(found) == 1 else repr(found)
 
 
-def state_of_object(state: Replicated, name: str = "") -> State:
+def state_of_object(state: Replicated, name: str = "", skip: Container[tuple[type, str]] = ()) -> State:
     """Returns the fields of a `Replicated` object by path. `name` replaces the class name in the paths."""
-    return dict(places(name or type(state).__name__, state))
+    return dict(places(name or type(state).__name__, state, 0, skip))
 
 
 def difference(mine: State, theirs: State, here: str, there: str) -> str:

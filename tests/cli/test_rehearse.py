@@ -169,3 +169,11 @@ async def test_a_program_that_cannot_be_found_is_named(bank: Path) -> None:
     ):
         done = await asyncio.to_thread(raftify_cli, bank, "rehearse", "logs", "--store", store)
         assert (done.returncode, done.stdout, said in done.stderr) == (2, "", True), done.stderr
+
+
+async def test_fields_that_are_not_active_yet_are_not_compared(bank: Path) -> None:
+    program = BANK.replace("(Replicated):", "(Replicated, version=2):\n    calls: Annotated[int, Since(2)] = 0")
+    program = program.replace("        return", "        self.calls += 1\n        return")
+    imports = "from typing import Annotated\nfrom raftify_ffi import Since"
+    told, complaint = await rehearsed(bank, imports + program, "--against", "bank:Accounts")
+    assert (told["difference"], told["compared_states"], told["newest"], complaint) == (None, True, 2, "")
