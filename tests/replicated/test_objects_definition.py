@@ -315,7 +315,7 @@ def test_one_name_is_the_librarys_and_all_others_are_free() -> None:
 
 
 def test_a_command_has_its_moment_and_cannot_tell_whether_it_is_replayed() -> None:
-    assert [name for name in dir(Accounts().raft) if not name.startswith("_")] == ["index", "now", "random"]
+    assert [name for name in dir(Accounts().raft) if not name.startswith("_")] == ["index", "now", "random", "version"]
 
 
 def test_a_state_that_is_not_what_the_class_declares_is_refused_at_build() -> None:
