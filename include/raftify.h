@@ -992,6 +992,10 @@ struct raftify_config *raftify_config_new(void);
  *   enforce_state_quota           true       reject commands at state_quota; false: only report it
  *   answers_queries               false      the state machine answers queries: see below
  *   language                      -          language of the state machine: see below
+ *   code                          -          fingerprint of the state machine's code: see below
+ *   code_changed_at               0          last index that other code applied: see below
+ *   code_error                    -          reported as the status's "error": see below
+ *   code_notice                   -          reported as the status's "code_notice": see below
  *   election_tick                 10         ticks without a leader before an election
  *   heartbeat_tick                2          ticks between heartbeats
  *   min_election_tick             0          lower bound of the election timeout; 0: election_tick
@@ -1051,6 +1055,13 @@ struct raftify_config *raftify_config_new(void);
  *
  * "language": the state machine's programming language, including any version that its results may
  * depend on, such as "Node.js 22". Nodes report members whose languages differ.
+ *
+ * "code": any text of up to 16384 bytes. The status lists the members that announce another one. The
+ * application decides what a difference means, and can report it by changing "code_error" or
+ * "code_notice" with raftify_node_set. An empty value clears the report.
+ *
+ * "code_changed_at": the node sends its snapshot to a peer that lacks entries up to this index, so that
+ * the peer does not apply them with the new code.
  *
  * "tls_cert", "tls_key" and "tls_ca": paths of PEM files; set all three or none. They enable mutual
  * TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
@@ -1272,6 +1283,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * Once a member supports a library format above 1, there is "format":{"active", "since_index",
  * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
  * "languages" is a string that is present if the members' state machines run in different languages.
+ * "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
+ * and "code_notice" is present if that setting is.
  *
  * If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
  * are in bytes, and "limit" is null if the cluster has no state quota.
