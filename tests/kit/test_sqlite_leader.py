@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import sqlite3
 import struct
+import threading
 import time
 from collections.abc import AsyncIterator
 from contextlib import closing
@@ -17,7 +18,10 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite.file import connect
 from raftify_ffi.kit._sqlite.format import Action, joined, read_answers, write_query, write_request, write_statement
+from raftify_ffi.kit._sqlite.functions import Functions
+from raftify_ffi.kit._sqlite.rules import QueryRules, WriteRules
 from raftify_ffi.kit._sqlite.scripts import statements_of
 
 LAST = 2**63 - 1
@@ -175,3 +179,38 @@ async def test_batched_callers_get_their_own_row_ids(db: Alone, tmp_path: Path, 
     for entry in db.log:  # this follower has never seen the statement before
         async with opened(tmp_path / "follower.db") as follower:
             assert type((await follower.replay(entry))[0]) is bytes
+
+
+async def test_sqlite_calls_python_only_on_threads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On the main thread, `sqlite3` would swallow the exception of a signal handler."""
+    threads: set[threading.Thread] = set()
+
+    def recording(callback: Any) -> Any:
+        return lambda *arguments: threads.add(threading.current_thread()) or callback(*arguments)
+
+    for owner, name in ((Functions, "_checked"), (WriteRules, "authorize"), (QueryRules, "_authorize")):
+        monkeypatch.setattr(owner, name, recording(getattr(owner, name)))
+    async with opened(tmp_path / "data.db") as db:
+        await db.run("CREATE TABLE t (v, r DEFAULT (random()))")
+        for _ in range(5):
+            for sql in ("INSERT INTO t (v) VALUES (1)", "INSERT INTO t VALUES (1, 2)", "UPDATE t SET v = date()"):
+                assert await db.run(sql) == [[]]
+            await db.ask("SELECT v FROM t")
+    assert threads and threading.main_thread() not in threads
+
+
+def test_every_connection_asks_for_full_syncs(tmp_path: Path) -> None:
+    with closing(connect(tmp_path / "data.db")) as db:
+        assert [db.execute(f"PRAGMA {name}").fetchone() for name in ("fullfsync", "checkpoint_fullfsync")] == [(1,)] * 2
+
+
+async def test_a_snapshot_during_a_write_has_only_committed_rows(db: Alone, tmp_path: Path) -> None:
+    await db.run("CREATE TABLE t (v)")
+    (entry,) = await db.prepare(write_statement("INSERT INTO t VALUES (1)", ()))
+    db.index += 1  # an entry that is not a command
+    async with opened(tmp_path / "other.db") as other:
+        await other.methods.restore_chunks(await copied(db))
+        assert await other.ask("SELECT * FROM t") == await db.ask("SELECT * FROM t") == []
+    await db.methods.discard()
+    await db.replay(entry)
+    assert await db.ask("SELECT * FROM t") == [(1,)]

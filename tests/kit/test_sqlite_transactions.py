@@ -85,6 +85,7 @@ async def test_the_blocking_form_commits_or_rolls_back(tmp_path: Path) -> None:
                 tx.executescript("SAVEPOINT s; DELETE FROM t; ROLLBACK TO s")
                 assert tx.query("PRAGMA table_info(t)")[0][1] == "v"
             with pytest.raises(KeyError), db.begin() as tx:
+                assert [name for _, name, _ in tx.query("PRAGMA database_list")] == ["main"]
                 tx.execute("DELETE FROM t")
                 raise KeyError
             return db.query("SELECT v FROM t")

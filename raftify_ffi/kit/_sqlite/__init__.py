@@ -6,7 +6,7 @@
 - `store.py`: the store that a node uses. `leader.py` runs a write before it is logged, within `limits.py`, and checks
   it with `controls.py` and `commit_check.py`. `writer.py` applies entries, and `format1.py` those of library format 1.
 - `statements.py` runs statements. `syntax.py` classifies them, `rules.py` restricts them, `functions.py` makes them
-  deterministic, and `plans.py` decides whether they need a thread.
+  deterministic, and `plans.py` decides whether they need a thread of `workers.py`.
 - `file.py`: the file. `checkpoints.py` and `syncs.py`: its write-ahead log and syncs. `copies.py`: snapshots.
 - `queries.py`: queries. `watches.py`: which watched queries a write affects.
 """

@@ -9,6 +9,7 @@ import contextlib
 import ctypes
 import math
 import mmap
+import os
 import resource
 import sqlite3
 import sys
@@ -72,9 +73,17 @@ def limit_values(db: sqlite3.Connection, size: int) -> None:
             library.sqlite3_limit(handle, _SQLITE_LIMIT_LENGTH, size)
 
 
+def _proc_number(path: str, position: int) -> int:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        return int(os.read(descriptor, 128).split()[position])
+    finally:
+        os.close(descriptor)
+
+
 def resident_bytes() -> int:
     try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
+        return _proc_number("/proc/self/statm", 1) * mmap.PAGESIZE
     except OSError:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
@@ -82,7 +91,7 @@ def resident_bytes() -> int:
 def _written_bytes(thread_id: int, wal: Path) -> int:
     """Returns a counter of the bytes that a thread has written. Only Linux counts temporary files, too."""
     with contextlib.suppress(OSError):
-        return int(Path(f"/proc/self/task/{thread_id}/io").read_bytes().split()[3])
+        return _proc_number(f"/proc/self/task/{thread_id}/io", 3)
     with contextlib.suppress(OSError):
         return wal.stat().st_size
     return 0

@@ -19,13 +19,13 @@ from msgspec import msgpack
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
-from ..._util.threads import in_thread
 from .file import BUSY_TIMEOUT_PRAGMA, connect
 from .format import EncodedRows, read_query, refusal_of
 from .limits import Watchdog, WriteLimits, limit_values, resident_bytes
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import CHANGES, QueryRules
 from .syntax import classify, with_numbered_parameters
+from .workers import Workers
 
 #: The most that a node can send.
 _MAX_RESULT_BYTES: Final = (64 << 20) - 4096
@@ -38,6 +38,8 @@ class KnownQuery(NamedTuple):
     """What a run on a thread has shown about a query."""
 
     is_quick: bool
+    #: Whether its plan allows the event loop.
+    has_quick_plan: bool
     #: The tables that it reads. None if its result depends on anything else.
     tables: frozenset[str] | None
 
@@ -55,10 +57,11 @@ def _rows(db: sqlite3.Connection, sql: str, parameters: Any) -> bytes:
 class Queries:
     """Answers the queries of one node."""
 
-    def __init__(self, path: Path, limits: WriteLimits, watchdog: Watchdog) -> None:
+    def __init__(self, path: Path, limits: WriteLimits, watchdog: Watchdog, workers: Workers) -> None:
         self._path = path
         self._limits = limits
         self._watchdog = watchdog
+        self._workers = workers
         self._threads = asyncio.Semaphore(_MAX_THREADS)
         #: The connection of the event loop. It has no authorizer, because it only repeats queries that have passed one.
         self._loop_db: sqlite3.Connection | None = None
@@ -101,7 +104,9 @@ class Queries:
         async with self._threads:
             known = self._known
             reader = self._idle.pop() if self._idle else None
-            answer, found, reader = await in_thread(partial(self._answer_on_thread, reader, sql, parameters, deadline))
+            answer, found, reader = await self._workers.run(
+                partial(self._answer_on_thread, reader, sql, parameters, deadline)
+            )
         if known is self._known and not self._closing:
             self._idle.append(reader)
             if len(known) >= _MAX_KNOWN_QUERIES:
@@ -131,7 +136,8 @@ class Queries:
                 except (sqlite3.Error, sqlite3.Warning) as error:
                     raise _error_of_query(error, rules, watch.reason) from None
             is_quick = time.thread_time() - started < LOOP_TIME_LIMIT_S / 2
-            return answer, _inspect(db, sql, parameters, is_quick), (db, rules)
+            known = self._known.get(sql) or _inspect(db, sql, parameters)
+            return answer, known._replace(is_quick=is_quick and known.has_quick_plan), (db, rules)
         except BaseException:
             db.close()
             raise
@@ -142,9 +148,9 @@ class Queries:
         self.schema_changed()
 
 
-def _inspect(db: sqlite3.Connection, sql: str, parameters: Any, was_quick: bool) -> KnownQuery:
+def _inspect(db: sqlite3.Connection, sql: str, parameters: Any) -> KnownQuery:
     if classify(sql).verb not in ("SELECT", "VALUES"):
-        return KnownQuery(False, None)
+        return KnownQuery(False, False, None)
     plan = plan_of(db, sql if type(parameters) is dict else with_numbered_parameters(sql), parameters)
     tables = None
     if plan.root_pages is not None:
@@ -155,7 +161,7 @@ def _inspect(db: sqlite3.Connection, sql: str, parameters: Any, was_quick: bool)
         virtual = db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage = 0").fetchall()
         hidden = ("sqlite_", "_raftify", *(f"{name.lower()}_" for (name,) in virtual))
         tables = None if any(name.startswith(hidden) for name in tables) else tables
-    return KnownQuery(was_quick and plan.is_quick, tables)
+    return KnownQuery(False, plan.is_quick, tables)
 
 
 def _error_of_query(error: Exception, rules: QueryRules, interruption: str) -> Exception:

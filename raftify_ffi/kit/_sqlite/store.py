@@ -202,7 +202,7 @@ class OpenDatabase:
         self.digests = SqlDigests(file.path)
         self.writer = Writer(file, self._committed)
         self.leader = Leader(self.writer, limits)
-        self.queries = watches.queries = Queries(file.path, limits, self.writer.watchdog)
+        self.queries = watches.queries = Queries(file.path, limits, self.writer.watchdog, self.writer.workers)
         self._watches = watches
         #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
         self._is_filled = asyncio.Event()

@@ -22,7 +22,6 @@ from typing import Any, Final, TypeVar
 from ..._apply.faults import LocalFault, is_of_this_node
 from ..._errors import Closed, Refused, WrongDirectory
 from ..._model.store import Applied
-from ..._util.threads import in_thread
 from .checkpoints import Checkpoints
 from .commit_check import CommitCheck
 from .file import DatabaseFile
@@ -31,6 +30,7 @@ from .format1 import Format1
 from .limits import MAX_VALUE_BYTES, Watchdog, limit_values
 from .plans import LOOP_TIME_LIMIT_S, limit_time
 from .statements import Statements
+from .workers import Workers
 
 T = TypeVar("T")
 Command = tuple[bytes, Applied]
@@ -54,6 +54,7 @@ class Writer:
         """`on_commit` is called on the event loop with the written tables, or None if anything may have changed."""
         self.file = file
         self.watchdog = Watchdog()
+        self.workers = Workers()
         self.closing = False
         #: The size of the committed data. Measuring it needs a thread, so it can miss the latest small writes.
         self.size_bytes = file.used_bytes()
@@ -87,7 +88,7 @@ class Writer:
                 self._is_small = False
                 return work()
 
-        return await in_thread(run)
+        return await self.workers.run(run)
 
     def on_loop(self, commands: Sequence[list[list[Any]]], work: Callable[[Statements], T]) -> T | None:
         """Runs work for these commands immediately, if they are quick and succeed. Otherwise returns None."""
@@ -196,6 +197,7 @@ class Writer:
     def close(self) -> None:
         """Interrupts any running SQL, and closes the file. Blocks on disk I/O."""
         self.closing = True
+        self.workers.close()
         self._checkpoints.close()
         with self._in_use:
             self.file.close()
