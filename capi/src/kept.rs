@@ -108,7 +108,7 @@ mod tests {
         unsafe {
             let used = Kept::get(cell, "queue").unwrap();
             assert_eq!(*used, 5);
-            assert!(Kept::get(cell, "node").unwrap_err().message.contains("node is the handle of a queue"));
+            assert!(Kept::get(cell, "node").unwrap_err().message.contains("node is a queue handle"));
             assert!(Kept::retire(cell));
             assert!(!Kept::retire(cell));
             assert_eq!(Arc::strong_count(&used), 1);

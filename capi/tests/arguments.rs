@@ -332,7 +332,7 @@ fn a_handle_that_was_freed_is_refused_and_so_is_one_of_another_kind() {
     let (addr, len) = text("127.0.0.1:1");
     unsafe {
         ok(raftify_client_new(runtime, queue, addr, len, &mut client, null_mut()), null_mut());
-        refused("queue is the handle of a runtime", |e| {
+        refused("queue is a runtime handle", |e| {
             raftify_client_new(runtime, runtime.cast(), addr, len, &mut client, e)
         });
         assert_eq!((raftify_queue_wait(client.cast(), 0), raftify_queue_free(config.cast())), (INVALID, INVALID));

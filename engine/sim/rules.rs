@@ -862,7 +862,7 @@ fn s22_a_deploy_changes_nothing_until_every_member_has_it_and_somebody_says_so()
         }
         // The old program may come back, and holds the change up again.
         deploy(&mut world, 2, &[]);
-        assert!(set_version(&mut world, 1, 2).unwrap_err().message.contains("node 2 does not know version 2"));
+        assert!(set_version(&mut world, 1, 2).unwrap_err().message.contains("node 2 does not support version 2"));
         deploy(&mut world, 2, &[1, 2]);
         assert_eq!((1..=3).map(|id| in_force(&world, id)).max(), Some(1));
         set_version(&mut world, 3, 2).unwrap();

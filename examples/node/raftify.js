@@ -322,7 +322,7 @@ export class Node {
   }
 }
 
-/** A client of a cluster, which is no member. It finds the leader, and follows it. */
+/** A client of a cluster, which is not a member itself. It finds the leader, and follows it. */
 export class Client {
   /** @type {unknown} null once it is closed */
   #client;

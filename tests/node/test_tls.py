@@ -73,7 +73,7 @@ async def test_who_has_no_good_certificate_gets_nothing_and_is_told_why(
             async with Raft.build(ticket.reserved_id, addr, KeyValue(), quick_config(tmp_path, tls=stranger)) as raft:
                 with pytest.raises(TlsError, match=refused):
                     await raft.join(ticket)
-        assert any("was turned away: its certificate is not signed by a CA" in line for line in caplog.messages)
+        assert any(": its certificate is not signed by a CA" in line for line in caplog.messages)
         # Only a client that shows a certificate can speak HTTP/2 with the node.
         context = ssl.create_default_context(cafile=os.fspath(ca.issue("client").ca))
         host, _, port = addrs[0].partition(":")

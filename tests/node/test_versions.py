@@ -57,7 +57,7 @@ async def test_a_rolling_deploy_under_load_applies_each_command_in_one_version_o
         async with load(nodes, lambda raft, number: raft.propose(str(number).encode())) as done:
             await nodes.deploy(After)
             await nodes.deploy(Before)
-            with pytest.raises(MembershipError, match="do not know version 2"):
+            with pytest.raises(MembershipError, match="do not support version 2"):
                 await nodes.rafts[1].set_version(2)
             await nodes.deploy(After)
             await nodes.rafts[1].snapshot()

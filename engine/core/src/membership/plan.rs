@@ -251,12 +251,12 @@ mod tests {
                 vec![MemberChange::Add { id: u64::MAX, addr: "h:9".into(), learner: false }],
                 "id 18446744073709551615 is above",
             ),
-            (vec![MemberChange::Promote { id: 8 }], "node 8 is no member; add it first"),
+            (vec![MemberChange::Promote { id: 8 }], "node 8 is not a member; add it first"),
             (vec![MemberChange::Add { id: 8, addr: "h:2".into(), learner: false }], "h:2 is the address of member 2"),
             (vec![MemberChange::Remove { id: 1 }, MemberChange::Remove { id: 1 }], "node 1 is named twice"),
             (
                 vec![MemberChange::Add { id: 1, addr: "h:9".into(), learner: false }],
-                "node 1 is a member at h:1; to move it to h:9 update its address",
+                "node 1 is already a member at h:1; to move it to h:9, update its address",
             ),
             (
                 vec![MemberChange::UpdateAddress { id: 2, addr: "h:1".into() }],
@@ -266,10 +266,10 @@ mod tests {
                 [8, 7].map(|id| MemberChange::Add { id, addr: "h:9".into(), learner: true }).to_vec(),
                 "members 8 and 7 would both have the address h:9",
             ),
-            (vec![MemberChange::Demote { id: 8 }], "node 8 is no member; the members are [1, 2, 3]"),
+            (vec![MemberChange::Demote { id: 8 }], "node 8 is not a member; the members are [1, 2, 3]"),
             (
                 vec![MemberChange::UpdateAddress { id: 8, addr: "h:8".into() }],
-                "node 8 is no member; the members are [1, 2, 3]",
+                "node 8 is not a member; the members are [1, 2, 3]",
             ),
             ((1..=3).map(|id| MemberChange::Remove { id }).collect(), "this would leave the cluster without a voter"),
         ];
