@@ -199,8 +199,7 @@ class Applier:
         `CancelledError`, `KeyboardInterrupt`, `SystemExit`."""
         enter_store()
         try:
-            self._measure_state()
-            self._answers.send_state_size()
+            self.report_state_size()
             while not self._stopping:
                 if self._requests and not (self._held and all(type(one) is ApplyRequest for one in self._requests)):
                     if self.turns.reading and not isinstance(self._requests[0], SnapshotRequest):
@@ -268,6 +267,11 @@ class Applier:
                 self._machine_failed(request.request, request.at, "restore", error)
             self._measure_state()
             self._answers.restore_done(request.request)
+
+    def report_state_size(self) -> None:
+        """Measures the state, and sends its size to the library right away."""
+        self._measure_state()
+        self._answers.send_state_size()
 
     def _measure_state(self) -> None:
         """Records the size of the state for the next reply. If the store cannot tell it, the last size stays."""

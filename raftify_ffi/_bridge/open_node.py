@@ -12,6 +12,7 @@ from .._model.config import Config
 from .._model.native_config import NativeConfig
 from .._model.paths import expand_path
 from .._model.peers import learners_of
+from .._model.quota import default_quota
 from .._model.store import StoreMethods
 
 
@@ -56,6 +57,7 @@ class Opening:
         self._format, self._activates_format = methods.format, methods.activates_format
         self._reserved_prefix = methods.reserved_prefix
         self._prepare = "always" if methods.prepare else "quota" if methods.state_size else "never"
+        self._in_memory = methods.in_memory
         self._answers_queries = methods.query is not None
         #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
         self._lock = threading.RLock()
@@ -81,6 +83,8 @@ class Opening:
             "prepare": self._prepare,
             "reserved_prefix": self._reserved_prefix.hex(),
         }
+        if self._in_memory and "state_quota" not in settings:
+            settings["state_quota"], settings["enforce_state_quota"] = default_quota(), False
         if self._applied_index is not None:
             settings["applied_index"] = self._applied_index
         if self._versions:

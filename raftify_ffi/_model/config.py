@@ -81,6 +81,7 @@ class Config:
         disk_quota: The maximum size of the log on disk.
         state_quota: The size of state that this node can hold. The cluster uses the smallest value among its members,
             unless `Raft.set_state_quota` has set one. At the quota, commands that add data raise `QuotaExceeded`.
+            By default, a `Replicated` class only gets a warning when it nears what the memory can hold. 0 means none.
         enforce_state_quota: If False, `state_quota` is only reported, and no command is rejected because of it.
         max_proposal_size: The maximum size of a command. A larger one raises `ProposalTooLarge`. It must be the same
             on every node.

@@ -171,6 +171,8 @@ class StoreMethods(NamedTuple):
     state_size: Callable[[], int] | None = None
     #: Whether a command is accepted above the quota. Not used if the store has `prepare`.
     frees_space: Callable[[bytes], bool] | None = None
+    #: Whether `state_size` counts memory. Without a `state_quota`, the node then warns before memory runs out.
+    in_memory: bool = False
     #: Hashes the slice of the state at a cursor, and returns bytes or a `StateDigest`. None if the store has no digests.
     digest: Callable[[bytes], Any] | None = None
     #: Identifies how `digest` hashes. States are compared only while all members have the same number.

@@ -259,6 +259,11 @@ class RunningNode(NodeCalls):
         self._applier_task = self.applier.start(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
 
+    def report_state_size(self) -> None:
+        """Tells the engine about a change of the state's size that no command has caused."""
+        if self.applier is not None:
+            self.applier.report_state_size()
+
     async def _serve_store(self, applier: Applier) -> None:
         """Runs the applier until the node stops. If the applier exits first, this closes the node, because commands
         would no longer be applied.

@@ -1,5 +1,5 @@
 """A node's background work for a `Replicated` class: it proposes the initial state of a new cluster, takes a snapshot
-after a failed upgrade, fires alarms, and compares its code with that of the other members.
+after a failed upgrade, fires alarms, measures the state, and compares its code with that of the other members.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
 from .alarm_clock import keep_time
 from .initial_state import found
+from .size_monitor import monitor_size
 
 if TYPE_CHECKING:
     from .lifecycle import RunningNode
@@ -26,6 +27,7 @@ _RETRY_DELAY_S: Final = 1.0
 async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
     tasks = [asyncio.ensure_future(keep_time(raft, machine))]
+    tasks.append(asyncio.ensure_future(monitor_size(raft, machine.size, node.report_state_size)))
     if node.code is not None:
         tasks.append(asyncio.ensure_future(node.code.watch()))
     try:

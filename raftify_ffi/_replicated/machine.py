@@ -34,6 +34,7 @@ from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digests import DIGEST_VERSION, ClassDigests
 from .fingerprint import command_name
 from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
+from .frees_space import frees_space
 from .inactive_fields import Drafts, guard_fields
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
@@ -43,6 +44,7 @@ from .replicated import Interface, Replicated, check_fields, in_format, versions
 from .signature import Signature
 from .snapshot import Reading, captured, head_of, whole
 from .snapshot_chunks import ROW
+from .state_size import COMMAND_OVERHEAD_BYTES, StateSize
 from .timed import timed_parts
 from .upgrades import check_marks, has_upgrade
 from .versions import Versions
@@ -94,6 +96,7 @@ class Machine:
         self._attributes = len(state.__dict__)
         self._watched = Watched(self, self._moment)
         self._digests = ClassDigests()
+        self.size = StateSize(lambda: self.state)
         #: The command signatures, by the prefix of their encoded calls. Empty until there is a state.
         self._beginnings: dict[bytes, Signature] = {}
         #: The offset of the command's name in that prefix.
@@ -162,6 +165,9 @@ class Machine:
             format=NEWEST_FORMAT,
             activates_format=False,
             reserved_prefix=INTERNAL_PREFIX,
+            state_size=self.size.estimate,
+            frees_space=partial(frees_space, self),
+            in_memory=True,
         )
 
     async def digest(self, cursor: bytes) -> StateDigest:
@@ -173,6 +179,7 @@ class Machine:
     # ---- commands ----------------------------------------------------------------------------------------------------------------------
 
     def apply(self, entry: bytes, applied: Applied) -> bytes:
+        self.size.written += len(entry) + COMMAND_OVERHEAD_BYTES
         if applied.format > self._moment._format:
             self._raise_format(applied.format)
         name_at = self._name_at
@@ -444,6 +451,7 @@ class Machine:
         self.part_methods.clear()
         self._watched.forget()
         self._digests.abandon_pass()
+        self.size.written += COMMAND_OVERHEAD_BYTES
 
     # ---- the first state ---------------------------------------------------------------------------------------------------------------
 
@@ -509,16 +517,20 @@ class Machine:
         for _ in reading.take(data):
             pass
         self._take(reading)
+        self.size.reset(len(data))
 
     async def restore_chunks(self, chunks: Any) -> None:
         reading = Reading(self.declared, self._moment)
         self._rested = time.monotonic()
+        size = 0
         async for chunk in chunks:
+            size += len(chunk)
             for _ in without_collections(reading.take(chunk)):
                 check_headroom()
                 await self._rest()
         if not reading.is_empty:
             self._take(reading)
+            self.size.reset(size)
 
     def _take(self, reading: Reading) -> None:
         head, interface = reading.head, reading.interface

@@ -93,6 +93,7 @@ class Command(Method[S_contra, P, R_co]):
         self.since = since
         #: The library formats in which callers may use the command, or None for all (`formats.py`).
         self.formats: range | None = None
+        self.frees_space: bool | Callable[..., object] = False
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> Command[S_contra, P, R_co]: ...
@@ -119,10 +120,20 @@ class Query(Method[S_contra, P, R_co]):
 def command(function: Callable[Concatenate[S, P], R], /) -> Command[S, P, R]: ...
 @overload
 def command(
-    *, name: str | None = None, since: int | None = None, changed: int | None = None
+    *,
+    name: str | None = None,
+    since: int | None = None,
+    changed: int | None = None,
+    frees_space: bool | Callable[..., object] = False,
 ) -> Callable[[Callable[Concatenate[S, P], R]], Command[S, P, R]]: ...
 def command(
-    function: Any = None, /, *, name: str | None = None, since: int | None = None, changed: int | None = None
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    since: int | None = None,
+    changed: int | None = None,
+    frees_space: bool | Callable[..., object] = False,
 ) -> Any:
     """Marks a method that changes the state. It is written to the log and runs on every node, so it must be
     deterministic.
@@ -132,16 +143,20 @@ def command(
         since: The version of the class that added the command: `@command(since=2)` in a class with `version=2`.
         changed: The version from which the command behaves differently. The body must keep the old behaviour unless
             `self.raft.version >= changed`.
+        frees_space: Accepts the command even when the state has reached its quota. Set it on commands that delete
+            data. To decide for each call, pass a function with the method's parameters; it must not change the state.
     """
     # Dotted names are reserved for the commands of parts.
     if name is not None and (not isinstance(name, str) or not name or "." in name):
         raise TypeError(f"@command(name={name!r}): name must be a non-empty string without dots")
     _check_version("@command", "since", since)
     _check_version("@command", "changed", changed)
+    if not (isinstance(frees_space, bool) or callable(frees_space)) or inspect.iscoroutinefunction(frees_space):
+        raise TypeError(f"@command(frees_space={frees_space!r}): frees_space must be True, False or a regular function")
 
     def mark(function: Any) -> Any:
         method: Any = Command(function, name, since)
-        method.changed = changed
+        method.changed, method.frees_space = changed, frees_space
         return method
 
     return mark if function is None else mark(function)

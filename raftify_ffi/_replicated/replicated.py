@@ -196,6 +196,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             if method.name in commands:
                 raise TypeError(f"{where}: another command already uses the name {method.name!r} in the log")
             commands[method.name] = method.signature
+            method.signature.frees_space = method.frees_space
             if method.since is not None:
                 since[method.name] = method.since
             if method.formats is not None:

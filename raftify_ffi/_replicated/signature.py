@@ -43,6 +43,8 @@ class Signature:
     def __init__(self, where: str, function: Callable[..., Any], hints: Mapping[str, Any]) -> None:
         self.where = where
         self.function = function
+        #: Whether the command is accepted above the state quota, or a function that decides it for each call.
+        self.frees_space: bool | Callable[..., object] = False
         if (
             inspect.iscoroutinefunction(function)
             or inspect.isasyncgenfunction(function)
@@ -275,6 +277,12 @@ class Signature:
                 f"{self.where} was applied, but its return value ({type(value).__name__}) does not match its return "
                 f"annotation: {error}"
             ) from None
+
+    def test(self, condition: Callable[..., object], state: object, data: bytes | msgspec.Raw) -> bool:
+        """Calls `condition` in place of the method, with the same arguments."""
+        probe = copy.copy(self)
+        probe.function, probe._answer = condition, lambda value, _: b"true" if value else b""
+        return bool(probe.run(state, data))
 
     def ask(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None

@@ -153,7 +153,7 @@ class Timed(Replicated):
         raise NotImplementedError(f"{type(self).__name__} sets alarms, so it must define on_alarm(self, name)")
 
     @internal_from(2)
-    @command
+    @command(frees_space=True)
     def pass_time(self, term: int, at: Annotated[float, Meta(ge=0)], seen: int) -> None:
         """Advances the clock of the alarms. Only the leader proposes this command."""
         self.alarms.pass_time(term, at, seen)

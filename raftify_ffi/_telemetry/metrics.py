@@ -91,6 +91,10 @@ def metrics_of(
         page.add_one(
             "state_check_timestamp_seconds", "gauge", "When states were last compared.", verification.last.time
         )
+    if (quota := status.quota) is not None:
+        page.add_one("state_size_bytes", "gauge", "The size of the state, as the quota counts it.", quota.size)
+        if quota.limit is not None:
+            page.add_one("state_quota_bytes", "gauge", "The cluster's state quota.", quota.limit)
     page.add(
         "peer_connected", "gauge", "Whether the node is connected to the peer.",
         [("", f'peer="{peer}"', its.connected) for peer, its in peers],

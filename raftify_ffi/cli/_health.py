@@ -49,7 +49,7 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
 def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's
     current log within --timeout. The members' states must not be known to differ. Addresses that belong to no member
-    are ignored.
+    are ignored. A state at 80% of its quota adds a warning, and one that has reached an enforced quota is unhealthy.
 
     The exit code is 0 if the cluster is healthy, 5 if it is not, and 3 if no node answers.
     """

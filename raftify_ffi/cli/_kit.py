@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,11 +13,13 @@ import click
 
 from .._errors import StorageError
 from .._model.paths import expand_path
+from .._model.quota import default_quota
 from . import _arguments, _cluster, _render
 from ._exit import CliError, ExitCode
 from ._import import parse_peers
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
+from ._quota import Size
 
 if TYPE_CHECKING:
     from ..kit import Shared
@@ -53,7 +55,14 @@ _DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
     callback=_arguments.path,
     help="TOML file with settings, and the nodes in [initial_peers].",
 )
-def _serve(node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str | None) -> None:
+@click.option(
+    "--state-quota",
+    type=Size("none"),
+    help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory]",
+)
+def _serve(
+    node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str | None, state_quota: int | None
+) -> None:
     """Run a node of a coordination service for locks, elections, queues and the rest of the kit:
 
         raftify_cli serve --id 1 --peers 1=ann:7001,2=bob:7001,3=eve:7001
@@ -76,7 +85,18 @@ def _serve(node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str 
     if not peers and not config.initial_peers:
         _check_default_peers(config.log_dir, node_id)
         peers = (_DEFAULT_PEERS,)
-    run(kit.SharedState(), nodes=parse_peers(peers) or None, node_id=node_id, config=config)
+    nodes = parse_peers(peers)
+    if state_quota is not None:
+        config.state_quota = state_quota
+    elif config.state_quota is None:
+        config.state_quota = default_quota(_local_members(nodes or config.initial_peers or {}, node_id))
+    run(kit.SharedState(), nodes=nodes or None, node_id=node_id, config=config)
+
+
+def _local_members(nodes: Mapping[int, str], node_id: int) -> int:
+    """Returns how many members run on this node's host, and therefore share its memory."""
+    hosts = {member: str(addr).rpartition(":")[0] for member, addr in nodes.items()}
+    return max(1, list(hosts.values()).count(hosts.get(node_id, "")))
 
 
 def _check_default_peers(log_dir: str, node_id: int) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from rich.text import Text
 
+from .._model.quota import quota_usage, quota_warning
 from . import _differences, _render
 from ._cluster import node_status
 from ._exit import CliError, ExitCode, code_of, one_line
@@ -107,6 +108,17 @@ class View:
         return (
             f"{languages}, which may compute different results; run the same version on every node" if languages else ""
         )
+
+    def quota_warning(self) -> str:
+        """Returns a warning if the state is close to its quota, and otherwise an empty string."""
+        newest = self.newest() or {}
+        quota = newest.get("quota")
+        return quota_warning(quota["size"], quota["limit"], quota["enforced"], newest["addr"]) if quota else ""
+
+    def is_full(self) -> bool:
+        """Returns whether the cluster rejects writes because of the quota."""
+        quota = (self.newest() or {}).get("quota")
+        return bool(quota and quota["enforced"] and quota["size"] >= quota["limit"])
 
     def first_failure(self) -> CliError:
         failures = (answer for answer in self.answers.values() if isinstance(answer, CliError))
@@ -216,12 +228,15 @@ class View:
             counted += f", {len(sound)} healthy"
         if (spare := len(sound) - majority) >= 0:
             counted += f", tolerates {spare} {'failure' if spare == 1 else 'failures'}"
+        if self.is_full():
+            wrong.append(self.quota_warning())
         if wrong or len(up) < len(voters):
             return Verdict(False, counted, wrong)
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
         changes = [f"node {one['node_id']}: {one['code_notice']}" for one in self.statuses if one.get("code_notice")]
         notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest), *changes[:1])
-        return Verdict(True, "; ".join(filter(None, notes)), [])
+        warning = self.quota_warning()
+        return Verdict(True, "; ".join(filter(None, (*notes, warning and f"warning: {warning}"))), [])
 
     def judge(self) -> tuple[bool, str]:
         """Returns whether the cluster is healthy, and the sentence that says why."""
@@ -401,6 +416,8 @@ def explained(view: View) -> Text:
     text = Text(summary, style="green" if healthy else "yellow")
     for reason in (*reasons, *view.hints()):
         text.append(f"\n{_render.printable(reason)}", style="default")
+    if (quota := (view.newest() or {}).get("quota")) and not (view.is_full() or (healthy and view.quota_warning())):
+        text.append(f"\n{quota_usage(quota['size'], quota['limit'], quota['enforced'])}", style="default")
     for reason, commands in view.advice():
         text.append(f"\n{reason}:", style="default")
         for command in commands:

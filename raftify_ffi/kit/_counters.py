@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from .. import Replicated, command, query
 from .._model.watch import Watch
+from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.part import Place
 from ._common.runner import BlockingHandle, BlockingValues
 from ._common.values import text_of
@@ -23,12 +24,12 @@ class Counters(Replicated):
     def __init__(self) -> None:
         self.numbers = {}
 
-    @command
+    @command(frees_space=lambda self, name, number: self.numbers.get(name, 0) + number == 0)
     def add(self, name: str, number: int) -> int:
         """Adds to the counter, and returns the new value."""
         return self._set(name, self.numbers.get(name, 0) + number)
 
-    @command
+    @command(frees_space=lambda self, name, number: number == 0)
     def set(self, name: str, number: int) -> int:
         """Sets the counter, and returns the previous value."""
         before = self.numbers.get(name, 0)
@@ -36,6 +37,8 @@ class Counters(Replicated):
         return before
 
     def _set(self, name: str, number: int) -> int:
+        if len(name) > MAX_NAME_CHARS and number and name not in self.numbers:
+            check_length(self, "counter name", name)
         self.raft._changes("value", name)
         if number:
             self.numbers[name] = number

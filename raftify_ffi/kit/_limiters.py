@@ -17,6 +17,7 @@ from .._errors import InvalidArgument
 from .._ffi.timeouts import Timeout, seconds
 from .._legacy.format_1_messages import message_in
 from ._common.errors import NotAcquired
+from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.part import Place
 from ._common.runner import BlockingHandle
 from ._common.values import text_of
@@ -48,9 +49,16 @@ class Limits(Replicated):
     def __init__(self) -> None:
         self.free, self.most = {}, _MIN_LIMITS_TO_PRUNE
 
-    @command
+    def _needs_no_room(self, name: str, *_: object) -> bool:
+        """Returns whether the limit exists, or an idle one will make room for it. Only new limits cause pruning."""
+        oldest = next(iter(self.free.values()), None)
+        return name in self.free or (oldest is not None and oldest <= time.time_ns())
+
+    @command(frees_space=_needs_no_room)
     def take(self, name: str, rate: Rate, burst: Count, count: Count = 1) -> float:
         """Admits `count` operations and returns 0, or admits none and returns the seconds until it could."""
+        if len(name) > MAX_NAME_CHARS and name not in self.free:
+            check_length(self, "rate limiter name", name)
         if count > burst:
             text = "the rate limiter {name!r} can never admit {count} at once, because its burst is {burst}"
             raise Refused(message_in(self.raft._format, text, name=name[:100], count=count, burst=burst), code="never")

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 from .. import Replicated, command, query
 from .._errors import InvalidArgument
+from ._common.lengths import MAX_KEY_CHARS, check_length
 from ._common.part import Place, Values
 from ._common.rows import Rows
 from ._common.runner import BlockingHandle, BlockingValues
 from ._common.values import text_of, value_of, written
+
+#: The longest key in UTF-8, with its MessagePack header.
+_MAX_MEMBER_BYTES: Final = 4 * MAX_KEY_CHARS + 5
 
 
 class Members(Rows[str, bytes, None]):
@@ -31,13 +35,18 @@ class Sets(Replicated):
     @command
     def add(self, name: str, members: list[bytes]) -> int:
         """Adds members, and returns how many of them are new."""
-        self._changes(name)
         before = self.members.count(name)
+        if not before:
+            check_length(self, "set name", name)
+        for member in members:
+            if len(member) > _MAX_MEMBER_BYTES and not self.members.has(name, member):
+                check_length(self, "encoded set member", member, _MAX_MEMBER_BYTES)
+        self._changes(name)
         for member in members:
             self.members.put(name, member, None)
         return self.members.count(name) - before
 
-    @command
+    @command(frees_space=True)
     def discard(self, name: str, members: list[bytes]) -> int:
         """Removes members, and returns how many of them were in the set."""
         self._changes(name)

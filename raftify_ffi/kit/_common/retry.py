@@ -6,7 +6,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from ..._errors import LeadershipLost, NotLeader, Overloaded, RaftError, RaftTimeout, ResultLost, SessionExpired
+from ..._errors import (
+    LeadershipLost,
+    NotLeader,
+    Overloaded,
+    QuotaExceeded,
+    RaftError,
+    RaftTimeout,
+    ResultLost,
+    SessionExpired,
+)
 from ..._ffi.logs import raft_log
 
 T = TypeVar("T")
@@ -23,6 +32,8 @@ async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await call()
+        except QuotaExceeded:
+            raise  # it lasts until somebody makes room
         except TRANSIENT as error:
             log_failure(error)
         await asyncio.sleep(backoff)

@@ -20,6 +20,7 @@ from msgspec import Meta
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import Added, added_in
+from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import Rows, pair, unpair
 from .._common.values import Seconds
 
@@ -74,6 +75,8 @@ class Dicts(Timed):
 
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("data", "all_data", "newest"))
+    #: The change history does not count towards the quota. It is bounded, and deleting keys does not shrink it.
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("changes", "versions")
 
     items: Items
     #: The recent changes of all dicts by sequence number, and the lowest of these numbers.
@@ -96,7 +99,24 @@ class Dicts(Timed):
         self.versions, self.gone = {}, 0
         self._first_version = self._last_version = 0
 
-    @command
+    def _shrinks(self, name: str, values: dict[str, bytes | None], *_: object) -> bool:
+        """Returns whether a write only deletes, or deletes at least as many keys and bytes as it sets."""
+        added = [len(key) + len(data) for key, data in values.items() if data is not None]
+        deleted = [
+            len(key) + len(item.data)
+            for key, data in values.items()
+            if data is None and (item := self.items.get(name, key)) is not None
+        ]
+        return len(added) <= len(deleted) and sum(added) <= sum(deleted)
+
+    def _check_lengths(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> None:
+        if len(name) > MAX_NAME_CHARS and any(data is not None for data in values.values()):
+            check_name(self, "dict name", name, exists=name in self.items.ends, copies=len(ttls))
+        for key in values:
+            if len(key) > MAX_KEY_CHARS and values[key] is not None and not self.items.has(name, key):
+                check_length(self, "dict key", key, MAX_KEY_CHARS)
+
+    @command(frees_space=_shrinks)
     def write(
         self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, Seconds]
     ) -> int:
@@ -105,6 +125,7 @@ class Dicts(Timed):
         Nothing changes unless every key in `versions` has the given version, where 0 means that the key must not exist.
         Keys in `ttls` expire after that many seconds, unless they are set again.
         """
+        self._check_lengths(name, values, ttls)
         for key, version in sorted(versions.items()):
             item = self.items.get(name, key)
             has = 0 if item is None else item.version
@@ -122,7 +143,7 @@ class Dicts(Timed):
         return self._write(name, values, ttls)
 
     @added_in(2)
-    @command
+    @command(frees_space=lambda self, name, values, *_: all(data is None for data in values.values()))
     def write_each(
         self,
         name: str,
@@ -135,6 +156,7 @@ class Dicts(Timed):
             raise Refused(
                 f"the sizes add up to {sum(sizes)}, but there are {len(values)} values", code="raftify.wrong_call"
             )
+        self._check_lengths(name, values, ttls)
         if set(sizes) != {1} or type(self) is not Dicts:  # a subclass may override `write`
             write, left = self.write, iter(values.items())
             return [write(name, dict(islice(left, size)), {}, ttls) for size in sizes]

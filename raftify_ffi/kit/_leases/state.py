@@ -19,6 +19,7 @@ from msgspec import Meta
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
+from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.rows import Rows
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
@@ -105,7 +106,7 @@ class Leases(Timed):
         self.claims = {}
         self.holding, self.waiting, self.rooms = Owners(), Owners(), Rooms()
 
-    @command
+    @command(frees_space=lambda self, name, owner, *_: owner in self.claims)
     def claim(
         self,
         name: str,
@@ -119,6 +120,8 @@ class Leases(Timed):
         """Appends the owner to the wait queue unless it already has a claim, and restarts its TTL. Returns its fencing
         token, or 0 while it waits. With `wait=False`, a claim that is not granted immediately is dropped."""
         claim, index = self.claims.get(owner), self.raft.index
+        if claim is None and (len(name) > MAX_NAME_CHARS or len(owner) > MAX_NAME_CHARS):
+            self._check_lengths(name, owner)
         if claim is None and together == 1 and not (self.holding.count(name) or self.waiting.count(name)):
             self._hold(owner, Claim(name, ttl, room, together, value, index, index))  # nobody else wants it
         elif claim is None:
@@ -138,7 +141,13 @@ class Leases(Timed):
             self._leave(owner)
         return token
 
-    @command
+    def _check_lengths(self, name: str, owner: str) -> None:
+        check_length(self, "lease owner", owner)
+        if not (self.holding.count(name) or self.waiting.count(name)):
+            for piece in name.split("/", 1):  # the kind does not count towards the name
+                check_length(self, "lease name", piece)
+
+    @command(frees_space=True)
     def renew(self, owners: list[str]) -> list[str]:
         """Restarts the TTL of these claims. Returns the owners that no longer have a claim."""
         for owner in owners:
@@ -146,7 +155,7 @@ class Leases(Timed):
                 self.alarms.set(owner, claim.ttl)
         return [owner for owner in owners if owner not in self.claims]
 
-    @command
+    @command(frees_space=True)
     def release(self, owners: list[str]) -> list[str]:
         """Releases these claims. Returns the owners that no longer had a claim."""
         return [owner for owner in owners if not self._leave(owner)]

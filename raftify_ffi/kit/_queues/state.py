@@ -18,6 +18,7 @@ from msgspec import Meta
 from ... import Refused, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import Added
+from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import Rows, pair, unpair
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
@@ -165,12 +166,19 @@ class Queues(Timers):
 
         Call this from your own command to enqueue a job atomically with its other changes.
         """
+        self._check_queue_name(queue)
         return self._put(queue, New(data, priority, delay, attempts))
 
     @command
     def put_all(self, queue: str, jobs: list[New]) -> list[int]:
         """Puts several jobs into a queue."""
+        self._check_queue_name(queue, len(jobs))
         return [self._put(queue, job) for job in jobs]
+
+    def _check_queue_name(self, queue: str, copies: int = 1) -> None:
+        if len(queue) > MAX_NAME_CHARS:
+            exists = queue in self.priorities or any(timer.queue == queue for timer in self.timers.values())
+            check_name(self, "queue name", queue, exists=exists, copies=copies)
 
     def _put(self, queue: str, new: New) -> int:
         self.last = number = self.last + 1
@@ -188,16 +196,25 @@ class Queues(Timers):
 
     # ---- for workers -------------------------------------------------------------------------------------------------
 
-    @command
+    @command(frees_space=True)
     def take(self, queue: str, worker: Worker, lease: Seconds, wait: Delay = 0.0) -> Taken | None:
         """Gives the worker the next job. If there is none, the worker joins the wait queue for `wait` seconds, and
         calls again once `is_called` is true. A worker that already has a job gets the same one, with a new lease."""
-        return self._take(queue, Taker(worker, lease, wait))
+        taker = Taker(worker, lease, wait)
+        self._check_takers(queue, [taker])
+        return self._take(queue, taker)
 
-    @command
+    @command(frees_space=True)
     def take_all(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
         """Gives each of these workers a job, as `take` does."""
+        self._check_takers(queue, takers)
         return [self._take(queue, taker) for taker in takers]
+
+    def _check_takers(self, queue: str, takers: list[Taker]) -> None:
+        self._check_queue_name(queue, len(takers))
+        for worker, _, _ in takers:
+            if len(worker) > MAX_NAME_CHARS and not (self.busy.has(queue, worker) or self.idle.has(queue, worker)):
+                check_length(self, "worker name", worker)
 
     def _take(self, queue: str, taker: Taker) -> Taken | None:
         worker, lease, wait = taker
@@ -229,7 +246,7 @@ class Queues(Timers):
         self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), lease)
         return Taken(number, job.data, job.token, job.taken)
 
-    @command
+    @command(frees_space=True)
     def leave(self, queue: str, worker: str) -> None:
         """Removes a worker from the wait queue. If it has a job, the job is requeued as if it had not been taken."""
         self.alarms.cancel(_WORKER_ALARM_PREFIX + pair(queue, worker))
@@ -240,7 +257,7 @@ class Queues(Timers):
             self.jobs.put(queue, number, job)
             self._wait(queue, number, job, first=True)
 
-    @command
+    @command(frees_space=True)
     def renew(self, queue: str, number: int, token: int, lease: Seconds) -> bool:
         """Restarts the lease. Like the commands below, it returns False if the lease has expired."""
         if not self._has(queue, number, token):
@@ -248,12 +265,12 @@ class Queues(Timers):
         self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), lease)
         return True
 
-    @command
+    @command(frees_space=True)
     def done(self, queue: str, number: int, token: int) -> bool:
         """Deletes a job that is done."""
         return self._done(queue, Held(number, token))
 
-    @command
+    @command(frees_space=True)
     def done_all(self, queue: str, jobs: list[Held]) -> list[bool]:
         """Deletes several jobs that are done."""
         return [self._done(queue, job) for job in jobs]
@@ -266,7 +283,7 @@ class Queues(Timers):
         self.jobs.pop(queue, number)
         return True
 
-    @command
+    @command(frees_space=True)
     def fail(self, queue: str, number: int, token: int, reason: str, delay: Delay = 0.0) -> bool:
         """Requeues the job for another attempt. After its last attempt it becomes a dead letter."""
         if not self._has(queue, number, token):
@@ -296,7 +313,7 @@ class Queues(Timers):
 
     # ---- for operators -----------------------------------------------------------------------------------------------
 
-    @command
+    @command(frees_space=True)
     def revive(self, queue: str, number: int) -> bool:
         """Requeues a dead letter as if it were new. Returns False if there is no such dead letter."""
         if not self.dead.has(queue, number):
@@ -307,7 +324,7 @@ class Queues(Timers):
         self._wait(queue, number, job)
         return True
 
-    @command
+    @command(frees_space=True)
     def remove(self, queue: str, number: int) -> bool:
         """Deletes a job in any state. Returns False if there is no such job."""
         if not self.jobs.has(queue, number):
@@ -318,7 +335,7 @@ class Queues(Timers):
         self.jobs.pop(queue, number)
         return True
 
-    @command
+    @command(frees_space=True)
     def delete(self, queue: str) -> int:
         """Deletes a queue with all its jobs, up to 1,000 in one command. Returns how many are left."""
         self._check(queue, with_timers=self.raft._format >= 2)

@@ -13,6 +13,7 @@ from msgspec import Meta
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
+from .._common.lengths import check_length
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
 
@@ -86,7 +87,7 @@ class Timers(Timed):
             raise Refused(message_in(self.raft._format, text, name=name), code="never")
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
 
-    @command
+    @command(frees_space=True)
     def cancel_timer(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
         self.alarms.cancel(_PERIODIC_ALARM_PREFIX + name)
@@ -110,6 +111,9 @@ class Timers(Timed):
         old = self.timers.get(name)
         if old is not None and old[:7] == timer[:7]:
             return False
+        if old is None:
+            check_length(self, "timer name", name)
+        self._check_queue_name(timer.queue)
         self.cancel_timer(name)
         self.timers[name] = timer
         if timer.seconds:
@@ -164,6 +168,10 @@ class Timers(Timed):
         after = passed - late + interval
         self.timers[name] = timer._replace(next=after, job=self.on_timer(timer))
         self.alarms.set_early(_PERIODIC_ALARM_PREFIX + name, after - passed)
+
+    def _check_queue_name(self, queue: str, copies: int = 1) -> None:
+        """Raises `Refused` if the name is too long for that many new jobs or workers."""
+        check_length(self, "queue name", queue)
 
     def on_timer(self, timer: Timer) -> int:
         """Puts a job for the timer into its queue, and returns the number of the job."""

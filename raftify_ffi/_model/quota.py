@@ -1,0 +1,76 @@
+"""The default state quota, which follows from the memory that the process may use, and the warning about it."""
+
+from __future__ import annotations
+
+import os
+import resource
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+#: `health` and the log warn once the state has reached this fraction of the quota.
+WARNING_FRACTION: Final = 0.8
+#: The memory that a node needs besides its state: the interpreter, the log cache, buffers and the kit's change history.
+_NODE_OVERHEAD_BYTES: Final = 128 << 20
+#: A follower that installs a snapshot holds two states. The third share covers fragmentation and estimation errors.
+_MEMORY_PER_STATE_BYTE: Final = 3
+#: With very little memory, the state still gets this fraction of it.
+_MIN_STATE_FRACTION: Final = 1 / 16
+
+
+def default_quota(local_members: int = 1) -> int:
+    """Returns the size of state that this process can hold, if that many members share its machine."""
+    shared = min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
+    rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
+    memory = min([shared // local_members, *(limit for limit in rlimits if limit > 0)])
+    return max((memory - _NODE_OVERHEAD_BYTES) // _MEMORY_PER_STATE_BYTE, int(memory * _MIN_STATE_FRACTION))
+
+
+def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
+    """Yields the memory limits of this process's cgroup and its ancestors, in cgroup v1 and v2."""
+    try:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:
+        return
+    for line in lines:
+        controllers, _, path = line.partition(":")[2].partition(":")
+        if not controllers:
+            mount, files = "sys/fs/cgroup", ("memory.max", "memory.high")
+        elif "memory" in controllers.split(","):
+            mount, files = "sys/fs/cgroup/memory", ("memory.limit_in_bytes",)
+        else:
+            continue
+        # A container may see its own cgroup at the mount point, under a path that only exists on the host.
+        group = Path(path.lstrip("/"))
+        for directory in (group, *group.parents):
+            for name in files:
+                with suppress(OSError, ValueError):  # no such file, or "max"
+                    yield int((root / mount / directory / name).read_text())
+
+
+def format_size(size: int) -> str:
+    """Returns a size such as `1.5 GiB`."""
+    for unit, shift in (("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)):
+        if size >> shift:
+            return f"{size / (1 << shift):.1f} {unit}"
+    return f"{size} B"
+
+
+def quota_usage(size: int, limit: int | None, enforced: bool) -> str:
+    """Describes how much of the quota is in use."""
+    if limit is None:
+        return f"the state uses {format_size(size)} and has no quota"
+    note = "" if enforced else ", not enforced"
+    return f"the state uses {format_size(size)} of its {format_size(limit)} quota ({100 * size // limit}%{note})"
+
+
+def quota_warning(size: int, limit: int | None, enforced: bool, addr: str) -> str:
+    """Returns a warning if the state is close to its quota or above it, and otherwise an empty string."""
+    if limit is None or size < limit * WARNING_FRACTION:
+        return ""
+    effect = ", so commands that add data are rejected" if enforced and size >= limit else ""
+    return (
+        f"{quota_usage(size, limit, enforced)}{effect}; delete data, or if the members have enough memory, run: "
+        f"raftify_cli quota set {addr} SIZE"
+    )

@@ -1,0 +1,69 @@
+"""Keeps the size of a class's state current while few commands arrive, and logs when it nears the quota."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from .._ffi.logs import raft_log
+from .._model.quota import WARNING_FRACTION, quota_warning
+from .._replicated.state_size import TIME_SHARE, StateSize
+
+if TYPE_CHECKING:
+    from .raft import Raft
+
+#: How long the walk runs at a time when it has priority, and the pause between two such slices.
+_SLICE_S: Final = 0.004
+_FAST_PAUSE_S: Final = 0.008
+#: The node counts as idle after this long without a command.
+_IDLE_AFTER_S: Final = 0.05
+#: The most time that an idle node can save up for walks.
+_MAX_SAVED_S: Final = 5.0
+#: How often the quota is read while the state changes.
+_QUOTA_INTERVAL_S: Final = 0.25
+#: The minimum interval between two warnings in the log.
+_WARNING_INTERVAL_S: Final = 300.0
+
+
+async def monitor_size(raft: Raft[Any], size: StateSize, report: Callable[[], None]) -> None:
+    """Runs until it is cancelled. `report` passes the current estimate to the engine."""
+    saved, saved_at = _MAX_SAVED_S, time.monotonic()
+    read_at = warned_at = -_WARNING_INTERVAL_S
+    is_fast = is_full = False
+    size.set_limit(_limit(raft))
+    while True:
+        await size.changed.wait()
+        written = size.written
+        await asyncio.sleep(_FAST_PAUSE_S if is_fast else _IDLE_AFTER_S)
+        now = time.monotonic()
+        saved, saved_at = min(_MAX_SAVED_S, saved + (now - saved_at) * TIME_SHARE), now
+        is_idle = size.written == written
+        # While writes are rejected, finding out whether there is room again matters more than throughput.
+        is_fast = is_full or size.is_guess or (is_idle and saved > _SLICE_S)
+        if is_fast and not size.is_current:
+            with suppress(MemoryError):  # the last size stays
+                saved = max(0.0, saved - size.advance(_SLICE_S))
+        report()
+        if size.is_current:
+            size.changed.clear()
+            is_fast = False
+        if now - read_at >= _QUOTA_INTERVAL_S:
+            read_at = now
+            size.set_limit(_limit(raft))
+        if (limit := size.limit) is None:
+            continue
+        estimate = size.estimate()
+        is_full = estimate >= limit
+        if estimate >= limit * WARNING_FRACTION and now - warned_at >= _WARNING_INTERVAL_S:
+            quota = raft.status.quota
+            if quota is not None and (text := quota_warning(estimate, quota.limit, quota.enforced, raft.addr)):
+                warned_at = now
+                raft_log.warning("node %d: %s", raft.node_id, text, extra={"node_id": raft.node_id, "term": None})
+
+
+def _limit(raft: Raft[Any]) -> int | None:
+    quota = raft.status.quota
+    return None if quota is None else quota.limit
