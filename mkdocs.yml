@@ -24,6 +24,7 @@ nav:
   - Operations:
       - operations/deploy.md
       - operations/operating.md
+      - operations/quota.md
       - operations/recovery.md
       - operations/tls.md
       - operations/troubleshooting.md

@@ -36,9 +36,9 @@ def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
     for line in lines:
         controllers, _, path = line.partition(":")[2].partition(":")
         if not controllers:
-            mount, files = "sys/fs/cgroup", ("memory.max", "memory.high")
+            mount, files = "sys/fs/cgroup", ["memory.max", "memory.high"]
         elif "memory" in controllers.split(","):
-            mount, files = "sys/fs/cgroup/memory", ("memory.limit_in_bytes",)
+            mount, files = "sys/fs/cgroup/memory", ["memory.limit_in_bytes"]
         else:
             continue
         # A container may see its own cgroup at the mount point, under a path that only exists on the host.

@@ -15,7 +15,7 @@ from ._exit import CliError, ExitCode
 _SIZE: Final = re.compile(r"([0-9]{1,19}(?:\.[0-9]{1,9})?) ?(?:([kmgt])(i?))?b?")
 
 
-class Size(click.ParamType):
+class Size(click.types.IntParamType):
     """A number of bytes with an optional unit, or a keyword that stands for 0."""
 
     name = "size"

@@ -161,3 +161,23 @@ async def test_a_command_for_another_kind_of_cluster_names_the_one_for_this(
     rows = cli(await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"), nodes=1))
     assert "raftify_cli sql" in await rows.fails(ExitCode.REJECTED, "call", "ADDR", "deposit", "5")
     assert "raftify_cli sql" in await rows.fails(ExitCode.REJECTED, "get", "ADDR", "theme")
+
+
+async def test_the_quota_is_shown_changed_and_judged(
+    raft_cluster: RaftClusters, capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster = await raft_cluster(SharedState, nodes=1, state_quota=1_000_000)
+    cli, raft = Cli(cluster.addrs[1], capfd), cluster.leader.raft
+    await kit.on(raft).dict("large").set("value", bytes(850_000))
+    while not 850_000 < (shown := await cli.says("quota", "show", "ADDR"))["size"] < 900_000:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    assert (shown["limit"], shown["enforced"]) == (1_000_000, True)
+    assert "warning: the state uses" in (await cli.says("health", "ADDR"))["reason"]
+    assert 'raftify_state_quota_bytes{node_id="1"} 1000000' in raft.metrics()
+    assert await cli.says("quota", "set", "ADDR", "0.5 MiB") == "the state quota is now 512.0 KiB"
+    assert "add data are rejected" in await cli.fails(ExitCode.UNHEALTHY, "health", "ADDR")
+    await cli.says("quota", "set", "ADDR", "2gb")
+    assert "warning" not in (await cli.says("health", "ADDR"))["reason"]
+    await cli.says("quota", "set", "ADDR", "default")
+    assert (await cli.says("quota", "show", "ADDR"))["limit"] == 1_000_000
+    assert "not a valid size" in await cli.fails(ExitCode.USAGE, "quota", "set", "ADDR", "0")

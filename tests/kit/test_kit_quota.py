@@ -1,0 +1,174 @@
+"""The kit at the state quota, and its length limits, on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from raftify_ffi import QuotaExceeded, Refused, kit
+from raftify_ffi.kit import SharedState
+from raftify_ffi.testing import Cluster, RaftClusters
+
+QUOTA = 400_000
+SEEDS = int(os.environ.get("RAFTIFY_QUOTA_SEEDS", "2"))
+
+
+async def fill(shared: kit.Shared) -> list[str]:
+    """Writes until the cluster rejects a write, and returns the keys."""
+    keys: list[str] = []
+    with pytest.raises(QuotaExceeded) as caught:
+        for number in range(100):
+            await shared.dict("filler").set(str(number), bytes(20_000))
+            keys.append(str(number))
+    assert (caught.value.committed, caught.value.retryable) == (False, False)
+    return keys
+
+
+async def once_there_is_room(write: Callable[[], Awaitable[object]]) -> None:
+    for _ in range(3000):
+        try:
+            await write()
+        except QuotaExceeded:
+            await asyncio.sleep(0.01)
+        else:
+            return
+    pytest.fail("writes did not resume")
+
+
+async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(SharedState, nodes=3, state_quota=QUOTA)
+    async with kit.connect(*cluster.addrs.values()) as shared:
+        small, queue = shared.dict("small"), shared.queue("mail")
+        await small.update({"a": 1, "b": 2, "c": 3})
+        await shared.set("set").add(1)
+        await shared.counter("counter").add()
+        await asyncio.gather(*(queue.put(number) for number in range(4)))
+        await small.set("expires", 1, ttl=1)
+        async with shared.lock("held", ttl=10):
+            keys = await fill(shared)
+            assert 17 <= len(keys) <= 21
+            await cluster.leader.raft.set_state_quota(QUOTA // 2)
+            for rejected in (
+                queue.put(5),
+                shared.counter("new").add(),
+                shared.set("set").add(2),
+                shared.within(30).lock("other").__aenter__(),
+                shared.election("office").run(lambda _: asyncio.sleep(0)),
+            ):
+                with pytest.raises(QuotaExceeded):
+                    await rejected
+            mixed = await asyncio.gather(
+                small.set("x", 1), small.delete("a"), small.set("y", 1), small.delete("b"), return_exceptions=True
+            )
+            assert [type(one) for one in mixed] == [QuotaExceeded, type(None)] * 2
+            assert (await shared.set("set").discard(1), await shared.counter("counter").set(0)) == (1, 1)
+            jobs = await asyncio.gather(*(queue.take() for _ in range(4)))
+            assert await jobs[0].renew() and await jobs[0].fail("again", retry_in=0)
+            assert await asyncio.gather(*(job.done() for job in jobs[1:])) == [True] * 3
+            assert await (await queue.take()).done()
+            async for value in small.watch("expires"):
+                if value is None:
+                    break
+            assert dict(await small.contents()) == {"c": 3}
+        assert await shared.locks() == []
+        await asyncio.gather(*map(shared.dict("filler").delete, keys))
+        await once_there_is_room(lambda: small.set("x", 1))
+
+
+async def disturb(cluster: Cluster[SharedState], rng: random.Random) -> None:
+    node = rng.choice(cluster.nodes)
+    if rng.random() < 0.6:
+        await node.raft.snapshot()
+    await (cluster.restart_all() if rng.random() < 0.3 else node.restart())
+    await cluster.wait_for_leader()
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+async def test_the_state_matches_a_model_and_stays_near_the_quota(raft_cluster: RaftClusters, seed: int) -> None:
+    rng = random.Random(seed)
+    cluster = await raft_cluster(SharedState, nodes=3, state_quota=QUOTA)
+    model: dict[str, bytes] = {}
+    rejections = 0
+    async with kit.connect(*cluster.addrs.values()) as connection:
+        shared = connection.within(60)
+        data = shared.dict("data")
+
+        async def change(key: str, value: bytes | None) -> None:
+            nonlocal rejections
+            if value is None:
+                await data.delete(key)
+                model.pop(key, None)
+                return
+            try:
+                await data.set(key, value)
+            except QuotaExceeded:
+                rejections += 1
+            else:
+                model[key] = value
+
+        for step in range(60):
+            keys = rng.sample(range(200), rng.randint(1, 6))
+            sizes = [rng.choice((None, 10, 10, 15_000, 30_000)) for _ in keys]
+            await asyncio.gather(*(change(str(key), size and rng.randbytes(size)) for key, size in zip(keys, sizes)))  # type: ignore[arg-type]
+            assert sum(map(len, model.values())) <= QUOTA * 9 // 8 + 6 * 30_000
+            if step % 25 == 20:
+                await disturb(cluster, rng)
+            if step == 40:
+                await asyncio.gather(*(change(key, None) for key in list(model)))
+                await once_there_is_room(lambda: shared.counter("resumed").add())
+            if rng.random() < 0.1:
+                cancelled = asyncio.ensure_future(data.delete("absent"))
+                await asyncio.sleep(0)
+                cancelled.cancel()
+        assert rejections
+        assert dict(await data.contents()) == model
+
+
+def creations(shared: kit.Shared, name: str) -> list[Callable[[], Awaitable[Any]]]:
+    async def lock() -> None:
+        async with shared.lock(name):
+            pass
+
+    return [
+        lambda: shared.dict(name).set("key", 1),
+        lambda: shared.set(name).add(1),
+        lambda: shared.counter(name).add(),
+        lambda: shared.queue(name).put(1),
+        lambda: shared.queue(name).take(),
+        lambda: shared.limiter(name, rate=1).allows(),
+        lambda: shared.timers.every(name, 1000, queue="queue"),
+        lambda: shared.timers.every("timer", 1000, queue=name),
+        lambda: shared.dict("dict").set(name * 16, 1),
+        lambda: shared.set("set").add(name * 64),
+        lock,
+    ]
+
+
+async def test_new_names_and_keys_have_length_limits(raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(SharedState, nodes=1)
+    async with kit.connect(*cluster.addrs.values()) as shared:
+        for create in creations(shared, "n" * 1024):
+            await create()
+        for create in creations(shared, "n" * 1025):
+            with pytest.raises(Refused, match="the limit is") as caught:
+                await create()
+            assert caught.value.code == "too_long"
+
+
+def test_long_names_from_library_format_1_stay_usable() -> None:
+    dicts, name, key = SharedState().dicts, "n" * 100_000, "k" * 20_000
+    dicts.raft._format = 1
+    dicts.write(name, {key: b"old"}, {}, {})
+    dicts.raft._format = 2
+    dicts.write(name, {key: b"new", "other": b""}, {}, {"other": 1.0})
+    assert dicts.data(name, key) == b"new"
+    many = [str(number) for number in range(5000)]
+    with pytest.raises(Refused, match="split the call"):
+        dicts.write(name, dict.fromkeys(many, b""), {}, dict.fromkeys(many, 1.0))
+    dicts.write(name, {key: None, "other": None}, {}, {})
+    assert dicts.names() == []
