@@ -169,7 +169,7 @@ async def test_the_quota_is_shown_changed_and_judged(
     cluster = await raft_cluster(SharedState, nodes=1, state_quota=1_000_000)
     cli, raft = Cli(cluster.addrs[1], capfd), cluster.leader.raft
     await kit.on(raft).dict("large").set("value", bytes(850_000))
-    while not 850_000 < (shown := await cli.says("quota", "show", "ADDR"))["size"] < 900_000:  # noqa: ASYNC110
+    while not 850_000 < (shown := await cli.says("quota", "show", "ADDR"))["size"] < 900_000:
         await asyncio.sleep(0.01)
     assert (shown["limit"], shown["enforced"]) == (1_000_000, True)
     assert "warning: the state uses" in (await cli.says("health", "ADDR"))["reason"]

@@ -25,7 +25,7 @@ class Account:
 
 
 class Holder(Replicated):
-    value: Any
+    """Holds any value. It never runs on a node, so the field needs no supported type."""
 
 
 class Cache(Replicated):
@@ -63,7 +63,7 @@ SHAPES: dict[str, Callable[[], object]] = {
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_the_size_is_close_to_the_allocated_memory(shape: str) -> None:
-    state = Holder()
+    state: Any = Holder()
     SharedState()
     tracemalloc.start()
     try:
@@ -75,7 +75,7 @@ def test_the_size_is_close_to_the_allocated_memory(shape: str) -> None:
 
 
 def test_a_walk_continues_while_the_state_changes() -> None:
-    state = Holder()
+    state: Any = Holder()
     state.value = {number: bytes(100 + number % 2) for number in range(5000)}
     before, size = sum(walk(state)), 0
     for step, found in enumerate(walk(state)):
