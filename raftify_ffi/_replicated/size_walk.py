@@ -11,8 +11,9 @@ import gc
 from collections import deque
 from collections.abc import Iterator
 from sys import getsizeof
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from .._util.collector import untracked
 from .codec.compare import field_names
 from .context import RESERVED_ATTRIBUTE
 from .replicated import Replicated
@@ -96,7 +97,7 @@ def walk(state: Replicated) -> Iterator[int]:
                     entered[identity] = value
                     stack.append(rest := _Rest())
                     for column in columns:
-                        rest.columns.append(list(column))
+                        rest.columns.append(cast("list[Any]", untracked(column)))
                         if len(column) > 100 * OBJECTS_PER_STEP:
                             yield 0  # the copy took as long as many steps
         yield size

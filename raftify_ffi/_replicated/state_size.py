@@ -26,7 +26,7 @@ _MAX_SLICE_S: Final = 0.01
 _MIN_PACED_GROWTH: Final = 2.0
 _MAX_EXPECTED_GROWTH: Final = 16.0
 #: Close to the quota, a walk ends before the state can have grown by this fraction of the quota.
-_MAX_UNSEEN_FRACTION: Final = 1 / 8
+_MAX_UNSEEN_FRACTION: Final = 1 / 4
 _NO_LIMIT_BYTES: Final = 1 << 63
 #: The assumed size of an object in a snapshot, until the restored state has been walked.
 _SNAPSHOT_BYTES_PER_OBJECT: Final = 16
@@ -119,7 +119,7 @@ class StateSize:
     def _set_pace(self) -> None:
         limit = self.limit or _NO_LIMIT_BYTES
         room = max(limit - self._measured, 0)
-        unseen = max(room / 2, limit * _MAX_UNSEEN_FRACTION, 1)
+        unseen = max(room, limit * _MAX_UNSEEN_FRACTION, 1)
         self._steps_per_byte = self._steps * max(self._growth, _MIN_PACED_GROWTH) / unseen
         #: Smaller changes of the estimate are not worth a call to the engine.
         self._resolution = 1 + min(room, self._measured) // 256

@@ -115,7 +115,7 @@ async def test_the_state_matches_a_model_and_stays_near_the_quota(raft_cluster: 
             keys = rng.sample(range(200), rng.randint(1, 6))
             sizes = [rng.choice((None, 10, 10, 15_000, 30_000)) for _ in keys]
             await asyncio.gather(*(change(str(key), size and rng.randbytes(size)) for key, size in zip(keys, sizes)))  # type: ignore[arg-type]
-            assert sum(map(len, model.values())) <= QUOTA * 9 // 8 + 6 * 30_000
+            assert sum(map(len, model.values())) <= QUOTA * 5 // 4 + 6 * 30_000
             if step % 25 == 20:
                 await disturb(cluster, rng)
             if step == 40:
