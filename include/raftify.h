@@ -374,6 +374,10 @@
  * - disk_hung: millis; disk_recovered
  * - version_changed: index, version; held_back: version, reason. See raftify_set_machine_version
  * - state_diverged: node_id, index; CLOSED follows, with RAFTIFY_ERR_STATE_DIVERGED
+ * - states_differ: index, label, groups ([[1,2],[3]]: the nodes with equal content); all nodes keep running
+ * - states_agree: index; the states are equal again
+ * - repair_started, repair_finished: index, source. See raftify_repair
+ * - backup_saved: index (of the repair), path
  *
  * Newer libraries may add events and keys.
  */
@@ -427,6 +431,13 @@
  * needs an answer too.
  */
 #define RAFTIFY_EVENT_PREPARE 14
+
+/**
+ * Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
+ * nothing. `token` is the request's number, and `data` is the slice's cursor. Answer with raftify_digest_done,
+ * in order with the other requests.
+ */
+#define RAFTIFY_EVENT_DIGEST 9
 
 /**
  * No deadline: the request completes when its outcome is decided, or when the node closes.
@@ -516,6 +527,11 @@ typedef struct raftify_client raftify_client;
  * starts, so later changes do not affect it.
  */
 typedef struct raftify_config raftify_config;
+
+/**
+ * The place for a state machine's digest. It exists only while `digest` runs.
+ */
+typedef struct raftify_digest_writer raftify_digest_writer;
 
 /**
  * A failure: its code, a text for people (what, why, what to do), and the facts that a program
@@ -699,6 +715,14 @@ typedef uint64_t (*StateSizeFn)(void *user_data);
 typedef int32_t (*FreesSpaceFn)(void *user_data, const uint8_t *data, size_t len);
 
 /**
+ * Hashes a slice of the state. See raftify_machine.
+ */
+typedef int32_t (*raftify_digest_fn)(void *user_data,
+                                     const uint8_t *cursor,
+                                     size_t len,
+                                     struct raftify_digest_writer *writer);
+
+/**
  * A state machine in push form: the library calls these functions. All calls come from one thread
  * of the node's own, in log order, never two at a time. The functions must not unwind (no C++
  * exception, no longjmp). Inside them requests may be submitted; close, free, wait and start are
@@ -765,6 +789,12 @@ typedef struct raftify_machine {
    * It is called only on the leader, before the command is logged, and must change nothing.
    */
   FreesSpaceFn frees_space;
+  /**
+   * Optional: with it the members compare their states in the background. Hashes the slice of the state
+   * that `cursor` names, and changes nothing. Give the result with raftify_digest_write, and return 0. On
+   * any other number the node is left out of the pass, and goes on. All pointers are borrowed for the call.
+   */
+  raftify_digest_fn digest;
 } raftify_machine;
 
 /**
@@ -822,6 +852,71 @@ typedef struct raftify_outcome {
    */
   uint32_t reserved;
 } raftify_outcome;
+
+/**
+ * The hash of one named part of a slice, such as a table or a key.
+ */
+typedef struct raftify_digest_part {
+  /**
+   * The name that a report shows if nodes differ in this part: UTF-8, may be empty.
+   */
+  const char *label;
+  size_t label_len;
+  /**
+   * At most 64 bytes.
+   */
+  const uint8_t *hash;
+  size_t hash_len;
+  /**
+   * Optional: the cursor of a slice that divides this part further. That slice is only requested if
+   * nodes differ in this part.
+   */
+  const uint8_t *finer;
+  size_t finer_len;
+} raftify_digest_part;
+
+/**
+ * The digest of one slice of the state. Zero the struct first. The simplest digest ignores the cursor, and has
+ * one part with a hash of the whole state.
+ *
+ * A pass over the state starts with an empty cursor, and ends with a slice whose `next` is empty. All nodes hash
+ * each slice at the same log index, and all get the leader's `next`. Commands run between slices, so accept any
+ * earlier cursor. Limits: 8192 parts, 4096 bytes per cursor, and 1 MiB in total.
+ */
+typedef struct raftify_digest {
+  /**
+   * The parts, in order. They must depend only on the state and the cursor.
+   */
+  const struct raftify_digest_part *parts;
+  size_t count;
+  /**
+   * The cursor of the next slice.
+   */
+  const uint8_t *next;
+  size_t next_len;
+  /**
+   * Optional: why the slice could not be hashed, as UTF-8. The node is then left out of the pass.
+   */
+  const char *failure;
+  size_t failure_len;
+  /**
+   * The fraction of the state that the pass has covered after this slice, from 0 to 1. Only for display.
+   */
+  double progress;
+  /**
+   * The time that hashing took, in seconds. Background checks rest for 60 times as long. In the push form,
+   * leave it at 0 to have the callback measured.
+   */
+  double seconds;
+  /**
+   * Nonzero if this node cannot hash the slice now, but could in another pass.
+   */
+  int32_t abstains;
+  /**
+   * Must be 0.
+   */
+  uint32_t reserved;
+} raftify_digest;
 
 #ifdef __cplusplus
 extern "C" {
@@ -979,6 +1074,8 @@ struct raftify_config *raftify_config_new(void);
  *   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
  *   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
  *   verify_results                false      nodes also compare the bytes of results
+ *   verify_interval               1          least seconds between checks of the states; 0: on request
+ *   digest_version                0          how the state machine hashes its state: see below
  *   terminate_on_remove           false      stop the node when it is removed
  *   accept_older_copy             false      see recovery.md; set it for one start only
  *   versions                      -          supported state machine versions: see below
@@ -1052,6 +1149,10 @@ struct raftify_config *raftify_config_new(void);
  *
  * "answers_queries": with "true", the node delivers each query as RAFTIFY_EVENT_QUERY. Otherwise it
  * rejects queries. In the push form, set the `query` callback of raftify_machine instead.
+ *
+ * "digest_version": with a number above 0, the node asks for digests with RAFTIFY_EVENT_DIGEST. In the push
+ * form, the `digest` callback implies 1. States are compared only while all members have the same number, so
+ * raise it when you change how the state is hashed.
  *
  * "language": the state machine's programming language, including any version that its results may
  * depend on, such as "Node.js 22". Nodes report members whose languages differ.
@@ -1289,6 +1390,16 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
  * are in bytes, and "limit" is null if the cluster has no state quota.
  *
+ * If members compute state digests, there is "verification":{"waiting_for", "running":{"started_index",
+ * "slices", "progress"}, "last":{"started_index", "finished_index", "time", "slices", "compared", "skipped"},
+ * "differences":[{"label", "index", "groups"}]}. "waiting_for" lists the members without the same digests, which
+ * block all checks. "running" and "last" describe passes, and may be null. The states differ unless "differences"
+ * is empty.
+ *
+ * After raftify_repair there is "repair":{"index", "source", "waiting_for", "phase", "backup", "error"}.
+ * "waiting_for" lists the members that have not finished. "phase" is this node's step: "snapshot", "backup",
+ * "transfer" or "done".
+ *
  * The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
  *
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
@@ -1314,7 +1425,7 @@ raftify_status raftify_node_set_log_level(struct raftify_node *node,
 
 /**
  * Changes one setting of a running node: "request_timeout", "conf_change_request_timeout",
- * "snapshot_entries", "snapshot_bytes", "snapshot_interval" or "trailing_entries". Values have the same
+ * "snapshot_entries", "snapshot_bytes", "snapshot_interval", "trailing_entries" or "verify_interval". Values have the same
  * format as for raftify_config_set. The change lasts until the node stops.
  *
  * name, value: UTF-8, borrowed for the call.
@@ -1817,7 +1928,7 @@ raftify_status raftify_restore_read(struct raftify_node *node,
 raftify_status raftify_restore_done(struct raftify_node *node, uint64_t request, struct raftify_error **error);
 
 /**
- * Answers APPLY, PREPARE or RESTORE when the state machine itself has failed, rather than a command: for example,
+ * Answers APPLY, PREPARE, RESTORE or DIGEST when the state machine itself has failed, rather than a command: for example,
  * on a disk or memory error. The node stops, and its CLOSED record carries RAFTIFY_ERR_MACHINE_FAILED
  * with this reason.
  *
@@ -2227,6 +2338,88 @@ raftify_status raftify_client_withdraw(struct raftify_client *client, uint64_t t
 raftify_status raftify_client_free(struct raftify_client *client);
 
 /**
+ * Sets the result of the `digest` callback; to be called inside it.
+ *
+ * digest: copied, including the data that it points to.
+ * Threads: the one that runs `digest`, until it returns. Blocks: no. Errors: INVALID_ARGUMENT. Since: ABI 1.
+ */
+raftify_status raftify_digest_write(struct raftify_digest_writer *writer, const struct raftify_digest *digest);
+
+/**
+ * Answers DIGEST.
+ *
+ * request: the record's token.
+ * digest: copied, including the data that it points to.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
+ *   FORKED. Since: ABI 1.
+ */
+raftify_status raftify_digest_done(struct raftify_node *node,
+                                   uint64_t request,
+                                   const struct raftify_digest *digest,
+                                   struct raftify_error **error);
+
+/**
+ * Starts a full comparison of the members' states, at full speed. COMPLETION: the request is committed, and
+ * `data` is {"index":N}. The comparison has finished once "verification" in raftify_node_status has a "last" whose
+ * "started_index" is above that index. If a member computes no digests, the request fails with
+ * RAFTIFY_ERR_MEMBERSHIP.
+ *
+ * token, timeout_ms, error: as for raftify_propose.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_verify(struct raftify_node *node,
+                              uint64_t token,
+                              int64_t timeout_ms,
+                              struct raftify_error **error);
+
+/**
+ * Replaces the state of every other member with that of `source`. Each of them first saves its own state in
+ * `backups/` in its directory. Commands wait on a node until it has the new state. COMPLETION: the repair is
+ * committed, and `data` is {"index":N}. It continues even if nodes crash, and "repair" in raftify_node_status shows its progress.
+ *
+ * The request fails with RAFTIFY_ERR_MEMBERSHIP if `source` is not a connected member, or if a member is known
+ * not to support repairs.
+ *
+ * token, timeout_ms, error: as for raftify_propose, but without a timeout "conf_change_request_timeout" applies.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_repair(struct raftify_node *node,
+                              uint64_t token,
+                              uint64_t source,
+                              int64_t timeout_ms,
+                              struct raftify_error **error);
+
+/**
+ * Like raftify_verify, but for a client.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_verify(struct raftify_client *client,
+                                     uint64_t token,
+                                     int64_t timeout_ms,
+                                     struct raftify_error **error);
+
+/**
+ * Like raftify_repair, but for a client.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_repair(struct raftify_client *client,
+                                     uint64_t token,
+                                     uint64_t source,
+                                     int64_t timeout_ms,
+                                     struct raftify_error **error);
+
+/**
  * Returns the contents of the log in a data directory, as JSON: {"identity",
  * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "first_index", "last_index",
  * "entries":[{"index","term","type","kind","time_us","proposer",
@@ -2377,7 +2570,8 @@ void raftify_after_fork_in_child(void);
 /**
  * Returns the size and field offsets of a public struct in this build, so that bindings can check their
  * own declarations. `which` is 0: raftify_event, 1: raftify_entry, 2: raftify_proposal,
- * 3: raftify_peer, 4: raftify_member_change, 5: raftify_machine, 6: raftify_outcome.
+ * 3: raftify_peer, 4: raftify_member_change, 5: raftify_machine, 6: raftify_outcome,
+ * 7: raftify_digest_part, 8: raftify_digest.
  *
  * out: borrowed for the call; receives up to `capacity` numbers: the size, then the offset of each
  *   field in declaration order.

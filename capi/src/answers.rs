@@ -279,7 +279,7 @@ pub unsafe extern "C" fn raftify_restore_done(
     }
 }
 
-/// Answers APPLY, PREPARE or RESTORE when the state machine itself has failed, rather than a command: for example,
+/// Answers APPLY, PREPARE, RESTORE or DIGEST when the state machine itself has failed, rather than a command: for example,
 /// on a disk or memory error. The node stops, and its CLOSED record carries RAFTIFY_ERR_MACHINE_FAILED
 /// with this reason.
 ///
@@ -306,7 +306,7 @@ pub unsafe extern "C" fn raftify_machine_failed(
         call(node, error, |node| {
             let reason = words(reason, len, "reason")?;
             let error = Error::new(ErrorCode::MachineFailed, Committed::Unknown, reason).with_index(index);
-            node.open().answered(request, &[Kind::Apply, Kind::Prepare, Kind::Restore])?;
+            node.open().answered(request, &[Kind::Apply, Kind::Prepare, Kind::Restore, Kind::Digest])?;
             node.node().answer(MachineAnswer::Failed { id: request, index, error })
         })
     }

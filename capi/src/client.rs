@@ -49,7 +49,7 @@ impl Handle for ClientHandle {
     }
 }
 
-unsafe fn submit(
+pub(crate) unsafe fn submit(
     client: *mut ClientHandle,
     token: u64,
     timeout_ms: i64,

@@ -104,6 +104,8 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
 ///   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
 ///   verify_results                false      nodes also compare the bytes of results
+///   verify_interval               1          least seconds between checks of the states; 0: on request
+///   digest_version                0          how the state machine hashes its state: see below
 ///   terminate_on_remove           false      stop the node when it is removed
 ///   accept_older_copy             false      see recovery.md; set it for one start only
 ///   versions                      -          supported state machine versions: see below
@@ -177,6 +179,10 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///
 /// "answers_queries": with "true", the node delivers each query as RAFTIFY_EVENT_QUERY. Otherwise it
 /// rejects queries. In the push form, set the `query` callback of raftify_machine instead.
+///
+/// "digest_version": with a number above 0, the node asks for digests with RAFTIFY_EVENT_DIGEST. In the push
+/// form, the `digest` callback implies 1. States are compared only while all members have the same number, so
+/// raise it when you change how the state is hashed.
 ///
 /// "language": the state machine's programming language, including any version that its results may
 /// depend on, such as "Node.js 22". Nodes report members whose languages differ.

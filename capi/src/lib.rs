@@ -52,6 +52,8 @@ mod machine;
 
 mod client;
 
+mod digests;
+
 mod inspect;
 
 mod offline;
@@ -77,6 +79,7 @@ mod wake;
 pub use answers::*;
 pub use client::*;
 pub use config::*;
+pub use digests::*;
 pub use error::*;
 pub use fork::*;
 #[cfg(feature = "interop")]

@@ -6,8 +6,10 @@ use std::mem::offset_of;
 
 use raftify_engine::machine::ApplyBatch;
 use raftify_engine::machine_thread::{Results, SnapshotIn, SnapshotOut, StateMachine};
+use raftify_engine::verification::SliceDigest;
 use raftify_engine::{Error, ErrorCode, Result};
 
+use crate::digests::DigestWriter;
 use crate::error::raftify_status;
 use crate::panic::{catch, CallbackScope};
 use crate::pointer::{finish, invalid, null, place, slice, slice_mut};
@@ -56,6 +58,10 @@ pub type QueryFn = Option<
 pub type StateSizeFn = Option<unsafe extern "C" fn(user_data: *mut c_void) -> u64>;
 /// Says whether a command frees space. See raftify_machine.
 pub type FreesSpaceFn = Option<unsafe extern "C" fn(user_data: *mut c_void, data: *const u8, len: usize) -> i32>;
+/// Hashes a slice of the state. See raftify_machine.
+pub type DigestFn = Option<
+    unsafe extern "C" fn(user_data: *mut c_void, cursor: *const u8, len: usize, writer: *mut DigestWriter) -> i32,
+>;
 
 /// A state machine in push form: the library calls these functions. All calls come from one thread
 /// of the node's own, in log order, never two at a time. The functions must not unwind (no C++
@@ -106,6 +112,10 @@ pub struct Machine {
     /// Optional. Returns nonzero if the command `data` is accepted above the state quota, such as a delete.
     /// It is called only on the leader, before the command is logged, and must change nothing.
     pub frees_space: FreesSpaceFn,
+    /// Optional: with it the members compare their states in the background. Hashes the slice of the state
+    /// that `cursor` names, and changes nothing. Give the result with raftify_digest_write, and return 0. On
+    /// any other number the node is left out of the pass, and goes on. All pointers are borrowed for the call.
+    pub digest: DigestFn,
 }
 
 /// The largest struct_size that is believed. No version of the struct is longer, so that a larger
@@ -136,6 +146,7 @@ impl Machine {
             query: None,
             state_size: None,
             frees_space: None,
+            digest: None,
         };
         let known = size.min(size_of::<Machine>());
         // SAFETY: the caller says that `size` bytes are there (header). `known` is at most that and
@@ -178,6 +189,14 @@ impl CMachine {
 
     pub(crate) fn reports_size(&self) -> bool {
         self.functions.state_size.is_some()
+    }
+
+    pub(crate) fn computes_digests(&self) -> bool {
+        self.functions.digest.is_some()
+    }
+
+    pub(crate) fn has_snapshots(&self) -> bool {
+        self.functions.snapshot.is_some() && self.functions.restore.is_some()
     }
 }
 
@@ -248,6 +267,16 @@ impl StateMachine for CMachine {
         // SAFETY: the caller's function. Every pointer lives until the function returns, and it may
         // not use them longer (header).
         verdict("query", unsafe { query(self.user_data.pointer, data.as_ptr(), data.len(), &raw mut handle) })
+    }
+
+    fn digest(&mut self, cursor: &[u8]) -> Result<SliceDigest, String> {
+        let digest = self.functions.digest.ok_or("the state machine has no digest function")?;
+        let mut writer = DigestWriter { digest: None };
+        let _scope = CallbackScope::enter();
+        // SAFETY: the caller's function. Every pointer lives until the function returns, and it may
+        // not use them longer (header).
+        verdict("digest", unsafe { digest(self.user_data.pointer, cursor.as_ptr(), cursor.len(), &raw mut writer) })?;
+        writer.digest.ok_or_else(|| "digest returned without a successful raftify_digest_write".into())
     }
 }
 

@@ -162,6 +162,8 @@ pub unsafe extern "C" fn raftify_node_start(
             if machine.reports_size() {
                 (config.prepare, config.format) = (PrepareMode::Quota, config.format.max(PREPARE_FORMAT));
             }
+            config.digest_version = if machine.computes_digests() { config.digest_version.max(1) } else { 0 };
+            config.repairs = machine.has_snapshots();
         }
         let options = NodeOptions { config, node_id, raft_addr, peers, machine_applied };
         *out = hand_out(open(&runtime, &queue, options, settings.log_level, machine)?);
@@ -249,6 +251,16 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
 /// are in bytes, and "limit" is null if the cluster has no state quota.
 ///
+/// If members compute state digests, there is "verification":{"waiting_for", "running":{"started_index",
+/// "slices", "progress"}, "last":{"started_index", "finished_index", "time", "slices", "compared", "skipped"},
+/// "differences":[{"label", "index", "groups"}]}. "waiting_for" lists the members without the same digests, which
+/// block all checks. "running" and "last" describe passes, and may be null. The states differ unless "differences"
+/// is empty.
+///
+/// After raftify_repair there is "repair":{"index", "source", "waiting_for", "phase", "backup", "error"}.
+/// "waiting_for" lists the members that have not finished. "phase" is this node's step: "snapshot", "backup",
+/// "transfer" or "done".
+///
 /// The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
 ///
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
@@ -302,7 +314,7 @@ pub unsafe extern "C" fn raftify_node_set_log_level(
 }
 
 /// Changes one setting of a running node: "request_timeout", "conf_change_request_timeout",
-/// "snapshot_entries", "snapshot_bytes", "snapshot_interval" or "trailing_entries". Values have the same
+/// "snapshot_entries", "snapshot_bytes", "snapshot_interval", "trailing_entries" or "verify_interval". Values have the same
 /// format as for raftify_config_set. The change lasts until the node stops.
 ///
 /// name, value: UTF-8, borrowed for the call.

@@ -15,6 +15,7 @@ pub(crate) enum Kind {
     Prepare,
     Snapshot,
     Restore,
+    Digest,
 }
 
 impl Kind {
@@ -24,6 +25,7 @@ impl Kind {
             Kind::Prepare => "PREPARE",
             Kind::Snapshot => "SNAPSHOT",
             Kind::Restore => "RESTORE",
+            Kind::Digest => "DIGEST",
         }
     }
 }
@@ -48,6 +50,7 @@ impl OpenRequests {
             MachineRequest::Prepare(_) => Kind::Prepare,
             MachineRequest::Snapshot { .. } => Kind::Snapshot,
             MachineRequest::Restore { .. } => Kind::Restore,
+            MachineRequest::Digest { .. } => Kind::Digest,
         };
         self.lock().insert(request.id(), kind);
     }

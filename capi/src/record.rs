@@ -54,6 +54,10 @@ pub const RAFTIFY_EVENT_RESTORE: i32 = 4;
 /// - disk_hung: millis; disk_recovered
 /// - version_changed: index, version; held_back: version, reason. See raftify_set_machine_version
 /// - state_diverged: node_id, index; CLOSED follows, with RAFTIFY_ERR_STATE_DIVERGED
+/// - states_differ: index, label, groups ([[1,2],[3]]: the nodes with equal content); all nodes keep running
+/// - states_agree: index; the states are equal again
+/// - repair_started, repair_finished: index, source. See raftify_repair
+/// - backup_saved: index (of the repair), path
 ///
 /// Newer libraries may add events and keys.
 pub const RAFTIFY_EVENT_NOTICE: i32 = 5;
@@ -94,6 +98,10 @@ pub const RAFTIFY_EVENT_QUERY: i32 = 8;
 /// to discard the work that it has not committed, for example because the node has lost leadership. It
 /// needs an answer too.
 pub const RAFTIFY_EVENT_PREPARE: i32 = 14;
+/// Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
+/// nothing. `token` is the request's number, and `data` is the slice's cursor. Answer with raftify_digest_done,
+/// in order with the other requests.
+pub const RAFTIFY_EVENT_DIGEST: i32 = 9;
 
 /// A record of a queue.
 #[repr(C)]
@@ -293,6 +301,11 @@ impl Record {
             MachineRequest::Restore { id, index, term, path, .. } => {
                 let path = path.to_string_lossy().into_owned();
                 let mut record = Self::new(RAFTIFY_EVENT_RESTORE, source, Payload::text(path));
+                (record.token, record.index, record.term) = (id, index, term);
+                record
+            }
+            MachineRequest::Digest { id, index, term, cursor } => {
+                let mut record = Self::new(RAFTIFY_EVENT_DIGEST, source, Payload::Bytes(cursor.into()));
                 (record.token, record.index, record.term) = (id, index, term);
                 record
             }

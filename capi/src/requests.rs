@@ -87,7 +87,7 @@ pub(crate) fn transferee(to: u64) -> Option<u64> {
 }
 
 /// Submits a request that has a token and a deadline.
-unsafe fn submit(
+pub(crate) unsafe fn submit(
     node: *mut NodeHandle,
     token: u64,
     timeout_ms: i64,

@@ -60,6 +60,9 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_transfer_leader(n, 1, 2, -2, e);
         raftify_step_down(n, 1, -2, e);
         raftify_set_machine_version(n, 1, 2, -2, e);
+        raftify_verify(n, 1, -2, e);
+        raftify_repair(n, 1, 2, -2, e);
+        raftify_digest_done(n, 1, null(), e);
         raftify_snapshot(n, 1, -2, e);
         raftify_set_state_quota(n, 1, 2, -2, e);
         raftify_prepare_done(n, 1, null(), 0, e);
@@ -77,6 +80,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_machine_failed(n, 1, 1, a, 1, e);
         raftify_node_close(n, 0);
         raftify_results_set(null_mut(), 0, 0, d, 1);
+        raftify_digest_write(null_mut(), null());
         raftify_snapshot_write(null_mut(), d, 1);
         raftify_snapshot_read(null_mut(), buffer.as_mut_ptr(), 4, &mut size);
         raftify_client_propose(c, 1, d, 1, -2, e);
@@ -88,6 +92,8 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_client_change_members(c, 1, change, 1, -2, e);
         raftify_client_transfer_leader(c, 1, 2, -2, e);
         raftify_client_set_machine_version(c, 1, 2, -2, e);
+        raftify_client_verify(c, 1, -2, e);
+        raftify_client_repair(c, 1, 2, -2, e);
         raftify_client_snapshot(c, 1, -2, e);
         raftify_client_set_machine_version(c, 1, 2, -2, e);
         raftify_client_backup(c, 1, a, 1, -2, e);
@@ -260,6 +266,7 @@ fn a_node_that_is_refused_has_destroyed_its_machine_exactly_once() {
         query: None,
         state_size: None,
         frees_space: None,
+        digest: None,
     };
     let whole = size_of::<Machine>();
     let (runtime, queue, config) = (new_runtime(), new_queue(RAFTIFY_WAKE_NONE), raftify_config_new());

@@ -150,6 +150,11 @@ fn the_header_lists_every_event_with_its_keys() {
         Event::VersionChanged { index: 1, version: 1 },
         Event::HeldBack { version: 1, reason: String::new() },
         Event::StateDiverged { node_id: 1, index: 1 },
+        Event::StatesDiffer(Default::default()),
+        Event::StatesAgree { index: 1 },
+        Event::RepairStarted { index: 1, source: 1 },
+        Event::BackupSaved { index: 1, path: String::new() },
+        Event::RepairFinished { index: 1, source: 1 },
     ];
     for event in events {
         // An event that is missing above makes this fail to compile.
@@ -167,6 +172,11 @@ fn the_header_lists_every_event_with_its_keys() {
             | Event::DiskRecovered
             | Event::VersionChanged { .. }
             | Event::HeldBack { .. }
+            | Event::StatesDiffer(_)
+            | Event::StatesAgree { .. }
+            | Event::RepairStarted { .. }
+            | Event::BackupSaved { .. }
+            | Event::RepairFinished { .. }
             | Event::StateDiverged { .. } => {}
         }
         let json = serde_json::to_value(&event).unwrap();
@@ -199,6 +209,7 @@ fn keys(value: &serde_json::Value, found: &mut Vec<String>) {
 fn the_header_names_the_keys_of_its_json_and_every_role() {
     use raftify_engine::request::{SnapshotInfo, Ticket};
     use raftify_engine::status::{FormatStatus, PeerStatus, Role, Status, VersionStatus};
+    use raftify_engine::verification::{PassProgress, RepairPhase, RepairStatus, VerificationStatus};
     let peer = PeerStatus {
         addr: String::new(),
         match_index: None,
@@ -228,6 +239,19 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         quota: Some(raftify_engine::status::QuotaStatus { size: 0, limit: None, enforced: false }),
         code_notice: Some(String::new()),
         other_code: [(2, String::new())].into(),
+        verification: Some(VerificationStatus {
+            running: Some(PassProgress { started_index: 1, slices: 1, progress: 0.5 }),
+            last: Some(Default::default()),
+            ..Default::default()
+        }),
+        repair: Some(RepairStatus {
+            index: 1,
+            source: 1,
+            waiting_for: vec![],
+            phase: RepairPhase::Done,
+            backup: None,
+            error: None,
+        }),
     };
     let ticket = Ticket {
         reserved_id: 1,
@@ -267,7 +291,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
 }
 
 /// The structs in the order of raftify_struct_layout.
-const STRUCTS: [(&str, &[&str]); 7] = [
+const STRUCTS: [(&str, &[&str]); 9] = [
     ("raftify_event", &["token", "index", "term", "data", "len", "source", "kind", "status", "count", "reserved"]),
     ("raftify_entry", &["index", "term", "time_us", "offset", "len", "wanted", "token"]),
     ("raftify_proposal", &["token", "data", "len"]),
@@ -286,9 +310,26 @@ const STRUCTS: [(&str, &[&str]); 7] = [
             "query",
             "state_size",
             "frees_space",
+            "digest",
         ],
     ),
     ("raftify_outcome", &["index", "data", "len", "failed", "reserved"]),
+    ("raftify_digest_part", &["label", "label_len", "hash", "hash_len", "finer", "finer_len"]),
+    (
+        "raftify_digest",
+        &[
+            "parts",
+            "count",
+            "next",
+            "next_len",
+            "failure",
+            "failure_len",
+            "progress",
+            "seconds",
+            "abstains",
+            "reserved",
+        ],
+    ),
 ];
 
 fn layout(which: u32) -> Vec<usize> {
@@ -326,19 +367,21 @@ fn the_structs_lie_in_c_as_the_library_reports() {
 #[cfg(target_pointer_width = "64")]
 #[test]
 fn the_layout_of_abi_1_is_as_it_was() {
-    let table: [&[usize]; 7] = [
+    let table: [&[usize]; 9] = [
         &[64, 0, 8, 16, 24, 32, 40, 48, 52, 56, 60],
         &[48, 0, 8, 16, 24, 32, 36, 40],
         &[24, 0, 8, 16],
         &[24, 0, 8, 16],
         &[32, 0, 4, 8, 16, 24],
-        &[72, 0, 4, 8, 16, 24, 32, 40, 48, 56, 64],
+        &[80, 0, 4, 8, 16, 24, 32, 40, 48, 56, 64, 72],
         &[32, 0, 8, 16, 24, 28],
+        &[48, 0, 8, 16, 24, 32, 40],
+        &[72, 0, 8, 16, 24, 32, 40, 48, 56, 64, 68],
     ];
     for (which, numbers) in (0..).zip(table) {
         assert_eq!(layout(which), numbers, "{}", STRUCTS[which as usize].0);
     }
-    assert!(layout(7).is_empty());
+    assert!(layout(9).is_empty());
     // SAFETY: with a capacity of 0 nothing is written.
     assert_eq!(unsafe { raftify_capi::raftify_struct_layout(0, std::ptr::null_mut(), 0) }, 11);
 }

@@ -357,6 +357,7 @@ impl Pushed {
             query: None,
             state_size: None,
             frees_space: None,
+            digest: None,
         }
     }
 

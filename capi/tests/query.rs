@@ -132,6 +132,7 @@ fn the_push_form_has_a_function_for_queries_and_an_older_struct_has_none() {
             query: Some(query),
             state_size: None,
             frees_space: None,
+            digest: None,
         };
         let mut rig = Rig::new();
         set(rig.config, "answers_queries", "true");

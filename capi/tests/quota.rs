@@ -42,6 +42,7 @@ fn two_callbacks_enable_the_quota() {
         apply: Some(apply),
         state_size: Some(state_size),
         frees_space: Some(frees_space),
+        digest: None,
         ..unsafe { std::mem::zeroed() }
     };
     let mut rig = Rig::new();

@@ -358,6 +358,8 @@ fn timeout_of(request: &Request, timeout: Timeout, default: Duration) -> Option<
             | Request::Leave
             | Request::TransferLeader(_)
             | Request::SetQuota(_)
+            | Request::Verify
+            | Request::Repair(_)
             | Request::SetVersion(_) => default.max(MEMBERSHIP_TIMEOUT),
             _ => default,
         }),

@@ -22,6 +22,7 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::machine::{ApplyBatch, MachineAnswer, MachineQuery, MachineRequest, Outcome};
 use crate::node::Node;
 use crate::prepare::{PrepareVerdict, Proposal};
+use crate::verification::SliceDigest;
 
 /// The piece size, in bytes, into which a state machine's small writes and reads are gathered.
 const PIECE: usize = 64 << 10;
@@ -53,6 +54,12 @@ pub trait StateMachine: Send {
     /// Whether the leader accepts this command above the state quota.
     fn frees_space(&mut self, _command: &[u8]) -> bool {
         false
+    }
+
+    /// Hashes the slice of the state at `cursor`, and changes nothing. After an error text the node is left out
+    /// of the pass and goes on. It is called only for a node with the setting `digest_version`.
+    fn digest(&mut self, _cursor: &[u8]) -> Result<SliceDigest, String> {
+        Err("this state machine computes no digests".into())
     }
 }
 
@@ -304,6 +311,17 @@ fn serve(
             called.map_err(|reason| failed(index, "restore a snapshot", &reason))?;
             report_size(machine, node);
             let _ = node.answer(MachineAnswer::Restored { id });
+            Ok(())
+        }
+        MachineRequest::Digest { id, cursor, .. } => {
+            let began = Instant::now();
+            let mut digest = catch_unwind(AssertUnwindSafe(|| machine.digest(&cursor)))
+                .unwrap_or_else(|panic| Err(format!("it panicked: {}", panic_text(&*panic))))
+                .unwrap_or_else(SliceDigest::failed);
+            if digest.cost_us == 0 {
+                digest.cost_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            }
+            let _ = node.answer(MachineAnswer::Digested { id, digest });
             Ok(())
         }
     }

@@ -47,6 +47,7 @@ from .._model.store import StoreMethods, contiguous_bytes
 from .._model.store_requests import (
     ENTRY,
     ApplyRequest,
+    DigestRequest,
     PrepareRequest,
     Request,
     SnapshotRequest,
@@ -57,6 +58,7 @@ from .._model.store_requests import (
 from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
 from .._util.eager_step import EagerStep
+from .digests import Digester
 from .error_log import Refusals
 from .faults import is_of_this_node
 from .preparer import Preparer
@@ -134,6 +136,7 @@ class Applier:
         self._preparer = Preparer(node_id, methods, self._answers.wake_waiting, log)
         self.turns = Turns()
         self.snapshots = Snapshotter(node, node_id, methods, self.turns, self._answers, log)
+        self._digester = Digester(node_id, methods.digest, self.turns, self._answers, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
         self.fault_told = False
@@ -251,6 +254,11 @@ class Applier:
             except BaseException as error:
                 self._machine_failed(request.request, self.told_index + 1, "prepare", error)
             self._answers.prepared(request.request, verdicts)
+        elif isinstance(request, DigestRequest):
+            try:
+                await self._digester.serve(request)
+            except BaseException as error:
+                self._machine_failed(request.request, request.at, "state_digest", error)
         elif isinstance(request, SnapshotRequest):
             try:
                 await self.snapshots.take(request)

@@ -80,6 +80,9 @@ class Answers:
         reason = b"" if error is None else text_of(error).encode("utf-8", "replace")
         self._answer(lib.raftify_snapshot_done, request, int(error is not None), reason, len(reason))
 
+    def digest_done(self, request: int, digest: Any) -> None:
+        self._answer(lib.raftify_digest_done, request, digest)
+
     def restore_done(self, request: int) -> None:
         self._answer(lib.raftify_restore_done, request)
 

@@ -59,6 +59,7 @@ class Opening:
         self._prepare = "always" if methods.prepare else "quota" if methods.state_size else "never"
         self._in_memory = methods.in_memory
         self._answers_queries = methods.query is not None
+        self._digest_version = 0 if methods.digest is None else methods.digest_version
         #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
         self._lock = threading.RLock()
         self._abandoned = False
@@ -77,6 +78,7 @@ class Opening:
             **self._code_settings,
             "log_level": self._log_level,
             "answers_queries": self._answers_queries,
+            "digest_version": self._digest_version,
             "language": language(),
             "format": self._format,
             "activate_format": self._activates_format,

@@ -19,6 +19,7 @@ from typing import Any, Literal, Protocol, TypeVar, overload
 from .._errors import InvalidArgument
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2
+from .._model.digests import CheckProgress, RepairStatus, Verification
 from .._model.members import MemberChanges
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import SnapshotInfo, Status
@@ -159,6 +160,18 @@ class BlockingClient:
     def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
         self._run("set_state_quota()", lambda client: client.set_state_quota(quota, timeout=timeout))
+
+    def verify(
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: float | None = None
+    ) -> Verification:
+        """Compares the members' states now, like `Raft.verify`. `on_progress` runs on the client's thread."""
+        return self._run("verify()", lambda client: client.verify(on_progress=on_progress, timeout=timeout))
+
+    def repair(
+        self, source: int, *, on_progress: Callable[[RepairStatus], object] | None = None, timeout: float | None = None
+    ) -> RepairStatus:
+        """Replaces the other members' states with that of `source`, like `Raft.repair`."""
+        return self._run("repair()", lambda client: client.repair(source, on_progress=on_progress, timeout=timeout))
 
     def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""

@@ -12,7 +12,7 @@ import json
 import os
 import time
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Final, Literal, cast, overload
 
@@ -25,6 +25,7 @@ from .._legacy.aliases import also
 from .._legacy.eraftpb import checked_message, encode_message
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
 from .._model.address import checked_address, checked_node_id
+from .._model.digests import CheckProgress, RepairStatus, Verification
 from .._model.members import Change, MemberChanges, changes_of, native_changes
 from .._model.native_config import checked
 from .._model.paths import expand_path
@@ -41,6 +42,7 @@ from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.part_paths import Recent
 from .._replicated.query_calls import late_query, question_of
 from .._telemetry.tracing import trace_proposals
+from . import integrity
 from .abandoned_batches import AbandonedBatches
 from .connection import Connection
 from .inherited_calls import call_command
@@ -208,6 +210,29 @@ class RaftServiceClient:
         """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
         size = quota_bytes(quota)
         await self._request("set_state_quota()", lib.raftify_client_set_state_quota, size, milliseconds(timeout))
+
+    async def verify(
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: float | None = None
+    ) -> Verification:
+        """Compares the whole state of all available members now, like `Raft.verify`."""
+        return await integrity.verify(
+            lambda limit: self._request("verify()", lib.raftify_client_verify, milliseconds(limit)),
+            lambda limit: self.status(timeout=limit),
+            on_progress,
+            timeout,
+        )
+
+    async def repair(
+        self, source: int, *, on_progress: Callable[[RepairStatus], object] | None = None, timeout: float | None = None
+    ) -> RepairStatus:
+        """Replaces the state of every other member with that of member `source`, like `Raft.repair`."""
+        node_id = checked("source", "count", source)
+        return await integrity.repair(
+            lambda limit: self._request("repair()", lib.raftify_client_repair, node_id, milliseconds(limit)),
+            lambda limit: self.status(timeout=limit),
+            on_progress,
+            timeout,
+        )
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""

@@ -26,6 +26,8 @@ STRUCTS: Final = (
     "raftify_member_change",
     "raftify_machine",
     "raftify_outcome",
+    "raftify_digest_part",
+    "raftify_digest",
 )
 #: For development: the environment variable that names a library to load instead of the bundled one.
 PATH_VARIABLE: Final = "RAFTIFY_FFI_LIBRARY"

@@ -39,6 +39,7 @@ _CHANGEABLE: Final = (
     "snapshot_bytes",
     "snapshot_interval",
     "trailing_entries",
+    "verify_interval",
 )
 #: The settings that are implemented in Python, and unknown to the engine.
 _PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters", "shutdown_snapshot_timeout")
@@ -95,6 +96,8 @@ class Config:
             the node.
         verify_results: Whether nodes also compare the results of `apply`. Set it on the nodes that bootstrap the
             cluster.
+        verify_interval: The minimum time between the starts of two background comparisons of the members' states.
+            With 0, they are compared only on request. The leader's value applies.
         terminate_on_remove: Whether the node stops when it is removed from the cluster.
         replace_lost_voters: How long a voter may be silent before the leader removes it, and promotes an up-to-date
             learner in its place. Use the same value on every node.
@@ -150,6 +153,7 @@ class Config:
         hung_program: float | None = None,
         replace_lost_voters: float | None = None,
         shutdown_snapshot_timeout: float = 20.0,
+        verify_interval: float = 1.0,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -188,6 +192,7 @@ class Config:
         self.shutdown_snapshot_timeout = shutdown_snapshot_timeout
         self.on_apply_error: str = _or_default("on_apply_error", on_apply_error)
         self.verify_results = verify_results
+        self.verify_interval = verify_interval
         self.accept_older_copy = accept_older_copy
         if bootstrap_from_snapshot is not None:
             raise invalid(

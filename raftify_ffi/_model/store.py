@@ -85,6 +85,9 @@ class StateMachine(Protocol):
 
     These methods are optional:
 
+    - `state_digest()` returns a hash of the state, of at most 64 bytes, and lets the members compare their states.
+      For a large state, define `state_digest(cursor)` and return a `StateDigest` of one slice. If you change the
+      hashing, raise the attribute `digest_version`, which defaults to 1.
     - `restore_chunks(iterator)` is called instead of `restore`, and receives the snapshot in chunks.
     - `applied_index()` is for a store that persists its own state. It is called once at startup, and returns the
       index of the last command whose effect is on disk, or 0. The store then receives only later commands, and
@@ -242,6 +245,31 @@ def _query_of(store: object) -> Callable[..., Any] | None:
     return method if takes_bytes else None
 
 
+def _digest_of(store: object) -> Callable[[bytes], Any] | None:
+    """Returns the store's `state_digest` as a function of the cursor, which the method itself need not take."""
+    method = getattr(store, "state_digest", None)
+    if not callable(method):
+        return None
+    try:
+        introspect.signature(method).bind(b"")
+    except TypeError:
+        _check_call(store, "state_digest", method, ())
+        return lambda cursor: method()
+    except ValueError:
+        pass  # a function written in C may have no signature to check
+    return method  # type: ignore[no-any-return]
+
+
+def _digest_version_of(store: object) -> int:
+    version = getattr(store, "digest_version", 1) if hasattr(store, "state_digest") else 1
+    if type(version) is not int or not 0 < version < 2**32:
+        text = (
+            f"store: {type(store).__name__}.digest_version is {version!r}; it must be an integer from 1 to {2**32 - 1}"
+        )
+        raise InvalidConfig(text, field="store", value=store)
+    return version
+
+
 def _function(method: Callable[..., Any]) -> Callable[..., Any]:
     """Returns the function behind bound methods, partials, wrappers and callable objects."""
     while True:
@@ -362,6 +390,8 @@ def inspect_store(store: object) -> StoreMethods:
         state_size=state_size,
         frees_space=frees_space,
         format=1 if state_size is None else PREPARE_FORMAT,
+        digest=_digest_of(store),
+        digest_version=_digest_version_of(store),
     )
 
 

@@ -1,4 +1,4 @@
-"""The engine's requests to a node's store: apply, snapshot and restore.
+"""The engine's requests to a node's store: apply, snapshot, restore and digest.
 
 An apply request holds a table with one `raftify_entry` per entry, followed by the payloads. The table is read in place,
 because creating a Python object for each entry would often cost more than `apply` itself.
@@ -57,7 +57,15 @@ class RestoreRequest(NamedTuple):
     at: int
 
 
-Request = ApplyRequest | PrepareRequest | SnapshotRequest | RestoreRequest
+class DigestRequest(NamedTuple):
+    request: int
+    #: The index at which the state is hashed.
+    at: int
+    #: Names the slice of the state. Empty at the start of a pass.
+    cursor: bytes
+
+
+Request = ApplyRequest | PrepareRequest | SnapshotRequest | RestoreRequest | DigestRequest
 
 
 def with_places(

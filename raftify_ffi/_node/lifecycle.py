@@ -39,7 +39,7 @@ from .._model.native_config import checked
 from .._model.reentrancy import as_store
 from .._model.status import Role
 from .._model.store import StoreMethods
-from .._model.store_requests import ApplyRequest, PrepareRequest, RestoreRequest, SnapshotRequest
+from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.machine import Machine
 from .._telemetry.tracing import ApplySpans
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
@@ -51,6 +51,7 @@ _EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 _EVENT_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
 _EVENT_PREPARE: Final[int] = lib.RAFTIFY_EVENT_PREPARE
 _EVENT_SNAPSHOT: Final[int] = lib.RAFTIFY_EVENT_SNAPSHOT
+_EVENT_DIGEST: Final[int] = lib.RAFTIFY_EVENT_DIGEST
 _EVENT_RESTORE: Final[int] = lib.RAFTIFY_EVENT_RESTORE
 _EVENT_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
 _EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
@@ -342,6 +343,8 @@ class RunningNode(NodeCalls):
             applier.put(SnapshotRequest(token, index), self.bridge.turn)
         elif kind == _EVENT_RESTORE:
             applier.put(RestoreRequest(token, index), self.bridge.turn)
+        elif kind == _EVENT_DIGEST:
+            applier.put(DigestRequest(token, index, data), self.bridge.turn)
         elif kind == _EVENT_CLOSED:
             self._on_closed(error_from_json(data or {"code": status}) if status != 0 else None)
         elif kind == _EVENT_COMPLETION and status == 0:

@@ -106,7 +106,7 @@ class RaftBase(Generic[S]):
         """Changes the settings of a running node: `raft.reconfigure(Config.from_toml(…))`.
 
         You can change `request_timeout`, `conf_change_request_timeout`, `snapshot_entries`, `snapshot_bytes`,
-        `snapshot_interval` and `trailing_entries`.
+        `snapshot_interval`, `trailing_entries` and `verify_interval`.
 
         Raises:
             InvalidConfig: Another setting differs. Nothing was changed.

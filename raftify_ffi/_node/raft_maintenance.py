@@ -1,14 +1,18 @@
-"""The methods of `Raft` for maintaining its data: snapshots and backups."""
+"""The methods of `Raft` for maintaining its data: snapshots, backups, and comparing and repairing states."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import TypeVar
 
+from .._client import integrity
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._model.digests import CheckProgress, RepairStatus, Verification
+from .._model.native_config import checked
 from .._model.reentrancy import refuse_inside_store
-from .._model.status import SnapshotInfo
+from .._model.status import SnapshotInfo, Status
 from .raft_base import RaftBase
 
 S = TypeVar("S")
@@ -27,6 +31,51 @@ class RaftMaintenance(RaftBase[S]):
         """
         refuse_inside_store("snapshot()")
         return SnapshotInfo.from_json(await self._request(lib.raftify_snapshot, timeout=timeout, default=600.0))
+
+    async def verify(
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: float | None = None
+    ) -> Verification:
+        """Compares the whole state of all available members now, at full speed.
+
+        In the result, `differences` is empty if the states are equal, and `last.skipped` lists the members that were
+        not compared. `on_progress` is called while the comparison runs. Cancelling the call only stops the waiting.
+
+        Raises:
+            MembershipError: A member computes no state digests. The message names it.
+        """
+        refuse_inside_store("verify()")
+        return await integrity.verify(
+            lambda limit: self._request(lib.raftify_verify, timeout=limit, default=self._change_timeout),
+            self._running_status,
+            on_progress,
+            timeout,
+        )
+
+    async def repair(
+        self, source: int, *, on_progress: Callable[[RepairStatus], object] | None = None, timeout: float | None = None
+    ) -> RepairStatus:
+        """Replaces the state of every other member with that of member `source`.
+
+        Each of them first saves its own state as a backup, in `backups/` in its directory. Commands wait until the
+        state is replaced. This returns when all connected members have finished. The result's `waiting_for` lists the
+        others, which are repaired when they return. Cancelling the call only stops the waiting.
+
+        Raises:
+            MembershipError: `source` is not a connected member, or a member does not support repairs.
+        """
+        refuse_inside_store("repair()")
+        node_id = checked("source", "count", source)
+        return await integrity.repair(
+            lambda limit: self._request(lib.raftify_repair, node_id, timeout=limit, default=self._change_timeout),
+            self._running_status,
+            on_progress,
+            timeout,
+        )
+
+    async def _running_status(self, timeout: Timeout) -> Status:
+        """Returns the status, or raises the reason why this node has stopped."""
+        await self._opened(timeout)
+        return self.status
 
     async def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
         """Writes a backup of the cluster to a new file, and returns its details.

@@ -23,7 +23,7 @@ from locations import PROGRAMS
 from processes import Process, run_command
 from skips import not_applicable
 
-from raftify_ffi import InvalidArgument, connect_blocking, kit
+from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
 from raftify_ffi._ffi.library import PATH_VARIABLE
 
 PATIENCE = 90.0
@@ -79,6 +79,16 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commi
             nodes[node_id] = running.enter_context(node(node_id, environment()))
             nodes[node_id].wait_for_line("up", PATIENCE)
             everybody_writes(f"with-{node_id}")
+            if node_id < 3 and commit == "5ebaf16":
+                with connect_blocking(peers[1]) as new:
+                    # An old leader does not know these requests, and a new one knows of the old member.
+                    for request in (new.verify, lambda: new.repair(1)):
+                        with pytest.raises((InvalidArgument, MembershipError)):
+                            request()
+                    found = new.status().verification
+                    assert found is not None and found.last is None and 3 in found.waiting_for
+        assert blocking.repair(2, timeout=PATIENCE).source == 2
+        assert blocking.verify(timeout=PATIENCE).differences == ()
     # Each command was applied once, in the order of the answers.
     assert numbers == list(range(1, 21))
 

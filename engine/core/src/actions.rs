@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raft::eraftpb::Message;
 
 use crate::log_cache::entry_slice::Append;
@@ -12,6 +13,7 @@ use crate::types::log_state::{LogWrite, SnapshotMeta};
 use crate::types::machine::{MachineQuery, MachineRequest};
 use crate::types::request::Completion;
 use crate::types::status::Event;
+use crate::types::verification::{RepairNotice, TransferPurpose};
 use crate::types::wire::{DigestAnswer, DigestReport, Forward, ForwardAnswer};
 
 // Nearly all peer messages are raft messages, so boxing them would cost more than it saves.
@@ -25,6 +27,9 @@ pub enum PeerMessage {
     ForwardAnswer(ForwardAnswer),
     DigestReport(DigestReport),
     DigestAnswer(DigestAnswer),
+    /// An encoded [`SliceDigest`](crate::types::verification::SliceDigest).
+    SliceDigest(Bytes),
+    RepairNotice(RepairNotice),
 }
 
 #[derive(Debug)]
@@ -58,6 +63,8 @@ pub struct SnapshotSend {
     pub to: NodeId,
     pub meta: Arc<SnapshotMeta>,
     pub message: Message,
+    /// Set if the cluster has had a repair (S26, repair).
+    pub purpose: Option<TransferPurpose>,
 }
 
 #[derive(Debug, Default)]

@@ -186,6 +186,7 @@ impl Shell {
             MachineRequest::Snapshot { id, .. } => MachineAnswer::Snapshot { id, result: Err("no".into()) },
             MachineRequest::Restore { id, .. } => MachineAnswer::Restored { id },
             MachineRequest::Prepare(batch) => MachineAnswer::Prepared { id: batch.id, verdicts: Vec::new() },
+            MachineRequest::Digest { id, .. } => MachineAnswer::Digested { id, digest: Default::default() },
         });
         Ok(())
     }
@@ -293,6 +294,8 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         history: if input.arbitrary()? { Some(Box::new(history(input)?)) } else { None },
         versions: (0..input.int_in_range(0..=3u8)?).map(|_| version(input)).collect::<Result<_>>()?,
         format: input.int_in_range(0..=3)?,
+        digest_version: input.int_in_range(0..=2)?,
+        repairs: input.arbitrary()?,
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         enforce_state_quota: false,
         state_quota: 0,

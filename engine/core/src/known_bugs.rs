@@ -115,11 +115,19 @@ pub enum Bug {
     RejectsRetriesUnlogged,
     /// Replies and rejections are released before the state that they came from is confirmed.
     AnswersUnconfirmed,
+    /// A slice is hashed wherever the current batch ends, instead of at its entry (S25, state digests).
+    HashesAtAnyIndex,
+    /// A member keeps applying commands to its own state after a repair entry (S26, repair).
+    AppliesPastRepair,
+    /// A member behind a compacted log accepts the leader's snapshot without saving a backup (S26, repair).
+    ReplacesStateWithoutBackup,
+    /// After a crash, a durable state machine continues from its state from before a repair (S26, repair).
+    KeepsUnrepairedState,
 }
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 43] = [
+    pub const ALL: [Bug; 47] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -163,6 +171,10 @@ impl Bug {
         Bug::PreparesRetries,
         Bug::RejectsRetriesUnlogged,
         Bug::AnswersUnconfirmed,
+        Bug::HashesAtAnyIndex,
+        Bug::AppliesPastRepair,
+        Bug::ReplacesStateWithoutBackup,
+        Bug::KeepsUnrepairedState,
     ];
 }
 

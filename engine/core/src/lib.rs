@@ -39,6 +39,7 @@ mod machine_versions;
 mod membership;
 mod peers;
 mod prepare;
+mod repair;
 mod replication;
 mod requests;
 mod rng;
@@ -49,6 +50,7 @@ mod status;
 #[cfg_attr(not(test), allow(dead_code, clippy::unwrap_used))]
 pub mod test_cores;
 pub mod types;
+mod verification;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -102,6 +104,7 @@ use peers::own_address::OwnAddress;
 use peers::roll_calls::RollCalls;
 use peers::table::PeerTable;
 use prepare::PrepareStep;
+use repair::Repairs;
 use replication::commit_coalescer::CommitCoalescer;
 use replication::fetches::Fetches;
 use replication::pending_writes::PendingWrites;
@@ -110,6 +113,7 @@ use requests::read_index::PendingReads;
 use requests::watches::Watches;
 use requests::Requests;
 use snapshot::Snapshots;
+use verification::Checks;
 
 /// The index of the bootstrap snapshot. A new cluster's log starts after it, so a node that joins later
 /// always learns the membership from a snapshot, never by replay.
@@ -163,6 +167,8 @@ pub struct Core {
     /// The applied index at which result digest notes were last written.
     notes_upto: u64,
     divergence: Divergence,
+    checks: Checks,
+    repairs: Repairs,
     snapshots: Snapshots,
     fetches: Fetches,
     peers: PeerTable,
@@ -308,6 +314,8 @@ impl Core {
         self.tick_digest_notes();
         self.roll_calls.look();
         self.tick_versions();
+        self.tick_repair();
+        self.drive_checks();
     }
 
     /// Tells raft that a peer is unreachable. Raft then switches from streaming entries to probing.
@@ -325,6 +333,7 @@ impl Core {
             self.note_role();
             self.found_cluster();
             self.raise_format();
+            self.append_repair();
             self.call_roll();
             self.send_own_commands();
             self.flush_proposals();
@@ -456,6 +465,7 @@ impl Core {
         if before.format() != self.cluster.format() {
             self.disconnect_older_formats();
         }
+        self.announce_checks(&before, index);
         self.weigh_versions();
     }
 

@@ -86,10 +86,9 @@ impl Core {
 
     /// The last index that may be passed to the state machine.
     pub(crate) fn applicable(&self) -> u64 {
-        if known_bugs::on(Bug::AppliesUnknownVersions) {
-            return self.core_applied;
-        }
-        self.program.stops_at.map_or(self.core_applied, |at| self.core_applied.min(at.saturating_sub(1)))
+        let unsupported = self.program.stops_at.filter(|_| !known_bugs::on(Bug::AppliesUnknownVersions));
+        let limits = unsupported.map(|at| at.saturating_sub(1)).into_iter().chain(self.repair_barrier());
+        limits.fold(self.core_applied, u64::min)
     }
 
     pub(crate) fn is_held_back(&self) -> bool {
@@ -188,7 +187,9 @@ impl Core {
             (Operation::Change(_) | Operation::ReserveId(_) | Operation::Transfer(_) | Operation::SetQuota(_), _) => {
                 false
             }
-            (Operation::BecomeMember { .. } | Operation::Snapshot, _) => false,
+            (Operation::BecomeMember { .. } | Operation::Snapshot | Operation::Verify | Operation::Repair(_), _) => {
+                false
+            }
             _ => true,
         };
         let Some(error) = self.held_back() else { return };

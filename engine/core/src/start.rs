@@ -29,6 +29,7 @@ use crate::peers::older_copies::OlderCopies;
 use crate::peers::own_address::OwnAddress;
 use crate::peers::roll_calls::RollCalls;
 use crate::peers::table::PeerTable;
+use crate::repair::Repairs;
 use crate::replication::commit_coalescer::CommitCoalescer;
 use crate::replication::fetches::Fetches;
 use crate::replication::pending_writes::PendingWrites;
@@ -41,6 +42,7 @@ use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::log_state::{ClusterRecord, LogState, SnapshotMeta};
 use crate::types::status::Role;
+use crate::verification::Checks;
 
 /// Returns the initial log state for a new directory. An initial member gets the bootstrap snapshot; a node
 /// that will join later gets an empty log.
@@ -204,7 +206,7 @@ impl Core {
         let timer = ElectionTimer::new(&log, &entries, &given);
         let roll_calls = RollCalls::new(&entries, hard_state.commit, now);
         let program = Program::new(&entries);
-        let term = hard_state.term;
+        let (term, commit_index) = (hard_state.term, hard_state.commit);
         let older_copies = OlderCopies::new(config.accept_older_copy, now);
         let mut log_cache = LogCache::new(&log, hard_state.clone(), cluster.conf_state(), entries);
         log_cache.quota_mut().set_limit(config.max_size_per_msg);
@@ -272,6 +274,8 @@ impl Core {
             outcomes_window,
             notes_upto: 0,
             divergence: Divergence::new(start, suspect),
+            checks: Checks::new(commit_index),
+            repairs: Repairs::default(),
             snapshots: Snapshots::new(now, log.bytes),
             fetches: Fetches::default(),
             peers: PeerTable::new(founding),
@@ -302,6 +306,8 @@ impl Core {
         }
         core.update_dialled_peers();
         core.weigh_versions();
+        core.announce_checks(&ClusterState::default(), log.cluster.index);
+        core.announce_repair();
         Ok(core)
     }
 }

@@ -103,6 +103,7 @@ impl Core {
                 .map(ToString::to_string)
                 .or_else(|| self.held_back_because())
                 .or_else(|| self.jump_error())
+                .or_else(|| self.repair_error())
                 .or_else(|| self.storage_error.clone())
                 .or_else(|| self.rivals())
                 .or_else(|| self.founders_without_version())
@@ -114,6 +115,8 @@ impl Core {
             quota: self.quota_status(),
             code_notice: self.config.code_notice.clone(),
             other_code: self.other_code(),
+            verification: self.verification_status(),
+            repair: self.repair_status(),
         }
     }
 }

@@ -118,6 +118,20 @@ pub enum Act {
         timeout: Timeout,
     },
 
+    /// The members are to compare their states now.
+    Verify {
+        node: u64,
+    },
+    /// The state of `source` is to replace all others.
+    Repair {
+        node: u64,
+        source: u64,
+    },
+    /// The application changes its state outside the log, without any effect on results.
+    Corrupt {
+        node: u64,
+    },
+
     // ---- faults
     /// The process ends and the page cache stays, or the power fails and everything that was not
     /// synced is lost. The node is up again after `down`.
@@ -275,6 +289,9 @@ impl Act {
                 | Act::Rejoin { .. }
                 | Act::Move { .. }
                 | Act::SetVersion { .. }
+                | Act::Verify { .. }
+                | Act::Repair { .. }
+                | Act::Corrupt { .. }
         )
     }
 

@@ -12,8 +12,8 @@ use raftify_engine::{Error, ErrorCode};
 
 use super::disk::Sabotage;
 use super::draws::skewed;
-use super::machine;
 use super::world::{Event, Place, World};
+use super::{integrity, machine};
 
 impl World {
     pub(super) fn run_machine(&mut self, at: Place) {
@@ -74,6 +74,7 @@ impl World {
                     if mode == PrepareMode::Always && format > 1 {
                         life.machine.check_prepared(id, entry.index, batch.command(entry));
                     }
+                    integrity::check_lineage(&life.core, &life.machine, entry.index);
                     let position = life.machine.apply(entry.index, command);
                     let lie = host.lie.as_mut().is_some_and(|lie| lie.strikes(entry.index));
                     self.oracle.applied(
@@ -117,6 +118,10 @@ impl World {
                     // Entries of the library itself may lie between the last command and this
                     // index.
                     life.machine.applied = index;
+                    let repair = life.core.snapshot_header(request).and_then(|(_, _, cluster)| cluster.repair);
+                    if let Some(repair) = repair.filter(|repair| repair.source == id) {
+                        life.machine.repaired = repair.index;
+                    }
                     let bytes = life.machine.snapshot();
                     answer = Some(MachineAnswer::Snapshot { id: request, result: Ok(()) });
                     let (low, high) = self.profile.snapshot_file;
@@ -124,8 +129,14 @@ impl World {
                     self.after(delay, Event::SnapshotFile { at, id: request, bytes });
                 }
             }
+            MachineRequest::Digest { id: request, index, cursor, .. } => {
+                self.oracle.taints.insert((index, id), life.machine.taint);
+                answer =
+                    Some(MachineAnswer::Digested { id: request, digest: integrity::digest(&life.machine, &cursor) });
+            }
             MachineRequest::Restore { id: request, index, size, .. } => {
                 let meta = life.core.snapshot_to_restore(request);
+                meta.iter().for_each(|meta| integrity::check_backup(id, &life.machine, meta, host.saved_repair));
                 let file = meta.and_then(|meta| host.disk.files.get(&meta));
                 let unchecked = self.profile.sabotage == Some(Sabotage::RestoresUnchecked);
                 let Some(file) = file.filter(|f| f.len() as u64 >= size || unchecked) else {
@@ -203,7 +214,9 @@ impl World {
             let bytes = [bytes, table].concat();
             let (size, crc) = (bytes.len() as u64, crc32c::crc32c(&bytes));
             let meta = SnapshotMeta { index, term, cluster, size, sessions, crc, has_file: true, result_digest: None };
-            host.disk.files.insert(meta, Arc::new(bytes));
+            if life.core.backup_destination(id).is_none() {
+                host.disk.files.insert(meta, Arc::new(bytes));
+            }
             life.core.snapshot_made(id, SnapshotFile { size, sessions, crc });
         }
         self.wake(at);

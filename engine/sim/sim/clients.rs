@@ -27,6 +27,8 @@ pub enum Op {
     /// A read. Everything up to this index was acknowledged before the read began.
     Read(u64),
     Reserve(String),
+    Verify,
+    Repair,
     Become,
     Change,
     Transfer,
@@ -400,8 +402,19 @@ impl World {
             Act::SetVersion { node, version, timeout } => {
                 self.ask(node, Op::Version, Request::SetVersion(version), timeout);
             }
+            Act::Verify { node } => drop(self.ask(node, Op::Verify, Request::Verify, Some(2_000_000))),
+            Act::Repair { node, source } => drop(self.ask_repair(node, source)),
+            Act::Corrupt { node } => {
+                if let Some(life) = self.hosts.get_mut(&node).and_then(|host| host.life.as_mut()) {
+                    life.machine.taint = self.now;
+                }
+            }
             fault => panic!("{fault:?} is nothing that a client does"),
         }
+    }
+
+    pub fn ask_repair(&mut self, node: u64, source: u64) -> Option<Token> {
+        self.ask(node, Op::Repair, Request::Repair(source), Some(2_000_000))
     }
 
     pub fn join(&mut self, via: u64, joiner: u64, learner: bool, timeout: Option<u64>) -> Option<Token> {
@@ -510,6 +523,7 @@ impl World {
             Op::Become if result.is_ok() => self.count("members joined"),
             Op::Change if result.is_ok() => self.count("membership changes"),
             Op::Transfer if result.is_ok() => self.count("transfers"),
+            Op::Repair if result.is_ok() => self.count("repairs"),
             Op::Version if result.is_ok() => self.count("versions set"),
             _ => {}
         }

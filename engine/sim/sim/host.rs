@@ -66,6 +66,8 @@ pub struct Host {
     pub knew: BTreeSet<u32>,
     /// The newest library format that the installed release supports.
     pub format: u32,
+    /// The latest repair for which the directory has a backup.
+    pub saved_repair: u64,
     /// The index of the divergence that is recorded in the directory.
     pub diverged: Option<u64>,
     /// The same index after a start, as long as later starts have to know it.
@@ -126,6 +128,7 @@ impl Host {
             program: Vec::new(),
             knew: BTreeSet::new(),
             format: 1,
+            saved_repair: 0,
             diverged: None,
             suspect: None,
             notes: Default::default(),
@@ -168,6 +171,10 @@ impl World {
         if host.format < PREPARE_FORMAT {
             (config.prepare, config.state_quota) = (PrepareMode::Never, 0);
         }
+        // In a run with upgrades, format 1 stands for a release without digests and repairs.
+        config.repairs = host.format > 1 || self.profile.formats == 0;
+        config.digest_version = u32::from(self.profile.digests && config.repairs);
+        config.verify_interval = std::time::Duration::from_millis(200);
         let (clock, _) = self.clock(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let machine = host.kept.take().unwrap_or_default();
@@ -459,6 +466,12 @@ impl World {
             if let Told::MembersChanged { index, voters, learners, addresses } = &event {
                 let addresses = addresses.iter().map(|(id, addr)| (*id, addr.clone())).collect();
                 self.oracle.members_from(id, *index, (voters.clone(), learners.clone(), addresses));
+            }
+            if let Told::StatesDiffer(difference) = &event {
+                self.check_alarm(difference);
+            }
+            if let (Told::BackupSaved { index, .. }, Some(host)) = (&event, self.hosts.get_mut(&id)) {
+                host.saved_repair = host.saved_repair.max(*index);
             }
             if let Told::VersionChanged { index, version } = event {
                 self.check_version(id, index, version);

@@ -12,11 +12,18 @@ pub struct Machine {
     pub hash: u64,
     /// The newest command of each register.
     pub last: [u64; KEYS],
+    /// Not 0 if the state was corrupted (see `integrity`).
+    pub taint: u64,
+    /// The index of the latest repair whose source this state descends from.
+    pub repaired: u64,
     pub queue: VecDeque<MachineRequest>,
     pub busy: bool,
-    /// The states that it has reached in this life: (index, commands, hash).
-    marks: Vec<(u64, usize, u64)>,
+    /// The states that it has reached in this life: (index, commands, hash, taint, repaired).
+    marks: Vec<(u64, usize, u64, u64, u64)>,
 }
+
+/// Marks a snapshot in which the taint and the repair follow the index.
+const EXTENDED: u64 = 1 << 63;
 
 /// The number of registers. Each command writes its number to one of them.
 pub const KEYS: usize = 32;
@@ -64,7 +71,7 @@ impl Machine {
     /// Notes that a batch is done. A durable machine may have this state on its disk.
     pub fn reach(&mut self, index: u64) {
         self.applied = index;
-        self.marks.push((index, self.commands.len(), self.hash));
+        self.marks.push((index, self.commands.len(), self.hash, self.taint, self.repaired));
     }
 
     /// Returns the number of states that a durable machine may come back with: the one at the start
@@ -77,14 +84,18 @@ impl Machine {
     /// or the one `lost` states before it.
     pub fn reopen(mut self, lost: u64) -> Self {
         let at = self.states() - 1 - lost;
-        let Some((applied, commands, hash)) = self.marks.get(at as usize).copied() else { return Machine::default() };
+        let Some((applied, commands, hash, taint, repaired)) = self.marks.get(at as usize).copied() else {
+            return Machine::default();
+        };
         self.commands.truncate(commands);
         let last = registers(&self.commands);
         Machine {
             applied,
             hash,
             last,
-            marks: vec![(applied, commands, hash)],
+            taint,
+            repaired,
+            marks: vec![(applied, commands, hash, taint, repaired)],
             commands: self.commands,
             ..Machine::default()
         }
@@ -92,14 +103,20 @@ impl Machine {
 
     pub fn snapshot(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(8 * (self.commands.len() + 1));
-        out.extend_from_slice(&self.applied.to_le_bytes());
+        let head = match (self.taint, self.repaired) {
+            (0, 0) => vec![self.applied],
+            _ => vec![self.applied | EXTENDED, self.taint, self.repaired],
+        };
+        out.extend(head.iter().flat_map(|word| word.to_le_bytes()));
         self.commands.iter().for_each(|c| out.extend_from_slice(&c.to_le_bytes()));
         out
     }
 
     pub fn restore(&mut self, bytes: &[u8]) {
         let mut words = bytes.chunks_exact(8).map(decode);
-        self.applied = words.next().unwrap_or(0);
+        let first = words.next().unwrap_or(0);
+        let mut extension = || if first & EXTENDED == 0 { 0 } else { words.next().unwrap_or(0) };
+        (self.applied, self.taint, self.repaired) = (first & !EXTENDED, extension(), extension());
         self.commands = words.collect();
         self.hash = self.commands.iter().fold(0, |hash, command| mix(hash, *command));
         self.last = registers(&self.commands);

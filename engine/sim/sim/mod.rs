@@ -14,6 +14,7 @@ pub mod files;
 mod formats;
 pub mod history;
 pub mod host;
+pub mod integrity;
 pub mod lie;
 pub mod losses;
 pub mod machine;
@@ -71,7 +72,7 @@ pub fn drawing(seed: u64, profile: Profile, draws: Draws, told: bool) -> World {
     world.after(0, Event::Client);
     let first = world.draws.faults.range(0, 500_000);
     world.after(first, Event::Fault);
-    if world.profile.versions > 0 || world.profile.formats > 0 {
+    if world.profile.versions > 0 || world.profile.formats > 0 || world.profile.digests {
         world.after(SECOND / 2, Event::Deploy);
     }
     world
@@ -144,6 +145,7 @@ pub fn finish(world: &mut World) {
     let limit = 60 * SECOND + world.backlog() * 10 * MILLI;
     let ok = world.run_until_so(limit, |w| w.settled().is_some());
     assert!(ok, "VIOLATION: liveness: no leader that all members follow{}", world.describe());
+    world.finish_repairs(limit);
     world.clients.keep = true;
     let mut served: Vec<u64> = Vec::new();
     let end = world.now + limit;
@@ -187,6 +189,9 @@ pub fn finish(world: &mut World) {
         first.is_some_and(|f| f.0 == f.1 && newest <= Some(f.0)) && at.all(|a| Some(a) == first)
     });
     assert!(ok, "VIOLATION: liveness: the members do not converge{}", world.describe());
+    if world.profile.digests {
+        world.check_verdict(limit);
+    }
     // Without a founded cluster, no node could join, and a wiped member would pass for a founder
     // (S11, who founds).
     let founded = |id: &u64| world.hosts[id].life.as_ref().is_none_or(|l| l.core.cluster().incarnation().is_some());

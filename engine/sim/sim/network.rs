@@ -8,6 +8,7 @@ use prost_raft::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use raftify_engine::core::{Outbound, PeerMessage, SnapshotSend};
 use raftify_engine::log::SnapshotMeta;
+use raftify_engine::verification::TransferPurpose;
 use raftify_engine::wire::{Hello, Verdict, Welcome};
 
 use super::draws::skewed;
@@ -246,8 +247,11 @@ impl World {
         }
         let lane = match &body {
             PeerMessage::Raft(message) => usize::from(message.msg_type == MessageType::MsgAppend as i32),
-            PeerMessage::Append(_) | PeerMessage::Forward(_) => 1,
-            PeerMessage::ForwardAnswer(_) | PeerMessage::DigestReport(_) | PeerMessage::DigestAnswer(_) => 0,
+            PeerMessage::Append(_) | PeerMessage::Forward(_) | PeerMessage::SliceDigest(_) => 1,
+            PeerMessage::ForwardAnswer(_)
+            | PeerMessage::DigestReport(_)
+            | PeerMessage::DigestAnswer(_)
+            | PeerMessage::RepairNotice(_) => 0,
         };
         let waits = if lane == 1 { self.squeeze(at, to, &body) } else { Some(0) };
         let Some(waits) = waits else { return self.not_sent(at, to, &body) };
@@ -282,7 +286,11 @@ impl World {
         match body {
             PeerMessage::Raft(_) | PeerMessage::Append(_) => life.core.unreachable(to),
             PeerMessage::Forward(forward) => life.core.forward_not_sent(forward.number),
-            PeerMessage::ForwardAnswer(_) | PeerMessage::DigestReport(_) | PeerMessage::DigestAnswer(_) => {}
+            PeerMessage::ForwardAnswer(_)
+            | PeerMessage::DigestReport(_)
+            | PeerMessage::DigestAnswer(_)
+            | PeerMessage::SliceDigest(_)
+            | PeerMessage::RepairNotice(_) => {}
         }
         self.wake(at);
     }
@@ -332,6 +340,8 @@ impl World {
             PeerMessage::ForwardAnswer(answer) => life.core.receive_forward_answer(from, answer),
             PeerMessage::DigestReport(report) => life.core.receive_digest_report(from, &report),
             PeerMessage::DigestAnswer(answer) => life.core.receive_digest_answer(from, &answer),
+            PeerMessage::SliceDigest(digest) => life.core.receive_slice_digest(from, &digest),
+            PeerMessage::RepairNotice(notice) => life.core.receive_repair_notice(from, notice),
         }
         self.wake(to);
     }
@@ -349,7 +359,7 @@ impl World {
     }
 
     pub fn send_snapshot(&mut self, at: Place, send: SnapshotSend) {
-        let SnapshotSend { to, meta, message } = send;
+        let SnapshotSend { to, meta, message, purpose } = send;
         let file = self.hosts.get(&at.0).and_then(|h| h.disk.files.get(&meta)).cloned();
         assert!(
             file.is_some() || !meta.has_file,
@@ -383,7 +393,16 @@ impl World {
         }
         self.after(
             time,
-            Event::Snapshot { send, from: at, to: place, stream: number, meta, file, message: Box::new(message) },
+            Event::Snapshot {
+                send,
+                from: at,
+                to: place,
+                stream: number,
+                meta,
+                file,
+                message: Box::new(message),
+                purpose,
+            },
         );
         // There may be no answer.
         self.after(time + 500 * MILLI, failed);
@@ -400,6 +419,7 @@ impl World {
         meta: Arc<SnapshotMeta>,
         file: Option<Arc<Vec<u8>>>,
         message: Message,
+        purpose: Option<TransferPurpose>,
     ) {
         let delay = self.delay(to.0, from.0);
         let cut = self.is_cut(from.0, to.0);
@@ -414,7 +434,7 @@ impl World {
             "VIOLATION: node {} is sent a snapshot in a library format that it does not support (S24)",
             to.0
         );
-        if life.core.accepts_snapshot(from.0, meta.index).is_err() {
+        if life.core.accepts_transfer(from.0, meta.index, purpose).is_err() {
             self.wake(to);
             return self.after(delay, Event::SnapshotSent { at: from, peer: to.0, send, delivered: false });
         }
@@ -422,7 +442,10 @@ impl World {
         if let Some(file) = file {
             host.disk.files.insert((*meta).clone(), file);
         }
-        life.core.receive_snapshot(from.0, message, (*meta).clone(), &table);
+        match purpose.is_some_and(|purpose| purpose.requested) {
+            true => life.core.receive_repair_snapshot(from.0, (*meta).clone(), &table),
+            false => life.core.receive_snapshot(from.0, message, (*meta).clone(), &table),
+        }
         self.tell(|| format!("node {} has received snapshot {}", to.0, meta.index));
         self.wake(to);
         if !self.is_cut(to.0, from.0) {
@@ -447,5 +470,7 @@ fn copy(body: &PeerMessage) -> PeerMessage {
         PeerMessage::ForwardAnswer(answer) => PeerMessage::ForwardAnswer(answer.clone()),
         PeerMessage::DigestReport(report) => PeerMessage::DigestReport(report.clone()),
         PeerMessage::DigestAnswer(answer) => PeerMessage::DigestAnswer(*answer),
+        PeerMessage::SliceDigest(digest) => PeerMessage::SliceDigest(digest.clone()),
+        PeerMessage::RepairNotice(notice) => PeerMessage::RepairNotice(*notice),
     }
 }

@@ -148,6 +148,9 @@ pub struct Profile {
     /// library format).
     #[serde(default)]
     pub formats: u32,
+    /// Whether states are compared, corrupted and repaired (S25, state digests; S26, repair).
+    #[serde(default)]
+    pub digests: bool,
     pub sabotage: Option<Sabotage>,
 
     // ---- for drawing a run; a script has its acts already
@@ -211,6 +214,7 @@ impl Profile {
             spares: true,
             versions: 0,
             formats: 0,
+            digests: false,
             sabotage: None,
             client_every: 5 * MILLI,
             shares: [0; 4],
@@ -331,6 +335,7 @@ impl Profile {
                 (profile.formats, profile.config.format) = (2, 2);
             }
         }
+        profile.digests = rng.chance(0.3);
         profile
     }
 }

@@ -29,6 +29,10 @@ impl World {
         }
         let wait = self.draws.deploys.range(20 * MILLI, SECOND / 2);
         self.after(wait, Event::Deploy);
+        let deploys = self.profile.versions > 0 || self.profile.formats > 0;
+        if self.profile.digests && (!deploys || self.draws.deploys.chance(0.5)) {
+            return self.draw_integrity();
+        }
         if self.profile.formats > 0 && (self.profile.versions == 0 || self.draws.deploys.chance(0.5)) {
             return self.draw_release();
         }

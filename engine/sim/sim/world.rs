@@ -9,6 +9,7 @@ use raft::eraftpb::Message;
 use raftify_engine::cluster::ClusterState;
 use raftify_engine::core::{founding_digest, Fetch, PeerMessage};
 use raftify_engine::log::{Identity, SnapshotMeta};
+use raftify_engine::verification::TransferPurpose;
 use raftify_engine::wire::{Hello, Welcome};
 use raftify_engine::Uid;
 
@@ -93,6 +94,7 @@ pub enum Event {
         meta: Arc<SnapshotMeta>,
         file: Option<Arc<Vec<u8>>>,
         message: Box<Message>,
+        purpose: Option<TransferPurpose>,
     },
     SnapshotSent {
         at: Place,
@@ -382,8 +384,8 @@ impl World {
             Event::Broken { at, peer, stream } => self.broken(at, peer, stream),
             Event::Deliver { from, to, stream, body } => self.deliver(from, to, stream, body),
             Event::DeliverBytes { from, to, stream, bytes } => self.deliver_bytes(from, to, stream, &bytes),
-            Event::Snapshot { send, from, to, stream, meta, file, message } => {
-                self.snapshot_arrives(send, from, to, stream, meta, file, *message);
+            Event::Snapshot { send, from, to, stream, meta, file, message, purpose } => {
+                self.snapshot_arrives(send, from, to, stream, meta, file, *message, purpose);
             }
             Event::SnapshotSent { at, peer, send, delivered } => self.snapshot_sent(at, peer, send, delivered),
             Event::Restart(id) => self.start(id),

@@ -168,6 +168,10 @@ fn entry_json(entry: &Entry) -> Json {
         (_, Some(EntryKind::Rejection)) => "rejection",
         (_, Some(EntryKind::SetQuota)) => "set_quota",
         (_, Some(EntryKind::RollCall)) => "roll_call",
+        (_, Some(EntryKind::Repair)) => "repair",
+        (_, Some(EntryKind::Slice)) => "check_slice",
+        (_, Some(EntryKind::CheckReport)) => "check_report",
+        (_, Some(EntryKind::Verify)) => "verify",
         // These two kinds are only sent to the leader and never reach a log.
         (_, Some(EntryKind::ChangeMembers)) => "change_members",
         (_, Some(EntryKind::TransferLeader)) => "transfer_leader",

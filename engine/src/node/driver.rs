@@ -524,7 +524,7 @@ impl Driver {
             }
             MachineRequest::Snapshot { id, index, term } => {
                 if let Some((index, term, cluster)) = self.core.snapshot_header(id) {
-                    self.shared.files.announce(id, index, term, cluster);
+                    self.shared.files.announce(id, index, term, cluster, self.core.backup_destination(id));
                 }
                 MachineRequest::Snapshot { id, index, term }
             }

@@ -46,6 +46,8 @@ impl NodeShared {
             quota: None,
             code_notice: None,
             other_code: Default::default(),
+            verification: None,
+            repair: None,
         };
         NodeShared {
             status: Mutex::new(status),

@@ -30,6 +30,7 @@ enum Making {
         index: u64,
         term: u64,
         cluster: Box<ClusterState>,
+        backup: Option<PathBuf>,
     },
     Writing(Box<SnapshotWriter>),
     Failed(String),
@@ -131,9 +132,10 @@ impl SnapshotFiles {
         of(&requests).get(&id).cloned().ok_or_else(|| not_asked(id))
     }
 
-    /// Notes the header of a snapshot file, before the state machine is asked for its state.
-    pub fn announce(&self, id: u64, index: u64, term: u64, cluster: ClusterState) {
-        let making = Making::Announced { index, term, cluster: Box::new(cluster) };
+    /// Notes the header of a snapshot file, before the state machine is asked for its state. If `backup` is set,
+    /// the file gets that path instead of joining the node's snapshots.
+    pub fn announce(&self, id: u64, index: u64, term: u64, cluster: ClusterState, backup: Option<PathBuf>) {
+        let making = Making::Announced { index, term, cluster: Box::new(cluster), backup };
         lock(&self.requests).making.insert(id, Arc::new(Mutex::new(making)));
     }
 
@@ -159,7 +161,9 @@ impl SnapshotFiles {
         step: impl FnOnce(&mut SnapshotWriter) -> Result<()>,
     ) -> (Making, Result<()>) {
         let writer = match making {
-            Making::Announced { index, term, cluster } => self.dir.create(index, term, &cluster).map(Box::new),
+            Making::Announced { index, term, cluster, backup } => {
+                self.dir.create(index, term, &cluster).map(|writer| Box::new(writer.saved_as(backup)))
+            }
             Making::Writing(writer) => Ok(writer),
             Making::Whole(_) => return (making, Err(not_asked(id))),
             Making::Failed(reason) => {
@@ -373,7 +377,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(SnapshotDir::open(root.path()).unwrap());
         for (id, fails) in [(1, false), (2, true), (3, false)] {
-            files.announce(id, 5, 2, ClusterState::default());
+            files.announce(id, 5, 2, ClusterState::default(), None);
             files.write_chunk(id, b"state", false).unwrap();
             if fails {
                 fail_next(Fault::Thread);
@@ -418,7 +422,7 @@ mod tests {
         let files = SnapshotFiles::new(SnapshotDir::open(root.path()).unwrap());
         let piece = vec![7; 1 << 20];
         for id in 1..=20 {
-            files.announce(id, 5, 2, ClusterState::default());
+            files.announce(id, 5, 2, ClusterState::default(), None);
             files.write_chunk(id, &piece, false).unwrap();
             let (wrote, written) = mpsc::channel();
             std::thread::scope(|scope| {

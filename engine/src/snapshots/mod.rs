@@ -63,6 +63,7 @@ pub fn wire_header(meta: &SnapshotMeta) -> SnapshotHeader {
         cluster: Some(meta.cluster.clone()),
         has_file: meta.has_file,
         result_digest: meta.result_digest,
+        purpose: None,
     }
 }
 

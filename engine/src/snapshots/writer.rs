@@ -1,12 +1,13 @@
 //! Writes a snapshot of this node's own state machine.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::file::{ChunkWriter, HeaderBody};
 use super::{remove, SnapshotDir, UNFINISHED};
 use crate::cluster::ClusterState;
 use crate::error::{Error, Result};
+use crate::log::files::{make_directory, sync_parent};
 use crate::log::SnapshotMeta;
 use crate::sys::private;
 
@@ -21,6 +22,8 @@ pub struct SnapshotWriter {
     chunks: ChunkWriter,
     /// The temporary file; `None` once it has its final name.
     unfinished: Option<PathBuf>,
+    /// The final name, if the file is a backup.
+    backup: Option<PathBuf>,
 }
 
 impl SnapshotWriter {
@@ -35,12 +38,19 @@ impl SnapshotWriter {
             .map_err(|e| Error::io(&path, "create the snapshot", &e))?;
         let chunks = ChunkWriter::begin(file, path.clone(), &body);
         match chunks {
-            Ok(chunks) => Ok(SnapshotWriter { dir, body, chunks, unfinished: Some(path) }),
+            Ok(chunks) => Ok(SnapshotWriter { dir, body, chunks, unfinished: Some(path), backup: None }),
             Err(error) => {
                 let _ = remove(&path);
                 Err(error)
             }
         }
+    }
+
+    /// Makes the file a backup at this path, if one is given. An existing backup is kept instead, because it has
+    /// the state from before a crash (S26, repair).
+    pub fn saved_as(mut self, backup: Option<PathBuf>) -> Self {
+        self.backup = backup;
+        self
     }
 
     /// Returns the number of state bytes written so far.
@@ -74,6 +84,10 @@ impl SnapshotWriter {
             has_file: true,
             result_digest: None,
         };
+        if let Some((unfinished, backup)) = self.unfinished.as_ref().zip(self.backup.as_ref()) {
+            // Dropping the writer removes the temporary file if it was not renamed.
+            return keep_backup(unfinished, backup).map(|()| meta);
+        }
         if let Some(unfinished) = self.unfinished.as_ref() {
             let path = self.dir.path(&meta);
             std::fs::rename(unfinished, &path).map_err(|e| Error::io(&path, "move the snapshot into place", &e))?;
@@ -82,6 +96,15 @@ impl SnapshotWriter {
         self.dir.sync()?;
         Ok(meta)
     }
+}
+
+/// Gives a finished backup its final name, unless that name is taken.
+fn keep_backup(unfinished: &Path, backup: &Path) -> Result<()> {
+    backup.parent().map_or(Ok(()), make_directory)?;
+    if !backup.is_file() {
+        std::fs::rename(unfinished, backup).map_err(|e| Error::io(backup, "save the backup", &e))?;
+    }
+    sync_parent(backup)
 }
 
 impl Drop for SnapshotWriter {

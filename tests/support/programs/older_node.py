@@ -27,6 +27,10 @@ class Numbered:
     def restore(self, snapshot: bytes) -> None:
         self.count = int(snapshot)
 
+    def state_digest(self) -> bytes:
+        """Older releases ignore this method."""
+        return self.snapshot()
+
 
 async def main() -> None:
     node_id, directory = int(sys.argv[1]), sys.argv[2]

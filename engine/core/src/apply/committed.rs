@@ -55,6 +55,7 @@ impl Core {
         self.snapshots.grew(bytes);
         self.writes.note_applied(bytes);
         self.settle_appended(upto);
+        self.checks.note_committed(from, upto, &ours);
         for entry in ours {
             self.core_applied = entry.index;
             self.apply_own_entry(&entry);
@@ -131,6 +132,10 @@ impl Core {
             Some(EntryKind::SetVersion) => self.apply_version(entry, request),
             Some(EntryKind::SetFormat) => self.apply_format(entry),
             Some(EntryKind::SetQuota) => self.apply_quota(entry, request),
+            Some(EntryKind::Slice) => self.apply_slice(entry),
+            Some(EntryKind::CheckReport) => self.apply_check_report(entry),
+            Some(EntryKind::Verify) => self.apply_verify(entry, request),
+            Some(EntryKind::Repair) => self.apply_repair(entry, request),
             Some(EntryKind::OpenSession) if !self.cluster.sessions => {
                 let mut cluster = (*self.cluster).clone();
                 cluster.sessions = true;

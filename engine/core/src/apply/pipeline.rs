@@ -35,6 +35,8 @@ enum Outstanding {
     /// A snapshot to restore. `meta` identifies the file, and is kept here because the log may reference
     /// another snapshot before this one is restored.
     Restore { id: u64, meta: Arc<SnapshotMeta> },
+    /// A slice of the state to hash at this index (S25, state digests).
+    Digest { id: u64, index: u64 },
     /// Entries that the state machine does not need to see.
     Skip { last_index: u64 },
 }
@@ -89,7 +91,10 @@ impl ApplyPipeline {
     ) -> Self {
         let reaches =
             |index: &u64| index.saturating_add(1) >= first_index && sessions.remembers(index.saturating_add(1));
-        let durable = machine_applied.filter(reaches);
+        // A state from before a repair must not be continued (S26, repair).
+        let repaired =
+            snapshot.filter(|_| !known_bugs::on(Bug::KeepsUnrepairedState)).map_or(0, |s| s.cluster.repair_index());
+        let durable = machine_applied.filter(reaches).filter(|index| *index >= repaired);
         let applied = durable.unwrap_or(snapshot.map_or(0, |s| s.index));
         let from = if looks && !known_bugs::on(Bug::SkipsSessions) { applied.min(sessions.at()) } else { applied };
         ApplyPipeline {
@@ -175,6 +180,13 @@ impl ApplyPipeline {
         id
     }
 
+    /// Queues the hashing of the slice at `index`, and returns the id of that request.
+    pub fn digest(&mut self, index: u64) -> u64 {
+        let id = self.next_id();
+        self.outstanding.push_back(Outstanding::Digest { id, index });
+        id
+    }
+
     /// Stops queueing entries, because a received snapshot is about to replace them.
     pub fn overtake(&mut self) {
         self.replaced = true;
@@ -220,6 +232,7 @@ impl Core {
         if let Some(meta) = self.restorable_start() {
             self.restore_machine(meta);
         }
+        self.request_digest();
         let mut delays = false;
         while !self.pipeline.restoring()
             && (self.pipeline.outstanding.len() as u64) < self.config.machine_batches
@@ -230,6 +243,7 @@ impl Core {
             if delays || !self.queue_batch() {
                 break;
             }
+            self.request_digest();
         }
         if !delays {
             self.apply_delay.none();
@@ -288,7 +302,7 @@ impl Core {
     /// batch has to wait.
     fn queue_batch(&mut self) -> bool {
         let low = self.pipeline.next_index;
-        let high = self.applicable();
+        let high = self.applicable().min(self.checks.due_index().unwrap_or(u64::MAX));
         let mut batch = BatchBuilder {
             proposer: (self.id, self.start),
             max_entries: self.config.machine_batch_entries,
@@ -413,6 +427,13 @@ impl Core {
             MachineAnswer::Prepared { id, verdicts } => self.prepared(id, verdicts),
             MachineAnswer::Wake => self.prepare.wake(),
             MachineAnswer::StateSize(bytes) => self.state_size_reported(bytes),
+            MachineAnswer::Digested { id, digest } => match self.pipeline.outstanding.front() {
+                Some(&Outstanding::Digest { id: expected, index }) if expected == id => {
+                    self.pipeline.outstanding.pop_front();
+                    self.slice_hashed(index, digest);
+                }
+                _ => self.machine_out_of_turn(id),
+            },
             MachineAnswer::Snapshot { id, result } => {
                 if let Err(reason) = result {
                     self.snapshot_failed(id, reason);

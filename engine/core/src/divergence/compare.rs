@@ -95,6 +95,11 @@ impl Divergence {
         self.peers.get(&id).is_some_and(|peer| peer.differs.is_none() && index <= peer.upto)
     }
 
+    /// Forgets what was compared, because a repair makes earlier outcomes irrelevant (S26, repair).
+    pub(crate) fn forget_peers(&mut self) {
+        self.peers.clear();
+    }
+
     pub(crate) fn compares_in(&self, term: u64) -> bool {
         self.term == term
     }
@@ -154,7 +159,7 @@ impl Core {
             if mark.index > self.result_digest.applied() || mark.index < compared.upto {
                 continue;
             }
-            match self.result_digest.sum_at(mark.index) {
+            match self.result_digest.sum_at(mark.index).filter(|_| mark.index >= self.cluster.repair_index()) {
                 Some(ours) if ours == mark.sum => {
                     let start = self.result_digest.window_start(mark.index);
                     if compared.differs.is_some_and(|d| start <= d.index && d.index <= mark.index) {
@@ -256,7 +261,7 @@ impl Core {
             return;
         }
         self.divergence.upto = self.divergence.upto.max(answer.upto.min(self.result_digest.applied()));
-        if answer.diverged_at != 0 {
+        if answer.diverged_at > self.cluster.repair_index() {
             self.diverged(answer.diverged_at, "a majority of the voters computed a different outcome");
         } else if let Some(sum) = self.result_digest.sum_at(answer.details_for).filter(|_| answer.details_for != 0) {
             let (details_from, details) = self.result_digest.details(answer.details_for);

@@ -56,6 +56,16 @@ pub enum EntryKind {
     /// A roll call: the members' latest starts, as recorded by the leader (S21 older copies). Data:
     /// [`crate::types::roll_call::RollCall`].
     RollCall,
+    /// Replaces the members' states with that of one member (S26, repair). Data:
+    /// [`crate::types::verification::Repair`].
+    Repair,
+    /// Names a slice of the state that every node hashes (S25, state digests). Data:
+    /// [`crate::types::verification::Slice`].
+    Slice,
+    /// The results of comparing states. Data: [`crate::types::verification::CheckRecord`].
+    CheckReport,
+    /// Requests a full comparison of the states. It has no data.
+    Verify,
 }
 
 impl EntryKind {
@@ -74,7 +84,11 @@ impl EntryKind {
             EntryKind::SetFormat => 10,
             EntryKind::Rejection => 16,
             EntryKind::SetQuota => 17,
+            EntryKind::Repair => 11,
             EntryKind::RollCall => 128,
+            EntryKind::Slice => 129,
+            EntryKind::CheckReport => 130,
+            EntryKind::Verify => 131,
         }
     }
 
@@ -93,7 +107,11 @@ impl EntryKind {
             10 => EntryKind::SetFormat,
             16 => EntryKind::Rejection,
             17 => EntryKind::SetQuota,
+            11 => EntryKind::Repair,
             128 => EntryKind::RollCall,
+            129 => EntryKind::Slice,
+            130 => EntryKind::CheckReport,
+            131 => EntryKind::Verify,
             _ => return None,
         })
     }
@@ -247,7 +265,7 @@ mod tests {
     fn what_only_a_newer_version_can_apply_is_known_by_its_first_bytes() {
         let entry = |context: &[u8]| Entry { context: EntryContext::from_slice(context), ..Entry::default() };
         for (context, too_new) in
-            [(&[][..], false), (&[1], false), (&[1, 10], false), (&[1, 11], true), (&[1, 128], false), (&[2, 0], true)]
+            [(&[][..], false), (&[1], false), (&[1, 10], false), (&[1, 99], true), (&[1, 128], false), (&[2, 0], true)]
         {
             assert_eq!(is_too_new(&entry(context)), too_new, "{context:?}");
         }

@@ -62,6 +62,8 @@ impl Core {
             format: self.config.format,
             state_quota: self.config.state_quota,
             enforce_state_quota: self.config.enforce_state_quota && self.config.state_quota > 0,
+            digest_version: self.config.digest_version,
+            repairs: self.config.repairs,
         }
     }
 

@@ -39,6 +39,10 @@ pub(crate) struct PeerInfo {
     pub versions: Vec<MachineVersion>,
     /// The newest library format that the peer supports (S24, library format).
     pub format: u32,
+    /// How the peer's state machine hashes its state; 0 if it does not (S25, state digests).
+    pub digest_version: u32,
+    /// Whether the peer can take part in a repair (S26, repair).
+    pub repairs: bool,
     /// The language runtime of the peer's state machine; empty if not announced.
     pub language: String,
     pub quota: AnnouncedQuota,
@@ -177,6 +181,8 @@ impl Core {
             past: hello.history.as_deref().map(History::without_calls),
             versions: machine_versions::kept(hello),
             format: hello.format.max(1),
+            digest_version: hello.digest_version,
+            repairs: hello.repairs,
             language: language_name(&hello.language),
             quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },
             code: if hello.code.len() <= MAX_CODE_BYTES { hello.code.clone() } else { String::new() },

@@ -98,7 +98,16 @@ impl PrepareStep {
 
 /// Whether an entry of this kind may be appended while a batch is being prepared.
 fn keeps_state(kind: EntryKind) -> bool {
-    matches!(kind, EntryKind::RollCall | EntryKind::RecordDirectory | EntryKind::ReserveId | EntryKind::SetQuota)
+    matches!(
+        kind,
+        EntryKind::RollCall
+            | EntryKind::RecordDirectory
+            | EntryKind::ReserveId
+            | EntryKind::SetQuota
+            | EntryKind::Slice
+            | EntryKind::CheckReport
+            | EntryKind::Verify
+    )
 }
 
 impl Core {

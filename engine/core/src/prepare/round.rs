@@ -37,6 +37,7 @@ impl Core {
         (reached >= step.state_index || known_bugs::on(Bug::PreparesBeforeApplied))
             && !self.pipeline.restoring()
             && !self.is_held_back()
+            && self.pending_repair().is_none()
             && self.divergence.suspect.is_none()
             && step.unconfirmed.len() < MAX_UNCONFIRMED_ROUNDS
     }

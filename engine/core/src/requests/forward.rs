@@ -24,7 +24,7 @@ use super::propose::Proposed;
 use super::Requests;
 use crate::clock::Micros;
 use crate::known_bugs::{self, Bug};
-use crate::log_cache::entry_context::{note_session, EntryKind};
+use crate::log_cache::entry_context::{note_session, EntryKind, Origin};
 use crate::membership::change::{AwaitedGoals, Change};
 use crate::prepare::quota::quota_of;
 use crate::types::cluster::NodeId;
@@ -303,6 +303,19 @@ impl Core {
                         Proposed::Already | Proposed::Later => None,
                     });
                 }
+                Some(kind @ (EntryKind::Verify | EntryKind::Repair)) => {
+                    let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
+                    let source = proposal.data.as_ref().try_into().map_or(0, u64::from_le_bytes);
+                    let proposed = match kind {
+                        EntryKind::Repair => self.propose_repair(source, origin)?,
+                        _ => self.propose_verify(origin)?,
+                    };
+                    return Ok(match proposed {
+                        Proposed::At(index, term) => Some((index, term)),
+                        Proposed::Already => Some((0, self.raw.raft.term)),
+                        Proposed::Later => None,
+                    });
+                }
                 Some(EntryKind::TransferLeader) => {
                     let to = proposal.data.as_ref().try_into().map(u64::from_le_bytes).unwrap_or(0);
                     self.transfer_leadership(to)?;
@@ -393,6 +406,10 @@ impl Core {
         }
         if index == 0 && matches!(pending.operation, Operation::SetVersion(_)) {
             return self.await_machine(request, already_at);
+        }
+        if index == 0 && matches!(pending.operation, Operation::Repair(_)) {
+            // The leader appends the entry later. The request completes when this node applies it.
+            return;
         }
         if index == 0 {
             pending.state = RequestState::AwaitingEffect;

@@ -167,6 +167,11 @@ impl Core {
             }
             Request::SetVersion(number) => self.accept(token, Operation::SetVersion(number), timeout),
             Request::SetQuota(bytes) => self.accept(token, Operation::SetQuota(bytes), timeout),
+            Request::Verify => self.accept(token, Operation::Verify, timeout),
+            Request::Repair(source) => {
+                // A leader drops the request silently if the source does not catch up, so it needs a deadline.
+                self.accept(token, Operation::Repair(source), timeout.or(Some(self.patience_for_leader())));
+            }
             Request::ChangeMembers(changes) => self.accept(token, Operation::Change(Change::of(&changes)), timeout),
             Request::Leave => {
                 // A join in progress continues until this node is a member, because only a member can leave.
@@ -508,6 +513,8 @@ impl Core {
                 Operation::Command(_) | Operation::InSession(..) | Operation::Once(_) => "the proposal",
                 Operation::OpenSession | Operation::CloseSession(_) => "the session",
                 Operation::Snapshot => "the snapshot",
+                Operation::Verify => "the request to verify",
+                Operation::Repair(_) => "the repair",
                 _ => "the change",
             };
             let local = matches!(pending.operation, Operation::Snapshot | Operation::BecomeMember { .. });
@@ -674,6 +681,9 @@ fn why_late(pending: &Pending, committed: Committed) -> &'static str {
         (Operation::BecomeMember { .. }, _) => "this node is not a voter yet (or a learner, if it asked to be one)",
         (Operation::Change(_), Committed::Yes) => {
             "it is committed, and will complete automatically: a new voter stays a learner until it has caught up"
+        }
+        (Operation::Repair(_), Committed::Unknown) => {
+            "its source may be too far behind the leader; the status shows whether the repair has started"
         }
         (_, Committed::Yes) => "it is committed, and not yet applied here",
         (_, Committed::No) => "it was not sent to a leader",

@@ -26,6 +26,9 @@ pub(crate) enum Operation {
     /// Sets the version of the state machine.
     SetVersion(u32),
     SetQuota(u64),
+    Verify,
+    /// Repairs the other members from this one.
+    Repair(NodeId),
     Read,
     /// A linearizable query.
     Query(Bytes),
@@ -53,7 +56,12 @@ impl ProposalPayload {
     pub fn goes_alone(&self) -> bool {
         matches!(
             self.kind,
-            EntryKind::ChangeMembers | EntryKind::TransferLeader | EntryKind::SetVersion | EntryKind::SetQuota
+            EntryKind::ChangeMembers
+                | EntryKind::TransferLeader
+                | EntryKind::SetVersion
+                | EntryKind::SetQuota
+                | EntryKind::Verify
+                | EntryKind::Repair
         )
     }
 }
@@ -113,6 +121,8 @@ impl Operation {
                 (EntryKind::SetVersion, prost::Message::encode_to_vec(&version).into())
             }
             Operation::SetQuota(bytes) => (EntryKind::SetQuota, Bytes::copy_from_slice(&bytes.to_le_bytes())),
+            Operation::Verify => (EntryKind::Verify, Bytes::new()),
+            Operation::Repair(source) => (EntryKind::Repair, Bytes::copy_from_slice(&source.to_le_bytes())),
             Operation::Read
             | Operation::Query(_)
             | Operation::Watch(_)

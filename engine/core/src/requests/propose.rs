@@ -108,6 +108,7 @@ impl Core {
             && self.raw.raft.lead_transferee.is_none()
             && !self.writes.hung()
             && !self.waits_for_snapshot()
+            && !self.repairs.is_draining()
             && self.cluster.is_voter(self.id)
     }
 
@@ -273,6 +274,24 @@ impl Core {
                 Ok(Proposed::Already | Proposed::Later) => self.requests.later.push(request),
                 Err(error) => self.complete(request, Err(error)),
             },
+            Operation::Verify | Operation::Repair(_) => {
+                let origin = Origin { node: self.id, start: self.start, sequence: request };
+                let proposed = match pending.operation {
+                    Operation::Repair(source) => self.propose_repair(source, origin),
+                    _ => self.propose_verify(origin),
+                };
+                match proposed {
+                    Ok(Proposed::At(index, term)) => self.mark_appended(request, index, term),
+                    Ok(Proposed::Already) => {
+                        let term = self.term();
+                        if let Some(pending) = self.requests.pending.get_mut(request) {
+                            pending.state = RequestState::Forwarded { term };
+                        }
+                    }
+                    Ok(Proposed::Later) => self.requests.later.push(request),
+                    Err(error) => self.complete(request, Err(error)),
+                }
+            }
             Operation::Transfer(to) => {
                 let to = *to;
                 match self.transfer_leadership(to) {

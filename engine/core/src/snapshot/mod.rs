@@ -39,6 +39,8 @@ struct SnapshotInProgress {
     index: u64,
     /// The index that the snapshot is labelled with instead, in a recovered cluster (see `index_jump`).
     jump_to: Option<u64>,
+    /// The index of the repair for which this is a backup. The log never references a backup (see `repair`).
+    backup_for: Option<u64>,
     term: u64,
     cluster: ClusterState,
     asked: Vec<u64>,
@@ -79,6 +81,8 @@ pub(crate) struct Snapshots {
     received: Option<(Arc<SnapshotMeta>, Sessions)>,
     /// The received snapshot that the log is about to reference, as (index, client session table).
     installing: Option<(u64, Sessions)>,
+    /// The same for a snapshot that was received for a repair.
+    repairing: Option<(u64, Sessions)>,
 }
 
 impl Snapshots {
@@ -102,6 +106,7 @@ impl Snapshots {
             retries: SendRetries::default(),
             received: None,
             installing: None,
+            repairing: None,
         }
     }
 
@@ -151,7 +156,7 @@ impl Core {
             self.snapshots.wanted = true;
         }
         let idle = self.snapshots.making.is_none() && self.snapshots.naming_index == 0;
-        if !idle || self.removed.is_some() || self.divergence.suspect.is_some() {
+        if !idle || self.removed.is_some() || self.snapshot_for_repair() || self.divergence.suspect.is_some() {
             return;
         }
         let present = self.present_snapshot();
@@ -268,6 +273,7 @@ impl Core {
             id,
             index,
             jump_to: self.pending_jump(),
+            backup_for: None,
             term,
             cluster,
             asked,
@@ -300,6 +306,9 @@ impl Core {
     /// Records a snapshot in the log, once its file is complete and synced.
     pub fn snapshot_made(&mut self, id: u64, file: SnapshotFile) {
         let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
+        if let Some(repair_index) = making.backup_for {
+            return self.backup_saved(repair_index);
+        }
         self.snapshots.taken_at = self.now;
         if making.index <= self.snapshot_index() {
             // A snapshot at the same or a later index was received in the meantime.
@@ -322,7 +331,11 @@ impl Core {
             self.snapshots.asked.extend(making.asked);
             return self.jump(SnapshotMeta { index, result_digest: None, ..meta }, making.sessions);
         }
-        let meta = Arc::new(meta);
+        self.name_snapshot(Arc::new(meta), making.asked);
+    }
+
+    /// Issues the write that records a snapshot in the log and compacts the log. `asked` wait for it.
+    fn name_snapshot(&mut self, meta: Arc<SnapshotMeta>, asked: Vec<u64>) {
         self.snapshots.bytes_since = self.snapshots.bytes_since.saturating_sub(self.snapshots.bytes_at_making);
         let trailing = if std::mem::take(&mut self.snapshots.out_of_room) { 0 } else { self.config.trailing_entries };
         let by_bytes = self.raw.store().index_before_bytes(self.trailing_bytes());
@@ -333,7 +346,7 @@ impl Core {
             compact_to = compact_to.min((*oldest).max(by_bytes));
         }
         let compact_to = compact_to.max(self.raw.store().first().saturating_sub(1));
-        self.snapshots.naming = making.asked;
+        self.snapshots.naming = asked;
         self.snapshots.naming_index = meta.index;
         if known_bugs::on(Bug::PrunesBeforeTheLogNamesIt) {
             self.prune = Some(Arc::clone(&meta));
@@ -352,6 +365,9 @@ impl Core {
         let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
         self.snapshots.not_before = self.now.saturating_add(10_000_000);
         self.snapshots.last_failure = Some(reason.clone());
+        if making.backup_for.is_some() || self.pending_repair().is_some_and(|repair| repair.index <= making.index) {
+            self.repairs.failure = Some(reason.clone());
+        }
         for request in making.asked {
             let error = Error::not_done(ErrorCode::SnapshotFailed, reason.clone());
             self.complete(request, Err(error.with_index(making.index)));
@@ -370,7 +386,9 @@ impl Core {
             store.compact(compact_to);
             self.prune = Some(Arc::clone(&meta));
             self.end_useless_sends(compact_to);
-            self.out.events.push(Event::SnapshotTaken { index: meta.index, size: meta.state_size() });
+            if !self.restore_repair_snapshot(&meta) {
+                self.out.events.push(Event::SnapshotTaken { index: meta.index, size: meta.state_size() });
+            }
         }
         for request in asked {
             self.complete(request, Ok(Reply::Snapshot(info(&meta))));
@@ -407,7 +425,7 @@ impl Core {
         match self.present_snapshot().filter(|meta| meta.index == index && self.listens_to(to)) {
             Some(meta) => {
                 self.snapshots.sending.insert(to, index);
-                self.out.snapshot_sends.push(SnapshotSend { to, meta, message });
+                self.out.snapshot_sends.push(SnapshotSend { to, meta, message, purpose: self.transfer_purpose(false) });
             }
             None => self.unsent.push((to, MessageType::MsgSnapshot)),
         }
@@ -588,6 +606,7 @@ fn info(meta: &SnapshotMeta) -> SnapshotInfo {
 
 mod disk_quota;
 mod index_jump;
+mod repair;
 mod send_retries;
 mod stagger;
 #[cfg(test)]

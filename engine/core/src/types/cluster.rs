@@ -10,6 +10,7 @@ use raft::eraftpb::ConfState;
 pub use crate::types::ids::NodeId;
 use crate::types::machine_version::MachineVersion;
 use crate::types::roll_call::Present;
+use crate::types::verification::{CheckRecord, Repair};
 
 /// The highest id that a new member may have. Every assigned id raises the id counter (S12, ids are never
 /// reused), which must not overflow.
@@ -144,6 +145,12 @@ pub struct ClusterState {
     /// The state quota in bytes that an entry has set, or 0 if the members' settings apply (S28, state quota).
     #[prost(uint64, tag = "36")]
     pub state_quota: u64,
+    /// The results of comparing the members' states (S25, state digests).
+    #[prost(message, optional, boxed, tag = "31")]
+    pub checks: Option<Box<CheckRecord>>,
+    /// The latest repair (S26, repair).
+    #[prost(message, optional, tag = "32")]
+    pub repair: Option<Repair>,
 }
 
 impl ClusterState {
@@ -191,6 +198,8 @@ impl ClusterState {
             incarnation: number.to_bytes(),
             founding_digest: 0,
             called: Vec::new(),
+            checks: None,
+            repair: None,
             recovered_from: known.recovered_from.clone(),
             ..self.clone()
         };
@@ -352,6 +361,20 @@ impl ClusterState {
     /// Activates a library format for the commands after `format.since`.
     pub fn set_format(&mut self, format: MachineVersion) {
         self.formats.push(format);
+    }
+
+    /// The index of the latest repair, or 0 if there has been none.
+    pub fn repair_index(&self) -> u64 {
+        self.repair.map_or(0, |repair| repair.index)
+    }
+
+    /// The cluster state for a backup at an earlier index, with the version and format of that index. The members
+    /// stay as they are, because a restored cluster gets new ones.
+    pub fn for_backup_at(&self, index: u64) -> Self {
+        let mut cluster = ClusterState { repair: None, resume_index: 0, ..self.clone() };
+        cluster.machine.retain(|version| version.since <= index);
+        cluster.formats.retain(|format| format.since <= index);
+        cluster
     }
 
     pub fn incarnation(&self) -> Option<Uid> {

@@ -185,6 +185,14 @@ pub struct Config {
     /// divergence). Only the value on the node that bootstraps the cluster matters, because the first log
     /// entry fixes it.
     pub verify_results: bool,
+    /// The minimum time between the starts of two background comparisons of the members' states. 0 means that
+    /// they are compared only on request (S25, state digests).
+    pub verify_interval: Duration,
+    /// Identifies how the state machine hashes its state; 0 if it does not.
+    pub digest_version: u32,
+    /// Whether this node can take part in a repair, which needs snapshots (S26, repair). Not a public setting.
+    #[doc(hidden)]
+    pub repairs: bool,
     /// The number of indexes after which the result digest is reset. It must be the same on all nodes. For
     /// tests.
     #[doc(hidden)]
@@ -205,13 +213,14 @@ pub struct Config {
 }
 
 /// The settings that may change while a node runs, because nothing is derived from them at startup.
-const CHANGEABLE: [&str; 6] = [
+const CHANGEABLE: [&str; 7] = [
     "request_timeout",
     "conf_change_request_timeout",
     "snapshot_entries",
     "snapshot_bytes",
     "snapshot_interval",
     "trailing_entries",
+    "verify_interval",
 ];
 
 impl Default for Config {
@@ -271,6 +280,9 @@ impl Default for Config {
             machine_batch_bytes: 1 << 20,
             tail_bytes: 64 << 20,
             verify_results: false,
+            verify_interval: Duration::from_secs(1),
+            digest_version: 0,
+            repairs: true,
             outcomes_window: 8192,
             max_sessions: 4096,
             founding_wait: Duration::from_secs(10),
@@ -408,6 +420,11 @@ impl Config {
             "hung_write" => self.hung_write = seconds(name, value)?,
             "hung_program" => self.hung_program = seconds(name, value)?,
             "verify_results" => self.verify_results = boolean(name, value)?,
+            "verify_interval" => self.verify_interval = seconds(name, value)?,
+            "digest_version" => {
+                let too_large = |_| Error::config(name, format!("{value} is above {}", u32::MAX));
+                self.digest_version = u32::try_from(number(name, value)?).map_err(too_large)?;
+            }
             "terminate_on_remove" => self.terminate_on_remove = boolean(name, value)?,
             "versions" => self.versions = machine_version::parse(name, value)?,
             "activate_versions" => self.activate_versions = boolean(name, value)?,

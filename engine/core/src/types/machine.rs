@@ -10,6 +10,7 @@ use crate::types::entry::Entry;
 use crate::types::error::Error;
 use crate::types::prepare::{PrepareBatch, PrepareVerdict};
 use crate::types::request::Token;
+use crate::types::verification::SliceDigest;
 
 /// A command of an [`ApplyBatch`]. [`ApplyBatch::command`] returns its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +129,13 @@ pub enum MachineRequest {
         path: PathBuf,
         size: u64,
     },
+    /// Hashes the slice of the state that `cursor` names, at exactly `index` (S25, state digests).
+    Digest {
+        id: u64,
+        index: u64,
+        term: u64,
+        cursor: Bytes,
+    },
 }
 
 impl MachineRequest {
@@ -136,6 +144,7 @@ impl MachineRequest {
             MachineRequest::Apply(batch) => batch.id,
             MachineRequest::Prepare(batch) => batch.id,
             MachineRequest::Snapshot { id, .. } | MachineRequest::Restore { id, .. } => *id,
+            MachineRequest::Digest { id, .. } => *id,
         }
     }
 }
@@ -190,6 +199,10 @@ pub enum MachineAnswer {
     },
     Restored {
         id: u64,
+    },
+    Digested {
+        id: u64,
+        digest: SliceDigest,
     },
     /// The state machine cannot continue, so the node stops. `index` is the command that it stopped at, which
     /// counts as not applied.

@@ -22,4 +22,5 @@ pub mod request;
 pub mod roll_call;
 pub mod shared_buffer;
 pub mod status;
+pub mod verification;
 pub mod wire;

@@ -117,6 +117,12 @@ pub enum Request {
     SetVersion(u32),
     /// Sets the cluster's state quota, in bytes. 0 returns to the members' own settings (S28, state quota).
     SetQuota(u64),
+    /// Starts a full comparison of the members' states. The reply is the index of the request's entry; the
+    /// status then shows the progress and the result (S25, state digests).
+    Verify,
+    /// Replaces the state of all other members with that of this member. The reply is the index of the repair's
+    /// entry; the status then shows the progress (S26, repair).
+    Repair(NodeId),
     /// Permanently removes this node from the cluster.
     Leave,
     /// Transfers leadership to this node, or with `None` to the most up-to-date one.
@@ -207,6 +213,13 @@ pub enum Reply {
     /// The reply to `Status`: JSON.
     Text(String),
     Done,
+}
+
+impl Reply {
+    /// The reply to `Verify` and `Repair`: the index of their entry, as JSON.
+    pub fn committed_at(index: u64) -> Self {
+        Reply::Text(format!("{{\"index\":{index}}}"))
+    }
 }
 
 /// The answer to a request. Every request gets exactly one.

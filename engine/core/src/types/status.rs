@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::cluster::NodeId;
+use crate::types::verification::{Difference, RepairStatus, VerificationStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -72,6 +73,12 @@ pub struct Status {
     /// The code fingerprints of the connected members whose fingerprint differs from this node's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_code: BTreeMap<NodeId, String>,
+    /// The comparison of the members' states. `None` if no member is known to compute digests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<VerificationStatus>,
+    /// The latest repair. `None` if there has been none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<RepairStatus>,
 }
 
 /// The versions of the state machine, as a node knows them (S22, versions).
@@ -181,5 +188,26 @@ pub enum Event {
     StateDiverged {
         node_id: NodeId,
         index: u64,
+    },
+    /// The members' states differ. All nodes keep running (S25, state digests).
+    StatesDiffer(Difference),
+    /// The members' states are equal again.
+    StatesAgree {
+        index: u64,
+    },
+    /// The state of `source` replaces that of the other members at `index` (S26, repair).
+    RepairStarted {
+        index: u64,
+        source: NodeId,
+    },
+    /// This node has saved its state to `path`, before the repair at `index` replaces it.
+    BackupSaved {
+        index: u64,
+        path: String,
+    },
+    /// This node has finished its part of the repair, and applies commands again.
+    RepairFinished {
+        index: u64,
+        source: NodeId,
     },
 }

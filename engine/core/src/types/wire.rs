@@ -11,6 +11,7 @@ use crate::types::cluster::Member;
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::{Attempt, InSession};
 use crate::types::roll_call::History;
+use crate::types::verification::{RepairNotice, TransferPurpose};
 
 /// The version of the protocol. It is raised only when an older node could no longer follow.
 pub const PROTOCOL_VERSION: u32 = 1;
@@ -84,6 +85,12 @@ pub struct Hello {
     /// The fingerprint of the sender's state machine code, or empty (S29, changed code).
     #[prost(string, tag = "32")]
     pub code: String,
+    /// Identifies how the sender's state machine hashes its state; 0 if it does not (S25, state digests).
+    #[prost(uint32, tag = "22")]
+    pub digest_version: u32,
+    /// Whether the sender can take part in a repair (S26, repair).
+    #[prost(bool, tag = "23")]
+    pub repairs: bool,
 }
 
 /// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,
@@ -145,7 +152,7 @@ pub struct Frame {
 /// A message within a frame. Exactly one of its fields is set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Item {
-    #[prost(oneof = "ItemBody", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "ItemBody", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub body: Option<ItemBody>,
 }
 
@@ -162,6 +169,11 @@ pub enum ItemBody {
     DigestReport(DigestReport),
     #[prost(message, tag = "5")]
     DigestAnswer(DigestAnswer),
+    /// An encoded [`SliceDigest`](crate::types::verification::SliceDigest).
+    #[prost(bytes = "bytes", tag = "6")]
+    SliceDigest(Bytes),
+    #[prost(message, tag = "7")]
+    RepairNotice(RepairNotice),
 }
 
 /// Proposals that a follower sends to its leader (S15, three outcomes). Only the leader of exactly this term
@@ -344,6 +356,9 @@ pub struct SnapshotHeader {
     /// The length of the table of client sessions at the end of the file. `size` includes it.
     #[prost(uint64, tag = "8")]
     pub sessions: u64,
+    /// Set if the sender's cluster has had a repair (S26, repair).
+    #[prost(message, optional, tag = "9")]
+    pub purpose: Option<TransferPurpose>,
 }
 
 /// A message from the sender of a snapshot. The order is: [`Hello`], one [`SnapshotOpen`], then the chunks.

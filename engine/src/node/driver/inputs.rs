@@ -130,6 +130,8 @@ impl Driver {
             | Request::TransferLeader(_)
             | Request::SetVersion(_)
             | Request::SetQuota(_)
+            | Request::Verify
+            | Request::Repair(_)
             | Request::StepDown => self.options.config.conf_change_request_timeout,
             Request::Snapshot => Duration::from_secs(600),
             _ => self.options.config.request_timeout,

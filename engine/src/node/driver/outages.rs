@@ -205,6 +205,8 @@ mod tests {
             quota: None,
             code_notice: None,
             other_code: Default::default(),
+            verification: None,
+            repair: None,
         }
     }
 

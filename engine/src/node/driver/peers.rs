@@ -53,6 +53,8 @@ pub(super) fn by_lane(messages: Vec<Outbound>) -> BTreeMap<(NodeId, Lane), Vec<O
             PeerMessage::ForwardAnswer(answer) => (Lane::Control, ItemBody::ForwardAnswer(answer).into()),
             PeerMessage::DigestReport(report) => (Lane::Control, ItemBody::DigestReport(report).into()),
             PeerMessage::DigestAnswer(answer) => (Lane::Control, ItemBody::DigestAnswer(answer).into()),
+            PeerMessage::SliceDigest(digest) => (Lane::Bulk, ItemBody::SliceDigest(digest).into()),
+            PeerMessage::RepairNotice(notice) => (Lane::Control, ItemBody::RepairNotice(notice).into()),
         };
         lanes.entry((to, lane)).or_default().push(item);
     }
@@ -105,7 +107,7 @@ impl Driver {
             Incoming::Said { level, message } => self.log(level, "transport", || message),
             Incoming::NotSent { to, items, .. } => self.not_sent(to, items),
             Incoming::SnapshotHeader { from, header, answer } => {
-                let _ = answer.send(self.core.accepts_snapshot(from, header.index));
+                let _ = answer.send(self.core.accepts_transfer(from, header.index, header.purpose));
             }
             Incoming::SnapshotReceived { from, header, raft_message } => {
                 self.snapshot_received(from, header, &raft_message)
@@ -186,6 +188,8 @@ impl Driver {
             Some(ItemBody::ForwardAnswer(answer)) => self.core.receive_forward_answer(from, answer),
             Some(ItemBody::DigestReport(report)) => self.core.receive_digest_report(from, &report),
             Some(ItemBody::DigestAnswer(answer)) => self.core.receive_digest_answer(from, &answer),
+            Some(ItemBody::SliceDigest(digest)) => self.core.receive_slice_digest(from, &digest),
+            Some(ItemBody::RepairNotice(notice)) => self.core.receive_repair_notice(from, notice),
             // This item is of a kind that only newer versions know. It is ignored.
             None => {}
         }
@@ -194,9 +198,12 @@ impl Driver {
     fn snapshot_received(&mut self, from: NodeId, header: SnapshotHeader, raft_message: &[u8]) {
         let Ok(message) = Message::decode(raft_message) else { return };
         let Some(cluster) = header.cluster else { return };
-        let SnapshotHeader { index, term, size, sessions, crc, has_file, result_digest, .. } = header;
+        let SnapshotHeader { index, term, size, sessions, crc, has_file, result_digest, purpose, .. } = header;
         let meta = SnapshotMeta { index, term, cluster, size, sessions, crc, has_file, result_digest };
         match self.shared.files.sessions(&meta) {
+            Ok(sessions) if purpose.is_some_and(|purpose| purpose.requested) => {
+                self.core.receive_repair_snapshot(from, meta, &sessions)
+            }
             Ok(sessions) => self.core.receive_snapshot(from, message, meta, &sessions),
             Err(error) => self.log(slog::Level::Warning, "storage", || {
                 format!("snapshot {index} from node {from} was rejected: {}", error.message)
@@ -228,7 +235,7 @@ impl Driver {
 
     pub(super) fn send_snapshot(&mut self, send: SnapshotSend) {
         let meta = &send.meta;
-        let header = wire_header(meta);
+        let header = SnapshotHeader { purpose: send.purpose, ..wire_header(meta) };
         match self.shared.files.source(meta, self.snapshot_damaged(meta.index)) {
             Ok(source) => self.transport.send_snapshot(send.to, header, send.message.encode_to_vec(), source),
             Err(error) if error.code == ErrorCode::CorruptData => self.feedback.push(Feedback::Failed(error)),

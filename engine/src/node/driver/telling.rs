@@ -11,7 +11,23 @@ use crate::request::{Completion, Reply};
 use crate::status::{Event, Status};
 use crate::sys::locks::lock;
 use crate::transport::MembersWire;
+use crate::verification::{Difference, Group};
 use crate::Uid;
+
+/// Returns the log message for a difference between the members' states.
+fn describe(Difference { label, index, groups }: &Difference) -> String {
+    let group = |group: &Group| {
+        let ids: Vec<String> = group.nodes.iter().map(u64::to_string).collect();
+        format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+    };
+    let groups: Vec<String> = groups.iter().map(group).collect();
+    let part = if label.is_empty() { String::new() } else { format!(" in {label}") };
+    format!(
+        "the members' states differ{part} at index {index}: {}. All nodes keep running, and may give different answers. Fix the cause, \
+         decide which node is right, and run `raftify_cli repair ADDR --from NODE`",
+        groups.join(" vs ")
+    )
+}
 
 impl Driver {
     /// Sends all waiting completions, then these events, to the sink.
@@ -124,6 +140,25 @@ impl Driver {
                         "the snapshot at index {index} cannot be restored: {reason}; using the snapshot at \
                          index {stands_in} and the log after it instead"
                     )
+                });
+            }
+            Event::StatesDiffer(difference) => self.log(slog::Level::Error, "raft", || describe(difference)),
+            Event::StatesAgree { index } => {
+                self.log(slog::Level::Info, "raft", || format!("the members' states are equal again at index {index}"));
+            }
+            Event::RepairStarted { index, source } => {
+                self.log(slog::Level::Warning, "raft", || {
+                    format!("repair at index {index}: the state of node {source} replaces that of all other members; commands wait until it has")
+                });
+            }
+            Event::BackupSaved { index, path } => {
+                self.log(slog::Level::Warning, "storage", || {
+                    format!("repair at index {index}: this node's previous state is saved in {path}")
+                });
+            }
+            Event::RepairFinished { index, source } => {
+                self.log(slog::Level::Info, "raft", || {
+                    format!("repair at index {index}: this node continues from the state of node {source}")
                 });
             }
             _ => {}

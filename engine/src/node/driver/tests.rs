@@ -180,7 +180,7 @@ fn raft_hears_how_a_snapshot_fared_and_a_damaged_one_ends_the_node() {
         }
         assert!(driver.stop.is_none());
         let meta = SnapshotMeta { has_file: true, ..SnapshotMeta::without_file(8, 2, ClusterState::default()) };
-        let send = SnapshotSend { to: 2, meta: Arc::new(meta), message: Message::default() };
+        let send = SnapshotSend { to: 2, meta: Arc::new(meta), message: Message::default(), purpose: None };
         driver.turn(|driver| driver.send_snapshot(send));
         let (why, _) = driver.stop.unwrap();
         assert_eq!(why.unwrap_err().code, ErrorCode::CorruptData, "its file is gone");

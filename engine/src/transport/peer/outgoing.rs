@@ -69,7 +69,11 @@ impl From<ItemBody> for Outgoing {
         let what = match &body {
             ItemBody::Raft(_) => OutgoingKind::Raft,
             ItemBody::Forward(forward) => OutgoingKind::Forward(forward.number),
-            ItemBody::ForwardAnswer(_) | ItemBody::DigestReport(_) | ItemBody::DigestAnswer(_) => OutgoingKind::Other,
+            ItemBody::ForwardAnswer(_)
+            | ItemBody::DigestReport(_)
+            | ItemBody::DigestAnswer(_)
+            | ItemBody::SliceDigest(_)
+            | ItemBody::RepairNotice(_) => OutgoingKind::Other,
         };
         let item = Item { body: Some(body) };
         let len = item.encoded_len();

@@ -28,7 +28,10 @@ pub(in crate::transport) struct CallWire {
     /// Time that the node may take, in milliseconds. `None` means no deadline.
     #[prost(uint64, optional, tag = "1")]
     timeout_ms: Option<u64>,
-    #[prost(oneof = "RequestWire", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 31")]
+    #[prost(
+        oneof = "RequestWire",
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31"
+    )]
     request: Option<RequestWire>,
 }
 
@@ -68,6 +71,11 @@ enum RequestWire {
     SetVersion(u32),
     #[prost(message, tag = "25")]
     Query(QueryWire),
+    #[prost(message, tag = "26")]
+    Verify(()),
+    /// The id of the member whose state replaces the others'.
+    #[prost(uint64, tag = "27")]
+    Repair(u64),
     /// The state quota to set, in bytes. 0 returns to the members' own settings.
     #[prost(uint64, tag = "31")]
     SetQuota(u64),
@@ -391,6 +399,8 @@ fn request_to_wire(request: &Request) -> RequestWire {
         Request::ChangeMembers(changes) => {
             RequestWire::ChangeMembers(ChangesWire { changes: changes.iter().map(change_to_wire).collect() })
         }
+        Request::Verify => RequestWire::Verify(()),
+        Request::Repair(source) => RequestWire::Repair(*source),
         Request::Leave => RequestWire::Leave(()),
         Request::TransferLeader(to) => RequestWire::TransferLeader(to.unwrap_or(0)),
         Request::StepDown => RequestWire::StepDown(()),
@@ -442,6 +452,8 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
         RequestWire::ChangeMembers(ChangesWire { changes }) => {
             Request::ChangeMembers(changes.into_iter().map(change_from_wire).collect::<Result<_>>()?)
         }
+        RequestWire::Verify(()) => Request::Verify,
+        RequestWire::Repair(source) => Request::Repair(source),
         RequestWire::Leave(()) => Request::Leave,
         RequestWire::TransferLeader(to) => Request::TransferLeader((to != 0).then_some(to)),
         RequestWire::StepDown(()) => Request::StepDown,
@@ -622,6 +634,8 @@ mod tests {
                 }),
             any::<u32>().prop_map(Request::SetVersion),
             any::<u64>().prop_map(Request::SetQuota),
+            Just(Request::Verify),
+            any::<u64>().prop_map(Request::Repair),
             prop::collection::vec(any_change(), 0..5).prop_map(Request::ChangeMembers),
             Just(Request::Leave),
             prop::option::of(1..u64::MAX).prop_map(Request::TransferLeader),

@@ -135,6 +135,7 @@ pub fn the_node_ends_while_the_machine_works() {
         query: None,
         state_size: None,
         frees_space: None,
+        digest: None,
     };
     // SAFETY: the struct is fully initialised.
     let (machine, taken) = unsafe { Machine::take(&functions) };

@@ -1,0 +1,144 @@
+//! The snapshots of a repair (S26, repair): the source's, the other members' backups, and the transfer between
+//! them. Raft takes no part in that transfer, because the receiver's log already has the snapshot's entries.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use raft::eraftpb::Message;
+
+use super::SnapshotInProgress;
+use crate::apply::sessions::Sessions;
+use crate::known_bugs::{self, Bug};
+use crate::types::cluster::NodeId;
+use crate::types::log_state::SnapshotMeta;
+use crate::types::machine::MachineRequest;
+use crate::types::verification::TransferPurpose;
+use crate::{Core, SnapshotSend, FOUNDING_INDEX};
+
+impl Core {
+    /// Begins the snapshot or backup that a repair needs, if it is time. Returns whether a repair is pending,
+    /// in which case no other snapshot may be taken.
+    pub(super) fn snapshot_for_repair(&mut self) -> bool {
+        let backup = self.backup_due();
+        let Some(index) = backup.or(self.pending_repair().map(|repair| repair.index)) else { return false };
+        let at = self.pipeline.queued();
+        let has_arrived = at == self.applicable() && at >= self.pipeline.applied();
+        let retries = self.repairs.failure.is_some() && self.now < self.snapshots.not_before;
+        if has_arrived && !retries && !self.pipeline.is_replaced() && !self.is_held_back() {
+            match backup {
+                Some(_) => self.begin_backup(at, index),
+                None if at >= index => self.begin_snapshot(at),
+                None => {}
+            }
+        }
+        true
+    }
+
+    fn begin_backup(&mut self, index: u64, repair_index: u64) {
+        let Some(term) = self.raw.store().known_term(index) else { return };
+        let mut cluster = self.cluster.for_backup_at(index);
+        cluster.time_us = self.time_us;
+        let id = self.pipeline.next_id();
+        self.snapshots.making = Some(SnapshotInProgress {
+            id,
+            index,
+            jump_to: None,
+            backup_for: Some(repair_index),
+            term,
+            cluster,
+            asked: Vec::new(),
+            result_digest: None,
+            sessions: self.sessions.clone(),
+        });
+        self.out.machine.push(MachineRequest::Snapshot { id, index, term });
+    }
+
+    /// If snapshot request `id` is a backup, returns the path of its file. An existing file must be kept.
+    pub fn backup_destination(&self, id: u64) -> Option<PathBuf> {
+        let making = self.snapshots.making.as_ref().filter(|making| making.id == id)?;
+        making.backup_for.map(|index| self.backup_path(index))
+    }
+
+    /// Whether this node has saved its backup, and now needs the source's state.
+    pub(crate) fn awaits_repair_snapshot(&self) -> bool {
+        let idle = self.snapshots.making.is_none() && self.snapshots.naming_index == 0;
+        idle && self.backup_due().is_none() && self.pending_repair().is_some_and(|repair| !self.keeps_state(repair))
+    }
+
+    pub(super) fn transfer_purpose(&self, requested: bool) -> Option<TransferPurpose> {
+        self.cluster.repair.map(|repair| TransferPurpose { repair_index: repair.index, requested })
+    }
+
+    pub(crate) fn send_repair_snapshot(&mut self, to: NodeId) {
+        let busy = self.snapshots.sending.contains_key(&to) || self.snapshots.retries.is_pausing(to);
+        if let Some(meta) = self.present_snapshot().filter(|_| !busy) {
+            self.snapshots.sending.insert(to, meta.index);
+            let purpose = self.transfer_purpose(true);
+            self.out.snapshot_sends.push(SnapshotSend { to, meta, message: Message::default(), purpose });
+        }
+    }
+
+    /// Whether to accept the snapshot at `index` that a peer offers. This is decided before any data is sent.
+    pub fn accepts_transfer(
+        &mut self,
+        from: NodeId,
+        index: u64,
+        purpose: Option<TransferPurpose>,
+    ) -> Result<(), String> {
+        let TransferPurpose { repair_index, requested } = purpose.unwrap_or_default();
+        if requested {
+            return self.accepts_repair_snapshot(from, index);
+        }
+        self.accepts_snapshot(from, index)?;
+        // A node that has applied nothing has no state to save.
+        if self.core_applied > FOUNDING_INDEX && !known_bugs::on(Bug::ReplacesStateWithoutBackup) {
+            self.repairs.offered_index = self.repairs.offered_index.max(repair_index);
+        }
+        match self.backup_due() {
+            Some(index) => Err(format!("it first saves its state as a backup, for the repair at index {index}")),
+            None => Ok(()),
+        }
+    }
+
+    fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {
+        if self.failed.is_some() || !self.listens_to(from) || !self.awaits_repair_snapshot() {
+            return Err("it is not waiting for the snapshot of a repair".into());
+        }
+        match (self.cluster.repair_index()..=self.core_applied).contains(&index) {
+            true => Ok(()),
+            false => Err(format!(
+                "it needs a snapshot between index {} and {}",
+                self.cluster.repair_index(),
+                self.core_applied
+            )),
+        }
+    }
+
+    /// Records the snapshot of a repair in the log. Its file is already verified, synced and in place (S6,
+    /// snapshot before log). The state machine restores it once that write is durable.
+    pub fn receive_repair_snapshot(&mut self, from: NodeId, meta: SnapshotMeta, sessions: &[u8]) {
+        self.note_heard_from(from);
+        let fits = meta.has_file
+            && meta.cluster.repair == self.cluster.repair
+            && self.raw.store().known_term(meta.index) == Some(meta.term);
+        if !fits || self.accepts_repair_snapshot(from, meta.index).is_err() {
+            return;
+        }
+        match Sessions::decode(sessions, self.config.max_sessions, meta.index) {
+            Ok(sessions) => {
+                self.snapshots.repairing = Some((meta.index, sessions));
+                self.snapshots.bytes_at_making = self.snapshots.bytes_since;
+                self.name_snapshot(Arc::new(meta), Vec::new());
+            }
+            Err(reason) => self.refuse_peer(from, format!("a snapshot was dropped: {reason}")),
+        }
+    }
+
+    /// Restores the snapshot that the log now references, if it was received for a repair. Returns whether it was.
+    pub(super) fn restore_repair_snapshot(&mut self, meta: &Arc<SnapshotMeta>) -> bool {
+        let Some(received) = self.snapshots.repairing.take_if(|(index, _)| *index == meta.index) else { return false };
+        self.snapshots.installing = Some(received);
+        self.snapshot_installed(Arc::clone(meta));
+        true
+    }
+}

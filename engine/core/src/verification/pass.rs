@@ -1,0 +1,308 @@
+//! The leader's side of the comparison (S25, state digests): when a pass starts, its pace, and who takes part.
+//! Nothing here is durable. A new leader starts a new pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost::Message as _;
+use raft::ProgressState;
+
+use super::compare::{first_difference, merged, printable, MAX_DIFFERENCES};
+use super::differences;
+use crate::clock::Micros;
+use crate::log_cache::entry_context::EntryKind;
+use crate::types::cluster::NodeId;
+use crate::types::verification::{CheckRecord, Difference, DigestPart, PassResult, Slice, SliceDigest};
+use crate::Core;
+
+/// The rest after a slice, as a multiple of its cost. Background checks then take 1.7% of a node's time.
+const REST_FACTOR: u64 = 60;
+/// The assumed cost of a slice's log entry and messages.
+const ENTRY_COST_US: Micros = 300;
+/// Unused time that may be spent later, so that a small state is checked without a rest.
+const BURST_US: Micros = 3_000_000;
+/// The longest rest. A process that is suspended while it hashes reports an arbitrarily high cost.
+const MAX_REST_US: Micros = 600_000_000;
+/// How long to wait for the other digests after the leader's own, in units of two election timeouts.
+const PATIENCE_GRACES: u64 = 5;
+/// The maximum number of finer slices that follow a difference.
+const MAX_DEPTH: u32 = 8;
+
+/// A slice whose digests are being collected.
+struct Awaited {
+    index: u64,
+    /// Set once the leader has its own digest.
+    deadline: Option<Micros>,
+    digests: BTreeMap<NodeId, SliceDigest>,
+}
+
+/// A difference that is being narrowed down to a key.
+struct Narrowing {
+    difference: Difference,
+    cursor: Vec<u8>,
+    depth: u32,
+}
+
+#[derive(Default)]
+struct Pass {
+    /// The index of the first slice; 0 until it is appended.
+    started_index: u64,
+    /// The request to verify that this pass satisfies; 0 for a background pass.
+    requested_index: u64,
+    slices: u64,
+    permille: u32,
+    /// The cursor of the next slice. `None` after the last one.
+    next: Option<Vec<u8>>,
+    /// The start numbers of the members that were available at the beginning.
+    starts: BTreeMap<NodeId, u64>,
+    skipped: BTreeMap<NodeId, String>,
+    /// The skipped members whose state machine failed. Another pass over the same state would not help them.
+    failed: BTreeSet<NodeId>,
+    awaited: Option<Awaited>,
+    narrowing: Option<Narrowing>,
+    /// The differences as first seen, before they were narrowed down. Each is followed only once.
+    seen: Vec<Difference>,
+    found: Vec<Difference>,
+    /// Whether `found` has a difference that the log does not have yet.
+    has_news: bool,
+}
+
+impl Pass {
+    fn participants(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.starts.keys().copied().filter(|id| !self.skipped.contains_key(id))
+    }
+
+    /// Evaluates the digests of a slice, and decides on the next one.
+    fn evaluate(&mut self, leader: NodeId, Awaited { index, digests, .. }: Awaited, known: &[Difference]) {
+        let usable = digests.iter().filter(|(_, digest)| !digest.abstains && digest.failure.is_none());
+        let parts: Vec<(NodeId, &[DigestPart])> = usable.map(|(id, digest)| (*id, digest.parts.as_slice())).collect();
+        let differs = first_difference(index, &parts);
+        let depth = match self.narrowing.take() {
+            // Commands since the coarser slice may have moved the difference out of this one.
+            Some(coarse) if differs.is_none() => return self.record(coarse.difference, known),
+            Some(coarse) => coarse.depth.saturating_add(1),
+            None => {
+                self.advance(leader, &digests);
+                0
+            }
+        };
+        let Some((difference, cursor)) = differs else { return };
+        if depth == 0 {
+            if self.seen.len() >= MAX_DIFFERENCES || self.seen.iter().any(|seen| seen.is_like(&difference)) {
+                return;
+            }
+            self.seen.push(difference.clone());
+        }
+        match cursor.is_empty() || depth >= MAX_DEPTH {
+            true => self.record(difference, known),
+            false => self.narrowing = Some(Narrowing { difference, cursor, depth }),
+        }
+    }
+
+    /// Moves on to the next slice, and leaves out the members that did not hash this one.
+    fn advance(&mut self, leader: NodeId, digests: &BTreeMap<NodeId, SliceDigest>) {
+        for (id, digest) in digests {
+            if let Some(failure) = &digest.failure {
+                self.skipped.insert(*id, format!("its digest failed: {}", printable(failure)));
+                self.failed.insert(*id);
+            } else if digest.abstains {
+                self.skipped.insert(*id, "it could not hash a slice".into());
+            }
+        }
+        let guide = self.participants().min_by_key(|id| *id != leader).and_then(|id| digests.get(&id));
+        self.next = guide.map(|digest| digest.next.clone()).filter(|next| !next.is_empty());
+        self.permille = guide.map_or(self.permille, |digest| digest.permille);
+        self.slices = self.slices.saturating_add(1);
+    }
+
+    fn record(&mut self, difference: Difference, known: &[Difference]) {
+        if !self.found.iter().any(|found| found.is_like(&difference)) {
+            self.has_news |= !known.iter().any(|known| known.is_like(&difference));
+            self.found.push(difference);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Schedule {
+    term: u64,
+    pass: Option<Pass>,
+    /// The end of the rest after the latest slice.
+    rested_at: Micros,
+    /// When the latest pass, or else the term, began.
+    began_at: Micros,
+    /// The index at which the latest finished pass started.
+    covered_index: u64,
+    /// The start number with which each member was last compared.
+    checked: BTreeMap<NodeId, u64>,
+}
+
+impl Core {
+    /// Returns the start number of a member that is connected and has been heard from recently.
+    pub(crate) fn reachable_start(&self, id: NodeId) -> Option<u64> {
+        if id == self.id {
+            return Some(self.start);
+        }
+        let info = self.peers.info(id).filter(|info| info.connected && self.listens_to(id))?;
+        info.listener.filter(|_| self.now.saturating_sub(info.at) <= self.grace())
+    }
+
+    /// Returns the start number of a member that can take part in a pass, or the reason why it cannot.
+    fn available_start(&self, id: NodeId) -> Result<u64, &'static str> {
+        let start = self.reachable_start(id).ok_or("it is not connected")?;
+        match self.raw.raft.prs().get(id) {
+            None => Err("it was removed"),
+            Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
+            Some(_) if !self.has_finished_repair(id) => Err("it has not finished the repair"),
+            Some(_) => Ok(start),
+        }
+    }
+
+    /// Drops the running pass, because a repair replaces the states that it compares.
+    pub(crate) fn cancel_pass(&mut self) {
+        (self.checks.schedule.pass, self.checks.running, self.checks.due) = (None, None, None);
+    }
+
+    /// Records a member's digest of the awaited slice.
+    pub(super) fn collect_digest(&mut self, from: NodeId, digest: SliceDigest) {
+        let patience = self.grace().saturating_mul(PATIENCE_GRACES).saturating_add(digest.cost_us.saturating_mul(4));
+        let Some(pass) = self.checks.schedule.pass.as_mut() else { return };
+        let takes_part = pass.participants().any(|id| id == from);
+        let Some(awaited) = pass.awaited.as_mut().filter(|awaited| awaited.index == digest.index) else { return };
+        if from == self.id {
+            awaited.deadline = Some(self.now.saturating_add(patience));
+        }
+        if takes_part {
+            awaited.digests.insert(from, digest);
+        }
+        self.drive_checks();
+    }
+
+    /// Takes the next step of the comparison. Called on every tick, and for every digest.
+    pub(crate) fn drive_checks(&mut self) {
+        if !self.is_leader() || self.config.digest_version == 0 {
+            self.checks.schedule.pass = None;
+            return;
+        }
+        if self.checks.schedule.term != self.term() {
+            let rested_at = self.checks.schedule.rested_at;
+            self.checks.schedule = Schedule { term: self.term(), began_at: self.now, rested_at, ..Schedule::default() };
+        }
+        let running = self.checks.schedule.pass.take();
+        let ready = self.may_append_own_entry() && !self.cluster.incarnation.is_empty() && !self.is_held_back();
+        if !ready || !self.has_finished_repair(self.id) || !self.members_without_digests().is_empty() {
+            return;
+        }
+        // A request needs a pass that starts after it.
+        let requested_index = self.unanswered_request();
+        let running = running.filter(|pass| pass.requested_index >= requested_index);
+        let Some(mut pass) = running.or_else(|| self.begin_pass(requested_index)) else { return };
+        self.settle_slice(&mut pass);
+        if pass.awaited.is_some() || !self.continue_pass(&mut pass) {
+            self.checks.schedule.pass = Some(pass);
+        }
+    }
+
+    /// The index of a request to verify that no finished pass satisfies, or 0.
+    fn unanswered_request(&self) -> u64 {
+        let Some(record) = &self.cluster.checks else { return 0 };
+        let covered = record.last.as_ref().map_or(0, |last| last.started_index).max(self.checks.schedule.covered_index);
+        Some(record.requested_index).filter(|index| *index > covered).unwrap_or(0)
+    }
+
+    /// Returns a new pass, if one is requested or due.
+    fn begin_pass(&mut self, requested_index: u64) -> Option<Pass> {
+        let mut pass = Pass { requested_index, next: Some(Vec::new()), ..Pass::default() };
+        for member in self.cluster.members() {
+            match self.available_start(member.id) {
+                Ok(start) => drop(pass.starts.insert(member.id, start)),
+                Err(reason) => drop(pass.skipped.insert(member.id, reason.into())),
+            }
+        }
+        let schedule = &self.checks.schedule;
+        let interval = u64::try_from(self.config.verify_interval.as_micros()).unwrap_or(u64::MAX);
+        let is_time = interval > 0 && self.now >= schedule.began_at.saturating_add(interval).max(schedule.rested_at);
+        let changed = self.checks.changed_index > schedule.covered_index
+            || pass.starts.iter().any(|(id, start)| schedule.checked.get(id) != Some(start));
+        // A lone member still has to clear the alarm after the others were removed.
+        let useful = pass.starts.len() > 1 || (pass.skipped.is_empty() && !differences(&self.cluster).is_empty());
+        (requested_index != 0 || (is_time && changed && useful)).then(|| {
+            self.checks.schedule.began_at = self.now;
+            pass
+        })
+    }
+
+    /// Evaluates the awaited slice, once every participant has replied or has been left out.
+    fn settle_slice(&mut self, pass: &mut Pass) {
+        let Some(awaited) = pass.awaited.take() else { return };
+        let late = awaited.deadline.is_some_and(|deadline| self.now > deadline);
+        let silent: Vec<NodeId> = pass.participants().filter(|id| !awaited.digests.contains_key(id)).collect();
+        for id in silent {
+            let reason = match self.available_start(id) {
+                Err(reason) => reason,
+                Ok(start) if pass.starts.get(&id) != Some(&start) => "it restarted",
+                Ok(_) if late => "it did not reply in time",
+                Ok(_) => continue,
+            };
+            pass.skipped.insert(id, reason.into());
+        }
+        if pass.participants().any(|id| !awaited.digests.contains_key(&id)) {
+            pass.awaited = Some(awaited);
+            return;
+        }
+        let schedule = &mut self.checks.schedule;
+        if pass.requested_index == 0 {
+            let cost = awaited.digests.values().map(|digest| digest.cost_us).max().unwrap_or(0);
+            let rest = cost.saturating_add(ENTRY_COST_US).saturating_mul(REST_FACTOR).min(MAX_REST_US);
+            schedule.rested_at = schedule.rested_at.max(self.now.saturating_sub(BURST_US)).saturating_add(rest);
+        }
+        pass.evaluate(self.id, awaited, differences(&self.cluster));
+    }
+
+    /// Appends the pass's next entries. Returns true once it has ended.
+    fn continue_pass(&mut self, pass: &mut Pass) -> bool {
+        let finer = pass.narrowing.as_ref().map(|narrowing| narrowing.cursor.clone());
+        let hurries = finer.is_some() || pass.requested_index != 0;
+        let Some(cursor) = finer.or_else(|| pass.next.clone()) else { return self.finish_pass(pass) };
+        if pass.has_news && self.append_report(pass, None) {
+            pass.has_news = false;
+        }
+        let index = self.raw.raft.raft_log.last_index().saturating_add(1);
+        let started_index = if pass.started_index == 0 { index } else { pass.started_index };
+        let slice = Slice { cursor, started_index, slices: pass.slices, permille: pass.permille };
+        let rested = self.now >= self.checks.schedule.rested_at;
+        if (hurries || rested) && self.append_own_entry(EntryKind::Slice, slice.encode_to_vec()) {
+            pass.started_index = started_index;
+            pass.awaited = Some(Awaited { index, deadline: None, digests: BTreeMap::new() });
+        }
+        false
+    }
+
+    fn finish_pass(&mut self, pass: &Pass) -> bool {
+        let result = PassResult {
+            started_index: pass.started_index,
+            finished_index: self.raw.raft.raft_log.last_index().saturating_add(1),
+            time: (self.wall_us / 1000) as f64 / 1000.0,
+            slices: pass.slices,
+            compared: pass.participants().collect(),
+            skipped: pass.skipped.clone(),
+        };
+        if !self.append_report(pass, Some(result)) {
+            return false;
+        }
+        // A member that was left out needs another pass, unless that would end the same way.
+        let is_done =
+            |id: &NodeId| !pass.skipped.contains_key(id) || pass.failed.contains(id) || !pass.found.is_empty();
+        let schedule = &mut self.checks.schedule;
+        schedule.checked = pass.starts.iter().filter(|(id, _)| is_done(id)).map(|(id, start)| (*id, *start)).collect();
+        schedule.covered_index = pass.started_index;
+        true
+    }
+
+    fn append_report(&mut self, pass: &Pass, last: Option<PassResult>) -> bool {
+        let compared = last.as_ref().map_or(&[][..], |result| &result.compared);
+        let is_member = |id| self.cluster.member(id).is_some();
+        let differences = merged(&pass.found, differences(&self.cluster), compared, is_member);
+        let report = CheckRecord { requested_index: 0, last, differences };
+        self.append_own_entry(EntryKind::CheckReport, report.encode_to_vec())
+    }
+}

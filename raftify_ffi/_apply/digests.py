@@ -1,0 +1,86 @@
+"""Asks a node's store for the digest of a slice of its state, and passes it to the library (S25, state digests)."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Any
+
+from .._ffi.library import ffi
+from .._model.digests import DigestPart, StateDigest
+from .._model.store_requests import DigestRequest
+from .replies import Answers, text_of
+from .scheduler import Turns
+
+
+class Digester:
+    """Serves the library's digest requests for one store. The applier's task awaits `serve`."""
+
+    def __init__(
+        self, node_id: int, digest: Callable[[bytes], Any] | None, turns: Turns, answers: Answers, log: logging.Logger
+    ) -> None:
+        self._node_id = node_id
+        self._digest = digest
+        self._turns = turns
+        self._answers = answers
+        self._log = log
+        #: The latest failure that was logged. A broken digest fails in every pass.
+        self._logged = ""
+
+    async def serve(self, request: DigestRequest) -> None:
+        """Hashes the slice. If the store raises, this node is left out of the pass and keeps running."""
+        assert self._digest is not None
+        began = time.monotonic()
+        # The native struct points into these buffers.
+        buffers: list[Any] = []
+        try:
+            digest = _as_digest(await self._turns.call(self._digest, request.cursor))
+            native = _native(digest, time.monotonic() - began, buffers)
+        except Exception as error:
+            failure = text_of(error)
+            if failure != self._logged:
+                self._logged = failure
+                self._log.warning(
+                    "node %d: its state is not compared, because its digest failed: %r", self._node_id, failure,
+                    exc_info=error, extra={"node_id": self._node_id, "term": None, "index": request.at},
+                )  # fmt: skip
+            native = ffi.new("raftify_digest *", {"seconds": time.monotonic() - began})
+            native.failure, native.failure_len = _pinned("char[]", _utf8(failure), buffers)
+        self._answers.digest_done(request.request, native)
+
+
+def _as_digest(result: object) -> StateDigest:
+    if isinstance(result, StateDigest):
+        return result
+    if isinstance(result, (bytes, bytearray, memoryview)):
+        return StateDigest([DigestPart("", bytes(result))])
+    raise TypeError(f"state_digest returned {type(result).__name__}; it must return bytes or a StateDigest")
+
+
+def _utf8(text: str) -> bytes:
+    return text.encode("utf-8", "backslashreplace")
+
+
+def _pinned(kind: str, data: bytes, buffers: list[Any]) -> tuple[Any, int]:
+    """Returns a pointer to `data` and its length. The pointer is valid as long as `buffers` is."""
+    if data == b"":
+        return ffi.NULL, 0
+    buffers.append(buffer := ffi.from_buffer(kind, data))
+    return buffer, len(buffer)
+
+
+def _native(digest: StateDigest, measured: float, buffers: list[Any]) -> Any:
+    rows = [
+        (
+            *_pinned("char[]", _utf8(label), buffers),
+            *_pinned("uint8_t[]", hash, buffers),
+            *_pinned("uint8_t[]", finer, buffers),
+        )
+        for label, hash, finer in digest.parts or ()
+    ]
+    buffers.append(parts := ffi.new("raftify_digest_part[]", rows))
+    native = ffi.new("raftify_digest *", {"parts": parts, "count": len(rows), "abstains": digest.parts is None})
+    native.next, native.next_len = _pinned("uint8_t[]", digest.next, buffers)
+    native.progress, native.seconds = digest.progress, measured if digest.seconds is None else digest.seconds
+    return native

@@ -1,0 +1,85 @@
+"""Waits for a comparison or a repair of the members' states, for nodes and clients alike.
+
+Both are log entries that the cluster carries out by itself, so a caller only starts them and then polls the status.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
+
+from .._errors import ConnectionFailed, MembershipError, RaftTimeout
+from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._model.digests import CheckProgress, RepairStatus, Verification
+from .._model.status import Status
+
+_POLL_INTERVAL_S: Final = 0.05
+
+#: Sends the request with a timeout, and returns the library's reply.
+Start = Callable[[Timeout], Awaitable[bytes]]
+Poll = Callable[[Timeout], Awaitable[Status]]
+
+
+async def _statuses(what: str, start: Start, poll: Poll, timeout: float | None) -> AsyncIterator[tuple[int, Status]]:
+    """Starts the request, and then yields the index of its entry with each status, until the timeout."""
+    limit, began = seconds(timeout, None), time.monotonic()
+    index = json.loads(await start(DEFAULT if limit is None else limit))["index"]
+    while limit is None or (left := began + limit - time.monotonic()) > 0:
+        try:
+            status = await poll(DEFAULT if limit is None else left)
+        except (RaftTimeout, ConnectionFailed):
+            pass  # the node may be restarting, and the cluster continues without it
+        else:
+            yield index, status
+        await asyncio.sleep(_POLL_INTERVAL_S)
+    raise RaftTimeout(
+        f"the {what} at index {index} did not finish within {limit:g} s; it continues, and the status shows its progress",
+        committed=True,
+    )
+
+
+async def verify(
+    start: Start, poll: Poll, on_progress: Callable[[CheckProgress], object] | None, timeout: float | None
+) -> Verification:
+    reported = None
+    async for index, status in _statuses("comparison", start, poll, timeout):
+        found = status.verification
+        if found is None or status.commit_index < index:
+            continue
+        if found.last is not None and found.last.started_index > index:
+            return found
+        if found.waiting_for:
+            raise MembershipError(
+                f"the comparison cannot finish, because nodes {list(found.waiting_for)} now compute no digests or "
+                "other ones; run the same application and raftify release on all members",
+                committed=True,
+            )
+        running = found.running
+        if on_progress is not None and running is not None and running != reported and running.started_index > index:
+            on_progress(reported := running)
+    raise AssertionError("unreachable")
+
+
+async def repair(
+    start: Start, poll: Poll, on_progress: Callable[[RepairStatus], object] | None, timeout: float | None
+) -> RepairStatus:
+    reported = None
+    async for index, status in _statuses("repair", start, poll, timeout):
+        found = status.repair
+        if found is None or found.index < index:
+            continue
+        if found.index > index:
+            raise MembershipError(
+                f"the repair at index {index} was superseded by a repair from node {found.source} at index "
+                f"{found.index}; the status shows the progress of that one",
+                committed=True,
+            )
+        if on_progress is not None and found != reported:
+            on_progress(reported := found)
+        connected = [node_id for node_id, peer in status.peers.items() if peer.connected]
+        if found.phase == "done" and not any(node_id in found.waiting_for for node_id in connected):
+            return found
+    raise AssertionError("unreachable")
