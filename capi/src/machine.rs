@@ -1,5 +1,4 @@
-//! `raftify_machine`: a state machine in push form, which is a struct of functions that the library
-//! calls.
+//! `raftify_machine`: a push-form state machine, which is a struct of callbacks.
 
 use std::ffi::c_void;
 use std::mem::offset_of;
@@ -22,17 +21,15 @@ pub struct ResultsHandle {
     version: u32,
 }
 
-/// The place to which a state machine writes its state. It exists only while `snapshot` runs.
+/// The output to which a state machine writes its state. It exists only while `snapshot` runs.
 pub struct SnapshotWriter {
-    /// The target outlives the call of `snapshot` for which this struct is made; see
-    /// `CMachine::snapshot`.
+    /// The target outlives the `snapshot` call that this struct is created for; see `CMachine::snapshot`.
     out: *mut (dyn SnapshotOut + 'static),
 }
 
-/// The place from which a state machine reads its state. It exists only while `restore` runs.
+/// The input from which a state machine reads its state. It exists only while `restore` runs.
 pub struct SnapshotReader {
-    /// The source outlives the call of `restore` for which this struct is made; see
-    /// `CMachine::restore`.
+    /// The source outlives the `restore` call that this struct is created for; see `CMachine::restore`.
     input: *mut (dyn SnapshotIn + 'static),
 }
 
@@ -63,15 +60,13 @@ pub type DigestFn = Option<
     unsafe extern "C" fn(user_data: *mut c_void, cursor: *const u8, len: usize, writer: *mut DigestWriter) -> i32,
 >;
 
-/// A state machine in push form: the library calls these functions. All calls come from one thread
-/// of the node's own, in log order, never two at a time. The functions must not unwind (no C++
-/// exception, no longjmp). Inside them requests may be submitted; close, free, wait and start are
-/// refused (RAFTIFY_ERR_REENTRANT).
+/// A push-form state machine: the library calls these functions. All calls come from one thread that the node owns,
+/// in log order, and never concurrently. The functions must not unwind (no C++ exception, no longjmp). They may
+/// submit requests, but calls that close, free, wait or start are rejected (RAFTIFY_ERR_REENTRANT).
 ///
-/// Zero the struct first, then set struct_size to its size. The library treats fields that a
-/// shorter struct lacks as NULL. It refuses a longer struct whose tail is not zero. If struct_size
-/// cannot be right (0, say), the library reads nothing of the struct and calls none of its
-/// functions.
+/// Zero the struct first, then set struct_size to its size. The library treats fields that a shorter struct lacks
+/// as NULL. It rejects a longer struct whose extra bytes are not zero. If struct_size is invalid (0, for example),
+/// the library reads nothing else from the struct and calls none of its functions.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Machine {
@@ -80,30 +75,30 @@ pub struct Machine {
     pub reserved: u32,
     /// The pointer that every function receives.
     pub user_data: *mut c_void,
-    /// Required. Applies `count` commands, in order. The bytes of entries[i] lie at data +
-    /// entries[i].offset. All pointers are borrowed for the call.
+    /// Required. Applies `count` commands, in order. The bytes of entries[i] start at data + entries[i].offset. All
+    /// pointers are borrowed for the call.
     ///
-    /// Set the outcome of command i with raftify_results_set(results, i, ...); without that its
-    /// result is empty. A command that fails has to fail on every node alike: report that in its
-    /// outcome, and still return 0. Any other number says that the state machine itself has failed
-    /// (its disk, its memory): the node stops.
+    /// Set the outcome of command i with raftify_results_set(results, i, ...); otherwise its result is empty. A
+    /// command that fails must fail in the same way on every node: report the failure in its outcome, and still
+    /// return 0. Any other return value means that the state machine itself has failed (disk, memory), and stops
+    /// the node.
     pub apply: ApplyFn,
-    /// Writes out the state with raftify_snapshot_write, which may be called any number of times.
-    /// Return 0. On any other number there is no snapshot; the node goes on and tries again later.
-    /// Without this function there are no snapshots, and the log is never shortened.
+    /// Writes the state with raftify_snapshot_write, which may be called any number of times. Return 0. Any other
+    /// value discards the snapshot; the node keeps running and retries later. Without this function, there are no
+    /// snapshots and the log is never compacted.
     pub snapshot: SnapshotFn,
-    /// Replaces the state by the one that raftify_snapshot_read returns. Return 0; on any other
-    /// number the node stops. Without this function a node stops where it has to restore: at each
-    /// start with a snapshot, and when a leader sends one.
+    /// Replaces the state with the one that raftify_snapshot_read returns. Return 0; any other value stops the
+    /// node. Without this function, a node stops whenever it needs to restore: at every start with a snapshot, and
+    /// when a leader sends one.
     pub restore: RestoreFn,
-    /// Optional. The library calls it exactly once, on any thread, after the last call of the other
-    /// functions. It is also called if raftify_node_start fails, and then before that returns,
-    /// unless the failure is a wrong struct_size.
+    /// Optional. The library calls it exactly once, on any thread, after the last call to the other functions. If
+    /// raftify_node_start fails, it is called before that function returns, unless the cause is an invalid
+    /// struct_size.
     pub destroy: DestroyFn,
-    /// Optional: without it the node refuses queries. Answers the query `data` from the present state,
-    /// and changes nothing. Give the answer, or the text of what went wrong, with
-    /// raftify_results_set(answer, 0, ...), and return 0. On any other number whoever has asked is told
-    /// that the query has failed; the node goes on. All pointers are borrowed for the call.
+    /// Optional: without it, the node rejects queries. Answers the query `data` from the current state, without
+    /// changing it. Set the answer, or an error message, with raftify_results_set(answer, 0, ...), and return 0.
+    /// Any other value tells the caller that the query has failed; the node keeps running. All pointers are
+    /// borrowed for the call.
     pub query: QueryFn,
     /// Optional: enables the state quota. Returns the size of the state in bytes. It is called after every
     /// batch, so it must be cheap. Once every member has it, the cluster activates library format 2, and a
@@ -118,14 +113,13 @@ pub struct Machine {
     pub digest: DigestFn,
 }
 
-/// The largest struct_size that is believed. No version of the struct is longer, so that a larger
-/// size is a mistake, and nothing of that struct is read.
+/// The largest accepted struct_size. No version of the struct is longer, so a larger size is a mistake, and the
+/// struct is not read.
 const MAX_STRUCT_SIZE: usize = 1024;
 
 impl Machine {
-    /// Copies the caller's struct by the rules of struct_size. From here on this library owns the
-    /// user data: it is destroyed also if the struct is refused, provided that the struct could be
-    /// read.
+    /// Copies the caller's struct according to the struct_size rules. From then on, this library owns the user
+    /// data. It destroys the data even if the struct is rejected, provided that the struct could be read.
     pub(crate) unsafe fn take(machine: *const Machine) -> (Option<CMachine>, Result<()>) {
         // SAFETY: every version of the struct begins with its size (header).
         let size = usize::try_from(unsafe { machine.cast::<u32>().read() }).unwrap_or(usize::MAX);
@@ -149,10 +143,9 @@ impl Machine {
             digest: None,
         };
         let known = size.min(size_of::<Machine>());
-        // SAFETY: the caller says that `size` bytes are there (header). `known` is at most that and
-        // at most the size of the copy, and covers whole fields. By the header's demand the bytes
-        // of a function pointer are NULL or a function of that type, and so a valid optional
-        // function pointer.
+        // SAFETY: the caller guarantees `size` readable bytes (header). `known` exceeds neither that nor the size
+        // of the copy, and covers whole fields. The header requires each function pointer to be NULL or a function
+        // of the right type, so it is a valid optional function pointer.
         unsafe { std::ptr::copy_nonoverlapping(machine.cast::<u8>(), (&raw mut copy).cast::<u8>(), known) };
         // SAFETY: as above; these are the bytes after the known ones, if there are any.
         let tail = unsafe { std::slice::from_raw_parts(machine.cast::<u8>().add(known), size.saturating_sub(known)) };
@@ -178,8 +171,8 @@ pub(crate) struct CMachine {
     user_data: UserData,
 }
 
-// SAFETY: the struct holds function pointers and the caller's own pointer. The header demands that
-// they may be used from a thread of this library.
+// SAFETY: the struct holds function pointers and the caller's own pointer. The header requires them to be usable
+// from this library's threads.
 unsafe impl Send for CMachine {}
 
 impl CMachine {
@@ -280,12 +273,11 @@ impl StateMachine for CMachine {
     }
 }
 
-/// Sets the outcome of command `i` of the batch; to be called inside `apply`, or inside `query` for the
-/// answer, with `i` 0. If it is called again for the same `i`, the later outcome counts.
+/// Sets the outcome of command `i` of the batch. Call it inside `apply`, or inside `query` with `i` 0 to set the
+/// answer. If it is called again for the same `i`, the later outcome wins.
 ///
-/// failed: 0: `data` is the result for the proposer; otherwise the UTF-8 text of the command's
-///   failure.
-/// data: copied; NULL is right for len 0.
+/// failed: if 0, `data` is the result for the proposer; otherwise it is the command's error message, in UTF-8.
+/// data: copied; may be NULL if len is 0.
 /// Threads: the one that runs the function, until it returns. Blocks: no. Errors: INVALID_ARGUMENT (also
 ///   for an `i` beyond the batch). Since: ABI 1.
 #[no_mangle]
@@ -297,8 +289,8 @@ pub unsafe extern "C" fn raftify_results_set(
     len: usize,
 ) -> raftify_status {
     let set = || -> Result<()> {
-        // SAFETY: NULL, or the pointer that `apply` was given, while it runs. The results are alive
-        // then, and used by nobody else.
+        // SAFETY: NULL, or the pointer passed to the running `apply`. The results are alive during that call, and
+        // nothing else uses them.
         let results = unsafe { place(place(results, "results")?.results, "results") }?;
         // SAFETY: NULL or `len` bytes (preface of the header).
         let data = unsafe { slice(data, len, "data") }?;
@@ -308,21 +300,20 @@ pub unsafe extern "C" fn raftify_results_set(
     unsafe { finish(catch(set), std::ptr::null_mut()) }
 }
 
-/// Returns the version of the state machine in which all commands of this batch are applied; to be
-/// called inside `apply`. The version is set by an entry of the log, for all commands after it, so
-/// that every node applies a command in the same one. `apply` is not called for that entry itself.
+/// Returns the state machine version that applies all commands of this batch. Call it inside `apply`. A log entry
+/// sets the version for all commands after it, so every node applies a command with the same version. `apply` is
+/// not called for that entry itself.
 ///
-/// Returns: from 1 on; 0 for a program that has named no versions ("versions" of
-///   raftify_config_set), and for NULL.
+/// Returns: 1 or higher; 0 if the application declares no versions ("versions" of raftify_config_set), and for
+///   NULL.
 /// Threads: the one that runs `apply`, until it returns. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_results_version(results: *const ResultsHandle) -> u32 {
-    // SAFETY: NULL, or the pointer that `apply` was given, while it runs.
+    // SAFETY: NULL, or the pointer passed to the running `apply`.
     unsafe { results.as_ref() }.map_or(0, |results| results.version)
 }
 
-/// Makes the outcome of a command from its two parts. In the text of a failure, bytes that are not
-/// UTF-8 are replaced.
+/// Builds a command's outcome from its two parts. Invalid UTF-8 in an error message is replaced.
 pub(crate) fn outcome(failed: i32, data: &[u8]) -> raftify_engine::machine::Outcome {
     match failed {
         0 => Ok(data.to_vec()),
@@ -330,12 +321,12 @@ pub(crate) fn outcome(failed: i32, data: &[u8]) -> raftify_engine::machine::Outc
     }
 }
 
-/// Appends bytes to the snapshot, in pieces of any size; to be called inside `snapshot`.
+/// Appends bytes to the snapshot, in chunks of any size. Call it inside `snapshot`.
 ///
-/// data: copied; NULL is right for len 0.
+/// data: copied; may be NULL if len is 0.
 /// Threads: the one that runs `snapshot`, until it returns. Blocks: on the disk.
-/// Errors: what the disk says (STORAGE, DISK_FULL), CLOSED; after an error the snapshot is lost,
-///   whatever `snapshot` returns. Since: ABI 1.
+/// Errors: disk errors (STORAGE, DISK_FULL), CLOSED; after an error the snapshot is discarded, whatever `snapshot`
+///   returns. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot_write(
     writer: *mut SnapshotWriter,
@@ -343,8 +334,8 @@ pub unsafe extern "C" fn raftify_snapshot_write(
     len: usize,
 ) -> raftify_status {
     let write = || -> Result<()> {
-        // SAFETY: NULL, or the pointer that `snapshot` was given, while it runs. The target is
-        // alive then, and used by nobody else.
+        // SAFETY: NULL, or the pointer passed to the running `snapshot`. The target is alive during that call, and
+        // nothing else uses it.
         let out = unsafe { place(place(writer, "writer")?.out, "writer") }?;
         // SAFETY: NULL or `len` bytes (preface of the header).
         out.write(unsafe { slice(data, len, "data") }?)
@@ -353,10 +344,10 @@ pub unsafe extern "C" fn raftify_snapshot_write(
     unsafe { finish(catch(write), std::ptr::null_mut()) }
 }
 
-/// Reads the next bytes of the state, which have been checked; to be called inside `restore`.
+/// Reads the next bytes of the state, which have been verified. Call it inside `restore`.
 ///
-/// out: borrowed for the call; gets up to `capacity` bytes, which must be above 0.
-/// n: receives how many; 0 at the end. There may be fewer than `capacity` before the end.
+/// out: borrowed for the call; receives up to `capacity` bytes. `capacity` must be above 0.
+/// n: receives the number of bytes read, or 0 at the end. It may be less than `capacity` before the end.
 /// Threads: the one that runs `restore`, until it returns. Blocks: on the disk.
 /// Errors: CORRUPT_DATA, STORAGE, CLOSED; after an error the node stops, whatever `restore`
 ///   returns. Since: ABI 1.
@@ -370,8 +361,8 @@ pub unsafe extern "C" fn raftify_snapshot_read(
     let read = || -> Result<()> {
         // SAFETY: NULL or writable (preface of the header).
         let n = unsafe { place(n, "n") }?;
-        // SAFETY: NULL, or the pointer that `restore` was given, while it runs. The source is alive
-        // then, and used by nobody else.
+        // SAFETY: NULL, or the pointer passed to the running `restore`. The source is alive during that call, and
+        // nothing else uses it.
         let input = unsafe { place(place(reader, "reader")?.input, "reader") }?;
         // SAFETY: NULL or room for `capacity` bytes (preface of the header).
         let out = unsafe { slice_mut(out, capacity, "out") }?;

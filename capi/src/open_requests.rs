@@ -1,5 +1,5 @@
-//! The list of requests to a state machine in pull form that wait for an answer. With it a second
-//! or a wrong answer is refused at the call that gives it, and never reaches the node.
+//! Tracks the unanswered requests to a pull-form state machine. A duplicate or mismatched answer is rejected by the
+//! call that submits it, and never reaches the node.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -43,7 +43,7 @@ impl OpenRequests {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a request as open. To be called before anyone can see the request.
+    /// Registers a pending request. Call this before the request becomes visible.
     pub(crate) fn opened(&self, request: &MachineRequest) {
         let kind = match request {
             MachineRequest::Apply(_) => Kind::Apply,
@@ -55,7 +55,7 @@ impl OpenRequests {
         self.lock().insert(request.id(), kind);
     }
 
-    /// Checks that the request is open, and leaves it open: for the parts of an answer.
+    /// Checks that the request is pending, and leaves it pending. Used for partial answers.
     pub(crate) fn check(&self, id: u64, kind: Kind) -> Result<()> {
         match self.lock().get(&id) {
             Some(open) if *open == kind => Ok(()),
@@ -63,7 +63,7 @@ impl OpenRequests {
         }
     }
 
-    /// Takes the request off the list: this caller answers it, and nobody else can.
+    /// Removes the request from the list, so that only this caller can answer it.
     pub(crate) fn answered(&self, id: u64, kinds: &[Kind]) -> Result<()> {
         let mut open = self.lock();
         if open.get(&id).is_some_and(|kind| kinds.contains(kind)) {

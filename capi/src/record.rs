@@ -1,4 +1,4 @@
-//! The records of a queue: [`Record`], and how each report of a node becomes one.
+//! Queue records: [`Record`], and the conversion of a node's reports into records.
 
 use raftify_engine::error::ErrorCode;
 use raftify_engine::machine::{ApplyBatch, ApplyEntry, MachineQuery, MachineRequest};
@@ -11,46 +11,43 @@ use serde_json::json;
 
 use crate::json;
 
-/// The answer to the request with this `token`. With status 0 `data` depends on the request.
-/// Otherwise `data` is the error as JSON (raftify_error_json), of which raftify_event_error makes
-/// an object. A COMPLETION with token 0 says that the node has restored its own snapshot and
-/// listens; `data` is {"addr":"host:port"}.
+/// The answer to the request with this `token`. If the status is 0, `data` depends on the request. Otherwise `data`
+/// is the error as JSON (raftify_error_json), which raftify_event_error converts into an object. A COMPLETION with
+/// token 0 means that the node has restored its own snapshot and is listening; `data` is {"addr":"host:port"}.
 pub const RAFTIFY_EVENT_COMPLETION: i32 = 1;
-/// Pull form: apply `count` commands. `token` is the request's number. `index` and `term` are those
-/// that the state machine has reached afterwards.
+/// Pull form: apply `count` commands. `token` is the request's number. `index` and `term` are the state machine's
+/// position after the batch.
 ///
-/// `data` is `count` times raftify_entry, then the commands' bytes. `offset` counts from the start
-/// of `data`, which is aligned for raftify_entry. A batch may contain no commands, and needs an
-/// answer all the same. Answer with raftify_apply_done, raftify_apply_done_packed or
-/// raftify_apply_told_packed, or with raftify_machine_failed.
+/// `data` holds `count` raftify_entry structs, followed by the commands' bytes. `offset` is relative to the start
+/// of `data`, which is aligned for raftify_entry. A batch may contain no commands, but it still needs an answer.
+/// Answer with raftify_apply_done, raftify_apply_done_packed, raftify_apply_told_packed or raftify_machine_failed.
 ///
-/// For a program that has named versions ("versions" of raftify_config_set), all commands of the
-/// batch are of the version that raftify_event_version returns. That version comes into force with
-/// a batch without commands. If the state machine cannot go over to it, it says so as a failure at
-/// `index`. Its state stays as it was, and raftify_event_version returns the new version all the same:
-/// such a state machine has to apply what follows as it did before.
+/// If the application declares versions ("versions" of raftify_config_set), all commands in the batch have the
+/// version that raftify_event_version returns. A new version is activated by a batch without commands. If the state
+/// machine cannot migrate to it, it reports a failure at `index`. Its state is then unchanged, although
+/// raftify_event_version returns the new version, and it must apply later commands as it did before.
 ///
 /// If the setting "format" is above 1, `data` has four more bytes after the commands: the library format
 /// of the batch, as a little-endian uint32.
 pub const RAFTIFY_EVENT_APPLY: i32 = 2;
-/// Pull form: hand over the state at exactly `index`. `token` is the request's number. Answer with
+/// Pull form: write a snapshot of the state at exactly `index`. `token` is the request's number. Answer with
 /// raftify_snapshot_chunk and raftify_snapshot_done.
 pub const RAFTIFY_EVENT_SNAPSHOT: i32 = 3;
 /// Pull form: replace the state. `token` is the request's number. `data` is the path of the file,
 /// as UTF-8. Do not open the file: read it with raftify_restore_read, which checks it. Answer with
 /// raftify_restore_done or raftify_machine_failed.
 pub const RAFTIFY_EVENT_RESTORE: i32 = 4;
-/// A notice of something that happened without a request. `data` is JSON, for instance
-/// {"event":"leader_changed","term":3,"leader_id":1}. These are the events with their keys:
+/// A notification of an event that no request caused. `data` is JSON, for example
+/// {"event":"leader_changed","term":3,"leader_id":1}. The events and their keys are:
 ///
-/// - leader_changed: term, leader_id (null: there is none now)
+/// - leader_changed: term, leader_id (null if there is no leader)
 /// - role_changed: term, role (see raftify_node_status)
 /// - members_changed: index, voters, learners, addresses ({"1":"host:port"})
 /// - snapshot_taken, snapshot_installed: index, size
-/// - snapshot_failed: index, reason; the node goes on, and tries again later
-/// - snapshot_damaged: index, stands_in (the index of the older one that took its place), reason
+/// - snapshot_failed: index, reason; the node keeps running and retries later
+/// - snapshot_damaged: index, stands_in (the index of the older snapshot that replaces it), reason
 /// - snapshot_not_sent: peer, index, reason; a newer one follows
-/// - peer_refused: peer, reason; the two nodes do not listen to each other
+/// - peer_refused: peer, reason; the two nodes reject each other's messages
 /// - disk_hung: millis; disk_recovered
 /// - version_changed: index, version; held_back: version, reason. See raftify_set_machine_version
 /// - state_diverged: node_id, index; CLOSED follows, with RAFTIFY_ERR_STATE_DIVERGED
@@ -61,25 +58,24 @@ pub const RAFTIFY_EVENT_RESTORE: i32 = 4;
 ///
 /// Newer libraries may add events and keys.
 pub const RAFTIFY_EVENT_NOTICE: i32 = 5;
-/// A line for the log. `data` is {"level":"info", "target":"raft"|"storage"|"transport",
-/// "message":"...", "node_id":1, "term":3}; the last two are 0 in a client's. When nobody drains the
-/// queue, the newest lines are left out, and a later line says how many.
+/// A log line. `data` is {"level":"info", "target":"raft"|"storage"|"transport", "message":"...", "node_id":1,
+/// "term":3}; the last two are 0 for a client. If the queue is not drained, the newest lines are dropped, and a
+/// later line reports how many.
 pub const RAFTIFY_EVENT_LOG: i32 = 6;
-/// The last record of a node or client. The status is 0 after a close. Otherwise it says what ended
-/// the node or client, and `data` is the error as JSON. No callback of its state machine runs any
-/// more.
+/// The last record of a node or client. The status is 0 after a normal close. Otherwise it says why the node or
+/// client stopped, and `data` is the error as JSON. No state machine callback runs after this record.
 pub const RAFTIFY_EVENT_CLOSED: i32 = 7;
-/// Pull form, with the setting "answers_queries": answer the query `data` from the present state, and
-/// change nothing. Answer with raftify_answer, which repeats `token`. These tokens have nothing to do
-/// with the numbers of the other requests, and neither has the order of the answers. Whoever has asked
-/// is told at a deadline that the program has not answered.
+/// Pull form, with the setting "answers_queries": answer the query `data` from the current state, without changing
+/// it. Answer with raftify_answer, passing the same `token`. Query tokens are independent of the numbers of other
+/// requests, and so is the order of the answers. If the application has not answered by the deadline, the caller is
+/// told so.
 ///
-/// With `count` 1 callers watch the query: they wait for the next other answer. After every APPLY the
-/// library asks for all such answers again, unless the program names those that may be others now. It does so
-/// by an outcome of index 0, before those of commands. `data` of that outcome has the tokens of these QUERY
-/// records, each as a little-endian uint64, and may be empty. A batch has to name every record that was drained
-/// before its last command was applied, and whose answer it may have changed since. Once a record was named, the
-/// library asks again, with another token.
+/// If `count` is 1, callers are watching the query: they wait for its answer to change. After every APPLY, the
+/// library repeats all watched queries, unless the application lists those whose answers may have changed. To list
+/// them, add an outcome with index 0 before the outcomes of the commands. Its `data` holds the tokens of those
+/// QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
+/// before its last command was applied and whose answer it may have changed since. Once a record has been listed,
+/// the library repeats the query with a new token.
 pub const RAFTIFY_EVENT_QUERY: i32 = 8;
 /// Pull form, with the setting "prepare": judge `count` commands on the leader before they are logged.
 /// `token` is the request's number. Serve it in order with APPLY, SNAPSHOT and RESTORE, and answer with
@@ -103,57 +99,56 @@ pub const RAFTIFY_EVENT_PREPARE: i32 = 14;
 /// in order with the other requests.
 pub const RAFTIFY_EVENT_DIGEST: i32 = 9;
 
-/// A record of a queue.
+/// A queue record.
 #[repr(C)]
 pub struct Event {
-    /// The number of a request. The caller chose it, or the library if this is a request to the
-    /// state machine (from 1 on, without a gap). Otherwise 0.
+    /// The number of a request, or 0. The caller chooses it, except for state machine requests, which the library
+    /// numbers consecutively from 1.
     pub token: u64,
     /// The index in the log, for the kinds that have one; otherwise 0.
     pub index: u64,
-    /// The term of the entry at that index; in the answer to a query its digest.
+    /// The term of the entry at that index. In the answer to a query, the answer's digest.
     pub term: u64,
     /// The record's bytes, borrowed until the next raftify_queue_drain of this queue, or
     /// raftify_queue_free. NULL only if `len` is 0.
     pub data: *const u8,
     pub len: usize,
-    /// The node or client that the record is about: raftify_node_number, raftify_client_number.
-    /// Records may come before raftify_node_start has returned.
+    /// The node or client that the record belongs to: raftify_node_number, raftify_client_number. Records may
+    /// arrive before raftify_node_start returns.
     pub source: u64,
     /// RAFTIFY_EVENT_*; newer libraries may add numbers.
     pub kind: i32,
     /// 0 or RAFTIFY_ERR_*.
     pub status: i32,
-    /// The number of commands of an APPLY; 1 in the answer to a query, and in a QUERY that is watched.
+    /// The number of commands in an APPLY. It is 1 in the answer to a query, and in a watched QUERY.
     pub count: u32,
-    /// For the library: see raftify_event_version.
+    /// Reserved for the library; see raftify_event_version.
     pub reserved: u32,
 }
 
-/// A command of a batch.
+/// A command in a batch.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Entry {
     pub index: u64,
     pub term: u64,
-    /// The leader's clock when it took the command, in microseconds since 1970. It never goes back
-    /// in the log.
+    /// The leader's clock when it accepted the command, in microseconds since 1970. It never decreases along the
+    /// log.
     pub time_us: u64,
-    /// The place where the command's bytes begin, counted from `data`.
+    /// The offset of the command's bytes from `data`.
     pub offset: u64,
-    /// The number of the command's bytes.
+    /// The length of the command in bytes.
     pub len: u32,
-    /// 1 if the result of the command is needed: somebody waits for it on this node, or the cluster
-    /// compares results (`verify_results`). 0 if only a failure has to be reported.
+    /// 1 if the command's result is needed: a caller on this node is waiting for it, or the cluster compares
+    /// results (`verify_results`). 0 if only a failure must be reported.
     pub wanted: u32,
-    /// The token of the proposal that waits for this result, if this node accepted it in this
-    /// process. 0 if there is no such proposal, or if its result has to be given back to the
-    /// library. See raftify_apply_told_packed.
+    /// The token of the proposal that is waiting for this result, if this node accepted it in this process. 0 if
+    /// there is no such proposal, or if its result must be returned to the library. See raftify_apply_told_packed.
     pub token: u64,
 }
 
 impl Entry {
-    /// Makes the entry of a command whose bytes begin at `offset`.
+    /// Creates the entry for a command whose bytes start at `offset`.
     pub(crate) fn new(entry: &ApplyEntry, offset: usize, command: &[u8]) -> Self {
         Entry {
             index: entry.index,
@@ -163,7 +158,7 @@ impl Entry {
             // A command is at most 1 GiB (Config::validate).
             len: u32::try_from(command.len()).unwrap_or(u32::MAX),
             wanted: u32::from(entry.wanted),
-            // Tokens of the upper half belong to the engine.
+            // Tokens in the upper half belong to the engine.
             token: if entry.token < 1 << 63 { entry.token } else { 0 },
         }
     }
@@ -173,8 +168,8 @@ impl Entry {
 pub(crate) enum Payload {
     None,
     Bytes(Vec<u8>),
-    /// Bytes in memory that is made of words, so that a table of entries is aligned in it. The
-    /// second number is their length in bytes.
+    /// Bytes stored in a vector of words, so that a table of entries is aligned. The second field is the length in
+    /// bytes.
     Words(Vec<u64>, usize),
 }
 
@@ -197,7 +192,7 @@ pub(crate) struct Record {
     pub(crate) kind: i32,
     pub(crate) status: i32,
     pub(crate) count: u32,
-    /// The version of the state machine in which an APPLY's commands are applied, if there is one.
+    /// The state machine version that applies an APPLY's commands, if there is one.
     pub(crate) version: u32,
     pub(crate) token: u64,
     pub(crate) index: u64,
@@ -218,7 +213,7 @@ impl Record {
         record
     }
 
-    /// Returns the record in the form that is handed out. The record still owns the bytes.
+    /// Returns the record as the C ABI exposes it. The record still owns the bytes.
     pub(crate) fn event(&self) -> Event {
         let (data, len) = self.data.pointer();
         Event {
@@ -336,11 +331,11 @@ impl Record {
     }
 }
 
-/// Returns the version of the state machine in which the commands of an APPLY are applied, and which
-/// comes into force with it if it has no commands.
+/// Returns the state machine version that applies the commands of an APPLY. An APPLY without commands activates
+/// this version.
 ///
 /// event: borrowed for the call.
-/// Returns: from 1 on; 0 for a program that has named no versions, for other records, and for NULL.
+/// Returns: 1 or higher; 0 if the application declares no versions, for other records, and for NULL.
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_event_version(event: *const Event) -> u32 {
@@ -394,16 +389,16 @@ fn table_and_bytes(batch: &ApplyBatch) -> Payload {
     }
     let mut to = free.as_mut_ptr().cast::<u8>();
     for command in batch.commands().map(|(_, command)| command).chain([trailer]) {
-        // SAFETY: the free words have room for all commands and the trailer, as asserted above. Any
-        // bytes make valid words. The commands lie in the memory of the log and the trailer on the
-        // stack, so that source and target do not overlap.
+        // SAFETY: the spare words have room for all commands and the trailer, as asserted above. Any bytes form
+        // valid words. The commands are in the log's memory and the trailer is on the stack, so source and
+        // destination do not overlap.
         unsafe {
             std::ptr::copy_nonoverlapping(command.as_ptr(), to, command.len());
             to = to.add(command.len());
         }
     }
-    // SAFETY: the words up to there are written: the last one above, the others by the commands'
-    // bytes that fill them.
+    // SAFETY: all words up to the new length are initialised: the last one above, and the others by the commands'
+    // bytes.
     unsafe { words.set_len(words.len() + count) };
     Payload::Words(words, len)
 }

@@ -1,8 +1,8 @@
 //! The thread of a state machine written in Rust. It calls a [`StateMachine`] for every
 //! [`MachineRequest`] and returns the answers to the node.
 //!
-//! Lives here: the trait, the thread, and what happens when a state machine fails or panics. May
-//! not live here: any rule of Raft.
+//! This module has the trait, the thread, and the handling of a state machine that fails or panics. It contains no
+//! Raft logic.
 //!
 //! Invariants:
 //!
@@ -24,26 +24,25 @@ use crate::node::Node;
 use crate::prepare::{PrepareVerdict, Proposal};
 use crate::verification::SliceDigest;
 
-/// The piece size, in bytes, into which a state machine's small writes and reads are gathered.
+/// The chunk size, in bytes, for buffering a state machine's small writes and reads.
 const PIECE: usize = 64 << 10;
 
-/// The state machine of a replicated program: it applies commands, and writes and reads its whole
-/// state. All methods are called from one thread, never two at a time.
+/// The state machine of a replicated application: it applies commands, and saves and restores its entire state. All
+/// methods are called from one thread, never concurrently.
 ///
-/// An error text says what failed and why. It must be a failure of the state machine itself (its
-/// disk, its memory). The node then stops, because a node whose state is not that of the log must
-/// not answer. The failure of a *command* is the same on every node and therefore an outcome:
-/// `results.set(i, Err(text))`.
+/// An error message says what failed and why. It must be a failure of the state machine itself (disk, memory). The
+/// node then stops, because a node whose state does not match the log must not answer. A failed *command* fails in
+/// the same way on every node, so it is an outcome instead: `results.set(i, Err(text))`.
 pub trait StateMachine: Send {
-    /// Applies the entries of the batch, in order. An entry without a result counts as done, with
-    /// an empty result.
+    /// Applies the entries of the batch, in order. An entry without a result counts as successful, with an empty
+    /// result.
     fn apply(&mut self, batch: &ApplyBatch, results: &mut Results) -> Result<(), String>;
-    /// Writes out the present state. After an error text the node goes on and tries again later.
+    /// Writes the current state. After an error, the node keeps running and retries later.
     fn snapshot(&mut self, out: &mut dyn SnapshotOut) -> Result<(), String>;
-    /// Replaces the state by the one in `input`.
+    /// Replaces the state with the one in `input`.
     fn restore(&mut self, input: &mut dyn SnapshotIn) -> Result<(), String>;
-    /// Answers a query by setting result 0, and changes nothing. An error text is the caller's answer:
-    /// the node goes on. It is called only for a node with the setting `answers_queries`.
+    /// Answers a query by setting result 0, without changing the state. An error is returned to the caller, and the
+    /// node keeps running. Called only on a node with the setting `answers_queries`.
     fn query(&mut self, _data: &[u8], _answer: &mut Results) -> Result<(), String> {
         Err("this state machine does not support queries".into())
     }
@@ -63,7 +62,7 @@ pub trait StateMachine: Send {
     }
 }
 
-/// The output to which a state machine writes its state, in any number of pieces.
+/// The output to which a state machine writes its state, in any number of chunks.
 pub trait SnapshotOut {
     /// Writes the next bytes. May block on the disk. After an error the snapshot is lost, whatever
     /// `snapshot` returns.
@@ -87,7 +86,7 @@ impl Results {
         Results { outcomes: vec![None; entries] }
     }
 
-    /// Sets the outcome of entry `position` of the batch. If it is set again, the later one holds.
+    /// Sets the outcome of entry `position` of the batch. If it is set again, the later outcome wins.
     pub fn set(&mut self, position: usize, outcome: Outcome) -> Result<()> {
         let entries = self.outcomes.len();
         let slot = self.outcomes.get_mut(position).ok_or_else(|| {
@@ -155,8 +154,8 @@ impl Answers for Node {
     }
 }
 
-/// Gathers small writes into pieces. It keeps the first error, so that a state machine that ignores
-/// it does not end with half a snapshot.
+/// Buffers small writes into chunks. It remembers the first error, so that a state machine that ignores the error
+/// cannot produce a partial snapshot.
 struct ChunkedOut<'a> {
     node: &'a dyn Answers,
     id: u64,
@@ -192,11 +191,11 @@ impl SnapshotOut for ChunkedOut<'_> {
     }
 }
 
-/// Reads ahead in pieces, and keeps the first error.
+/// Reads ahead in chunks, and remembers the first error.
 struct ChunkedIn<'a> {
     node: &'a dyn Answers,
     id: u64,
-    /// The offset in the state at which the next piece begins.
+    /// The offset in the state at which the next chunk starts.
     offset: u64,
     piece: Vec<u8>,
     taken: usize,
@@ -232,7 +231,7 @@ impl SnapshotIn for ChunkedIn<'_> {
     }
 }
 
-/// Returns the text of a panic.
+/// Returns a panic's message.
 fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
     if let Some(text) = payload.downcast_ref::<&str>() {
         (*text).to_owned()
@@ -255,14 +254,13 @@ fn report_size(machine: &mut dyn StateMachine, node: &dyn Answers) {
     }
 }
 
-/// Carries out one request. The error is the state machine's own failure, with the index at which
-/// it stopped.
+/// Executes one request. An error is the state machine's own failure, with the index at which it stopped.
 fn serve(
     machine: &mut dyn StateMachine,
     node: &dyn Answers,
     request: MachineRequest,
 ) -> std::result::Result<(), (u64, Error)> {
-    // The node refuses an answer only when it closes, and then the answer is no longer needed.
+    // The node rejects an answer only when it is closing, and then the answer is no longer needed.
     match request {
         MachineRequest::Apply(batch) => {
             let mut results = Results::new(batch.entries.len());
@@ -327,7 +325,7 @@ fn serve(
     }
 }
 
-/// Asks the state machine. Whatever comes of it is the answer to the caller.
+/// Runs a query on the state machine. The caller receives the outcome, whether it is a result or a failure.
 fn ask(machine: &mut dyn StateMachine, node: &dyn Answers, MachineQuery { id, data, .. }: MachineQuery) {
     let mut results = Results::new(1);
     let called = catch_unwind(AssertUnwindSafe(|| machine.query(&data, &mut results)))
@@ -343,8 +341,7 @@ enum Message {
     Stop,
 }
 
-/// Set once the thread has dropped the state machine. Waiting for this flag can have a deadline,
-/// unlike a join.
+/// Set once the thread has dropped the state machine. Unlike a join, a wait for this flag can time out.
 #[derive(Default)]
 struct Ended {
     flag: Mutex<bool>,
@@ -361,9 +358,9 @@ pub struct MachineThread {
 }
 
 impl MachineThread {
-    /// Starts the thread. Requests wait until [`attach`](Self::attach) names the node to answer.
-    /// `on_end` runs last on the thread: the state machine is not called after it. If the thread
-    /// cannot be started, the state machine is dropped and `on_end` does not run.
+    /// Starts the thread. Requests are held until [`attach`](Self::attach) sets the node that receives the answers.
+    /// `on_end` runs last on the thread, and the state machine is not called after it. If the thread cannot be
+    /// started, the state machine is dropped and `on_end` does not run.
     pub fn spawn(machine: Box<dyn StateMachine>, on_end: impl FnOnce() + Send + 'static) -> Result<Self> {
         let (inbox, messages) = channel();
         let stopping = Arc::new(AtomicBool::new(false));
@@ -373,7 +370,7 @@ impl MachineThread {
             .name("raftify-machine".into())
             .spawn(move || {
                 run(machine, &messages, &stop_seen);
-                // A panic of `on_end` is ignored: the thread must still say that it has ended.
+                // A panic in `on_end` is ignored, because the thread must still report that it has finished.
                 let _ = catch_unwind(AssertUnwindSafe(on_end));
                 *tell.flag.lock().unwrap_or_else(PoisonError::into_inner) = true;
                 tell.changed.notify_all();
@@ -384,7 +381,7 @@ impl MachineThread {
         Ok(MachineThread { inbox, stopping, own: thread.thread().id(), thread: Mutex::new(Some(thread)), ended })
     }
 
-    /// Names the node that receives the answers. Must be called only once.
+    /// Sets the node that receives the answers. Must be called only once.
     pub fn attach(&self, node: impl Answers) {
         let _ = self.inbox.send(Message::Attach(Box::new(node)));
     }
@@ -394,7 +391,7 @@ impl MachineThread {
         let _ = self.inbox.send(Message::Request(request));
     }
 
-    /// Queues a query behind the requests before it. It is dropped like a request.
+    /// Queues a query after the earlier requests. It is dropped in the same cases as a request.
     pub fn query(&self, query: MachineQuery) {
         let _ = self.inbox.send(Message::Query(query));
     }
@@ -406,8 +403,8 @@ impl MachineThread {
         let _ = self.inbox.send(Message::Stop);
     }
 
-    /// Waits until the state machine has been dropped, no longer than `timeout`. Returns whether it
-    /// has. On the state machine's own thread it returns false at once.
+    /// Waits up to `timeout` for the state machine to be dropped, and returns whether it was. On the state
+    /// machine's own thread, it returns false immediately.
     pub fn wait(&self, timeout: Duration) -> bool {
         if self.own == std::thread::current().id() {
             return false;
@@ -422,18 +419,18 @@ impl MachineThread {
             ended = self.ended.changed.wait_timeout(ended, left).unwrap_or_else(PoisonError::into_inner).0;
         }
         drop(ended);
-        // This lock is taken only after the wait: held during the wait, it would make other
-        // callers, and the state machine's own thread, wait beyond their timeout.
+        // This lock is taken only after the wait. Holding it during the wait would block other callers, and the
+        // state machine's own thread, beyond their timeouts.
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(thread) = thread {
-            // The thread has run to its end, so the join is immediate.
+            // The thread has finished, so the join returns immediately.
             let _ = thread.join();
         }
         true
     }
 }
 
-/// The length of a single wait for a caller without a deadline; the waits are repeated.
+/// The length of each repeated wait for a caller without a deadline.
 const PATIENCE: Duration = Duration::from_secs(3600);
 
 impl Drop for MachineThread {
@@ -445,7 +442,7 @@ impl Drop for MachineThread {
 fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, stopping: &AtomicBool) {
     let mut machine = Some(machine);
     let mut node: Option<Box<dyn Answers>> = None;
-    // Requests that came before `attach`.
+    // Requests that arrived before `attach`.
     let mut early = Vec::new();
     while let Ok(message) = messages.recv() {
         match message {
@@ -462,7 +459,7 @@ fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, stopping: &
                 Some(node) => step(&mut machine, &**node, request, stopping),
                 None => early.push(request),
             },
-            // Queries come only after an answer, and so after `attach`.
+            // Queries arrive only after an answer, and therefore after `attach`.
             Message::Query(query) => {
                 if let (Some(node), Some(present)) = (&node, machine.as_deref_mut()) {
                     if !stopping.load(Ordering::SeqCst) {
@@ -476,7 +473,7 @@ fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, stopping: &
     drop_machine(machine);
 }
 
-/// Carries out one request, unless the state machine has been stopped or has failed.
+/// Executes one request, unless the state machine has been stopped or has failed.
 fn step(
     machine: &mut Option<Box<dyn StateMachine>>,
     node: &dyn Answers,
@@ -489,14 +486,14 @@ fn step(
     let Some(present) = machine.as_deref_mut() else { return };
     let id = request.id();
     if let Err((index, error)) = serve(present, node, request) {
-        // The state is no longer that of the log, so the state machine is not called again.
+        // The state no longer matches the log, so the state machine is not called again.
         drop_machine(machine.take());
         let _ = node.answer(MachineAnswer::Failed { id, index, error });
     }
 }
 
 fn drop_machine(machine: Option<Box<dyn StateMachine>>) {
-    // A panic in the state machine's destructor ends only the destructor.
+    // A panic in the state machine's destructor does not propagate.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(machine)));
 }
 
