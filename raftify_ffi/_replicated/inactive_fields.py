@@ -43,7 +43,7 @@ def inactive_fields(interface: Interface) -> list[tuple[type[Any], str, int, Cal
     ]
     for field in interface.fields.values():
         for one in field.own.hidden:
-            default = functools.partial(msgpack.Decoder(one.annotation).decode, one.default.data)
+            default = functools.partial(msgpack.Decoder(one.annotation).decode, one.complete)
             found.append((cast("type[Any]", one.cls), one.name, one.version, default))
     return found
 
@@ -96,3 +96,12 @@ class _Guard:
             self._replaced.__set__(instance, value)
         else:
             instance.__dict__[self._name] = value
+
+    def __delete__(self, instance: Any) -> None:
+        drafts = RUNNING.drafts
+        if drafts is not None and drafts.version < self._version:
+            drafts.pop((id(instance), self._name), None)
+        elif self._is_slot:
+            self._replaced.__delete__(instance)
+        elif instance.__dict__.pop(self._name, _MISSING) is _MISSING:
+            raise AttributeError(self._name)

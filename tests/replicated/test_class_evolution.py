@@ -281,6 +281,49 @@ async def test_additions_follow_a_migration_and_their_markers_can_be_removed() -
     assert node.apply(old_call) == b"\x09", "the default of the activation, as on nodes that still have the marker"
 
 
+async def test_the_default_of_an_added_field_has_the_fields_of_later_versions() -> None:
+    class Nested(Replicated, version=3):
+        notes: list[Outer]
+
+        def __init__(self) -> None:
+            self.notes = []
+
+        @command
+        def write(self) -> None:
+            self.notes.append(Outer(Inner(1)))
+
+    class First(Replicated, name="Nested"):
+        notes: list[Empty]
+
+        def __init__(self) -> None:
+            self.notes = []
+
+        @command
+        def write(self) -> None: ...
+
+    node = Replica(First)
+    node._make = Nested
+    await node.restart()
+    node.call(Nested.write)
+    await node.restart()
+    node.call(Nested.write)
+    assert node.state.notes == [Outer(Inner(0))] * 2
+
+
+@dataclass
+class Empty: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Inner:
+    size: Annotated[int, Since(3)] = 0
+
+
+@dataclass
+class Outer:
+    inner: Annotated[Inner, Since(2)] = Inner()
+
+
 class Pair(NamedTuple):
     left: Annotated[int, Since(2)] = 0
 

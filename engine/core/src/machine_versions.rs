@@ -148,8 +148,8 @@ impl Core {
         }
         format!(
             "this node must apply commands of version {number} of the state machine, but this application \
-             supports version {here}; run one that also supports version {number} (for a Python class, keep \
-             the old class and name it with `before=`)"
+             supports version {here}; run one that also supports version {number} (for a Python class, mark \
+             what the new version adds with `Since`, or keep the old class and name it with `before=`)"
         )
     }
 

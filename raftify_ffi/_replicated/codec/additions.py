@@ -68,6 +68,8 @@ class Addition(NamedTuple):
 
     default: Default
     annotation: Any
+    #: The encoded default in the newest version. `default` lacks the fields that were added to it later.
+    complete: bytes
     #: The dataclass that has the field. None for an argument, or a field of a `Replicated` class.
     cls: type[Any] | None = None
 
@@ -165,7 +167,7 @@ def added(
     if data != again:
         raise TypeError(f"{where}: the default must be the same on every node, but its factory returns other values")
     newer = [one for one in inner if one.version > version]
-    addition = Addition(Default(version, (), name, strip(data, newer)), annotation)
+    addition = Addition(Default(version, (), name, strip(data, newer)), annotation, data)
     return [addition, *(one.below(("key", name)) for one in newer)]
 
 
