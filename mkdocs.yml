@@ -26,6 +26,7 @@ nav:
       - operations/operating.md
       - operations/quota.md
       - operations/recovery.md
+      - operations/verify.md
       - operations/tls.md
       - operations/troubleshooting.md
       - operations/troubleshooting.md

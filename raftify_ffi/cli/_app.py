@@ -32,6 +32,7 @@ from . import (
     _quota,
     _rehearse,
     _sql,
+    _verify,
     _versions,
 )
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
@@ -53,6 +54,7 @@ _COMMAND_MODULES = (
     _quota,
     _rehearse,
     _sql,
+    _verify,
     _versions,
 )
 

@@ -1,0 +1,182 @@
+"""The commands `verify` and `repair`, which compare the members' states and make them equal again."""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from . import _cluster, _differences, _options, _render, _status
+from ._exit import CliError, ExitCode
+
+if TYPE_CHECKING:
+    from raftify_ffi import CheckProgress, RepairStatus, Verification
+
+#: The minimum time between progress lines when stderr is not a terminal.
+_PROGRESS_LINE_INTERVAL_S: Final = 5.0
+_BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
+
+_timeout_option = click.option(
+    "--timeout",
+    type=_options.Seconds(min=0, min_open=True),
+    default=5.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for the nodes to answer. The work itself has no time limit.",
+)
+
+
+class _Progress:
+    """Shows progress on stderr: in place on a terminal, and otherwise as occasional lines."""
+
+    def __init__(self) -> None:
+        self._width = 0
+        self._next_line = 0.0
+
+    def show(self, text: str) -> None:
+        text = _render.printable(text)
+        if sys.stderr.isatty():
+            click.echo(f"\r{text:{self._width}}", nl=False, err=True)
+            self._width = len(text)
+        elif time.monotonic() >= self._next_line:
+            click.echo(text, err=True)
+            self._next_line = time.monotonic() + _PROGRESS_LINE_INTERVAL_S
+
+    def __enter__(self) -> _Progress:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._width:
+            click.echo(f"\r{'':{self._width}}\r", nl=False, err=True)
+
+
+def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, dict[str, Any]]:
+    """Returns the members' statuses, and the one that describes the cluster best. Raises if there is no leader."""
+    view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
+    newest = view.newest()
+    if newest is None:
+        raise view.first_failure()
+    if newest["leader_id"] is None:
+        raise CliError(f"nothing was done: {view.judge()[1]}", ExitCode.UNHEALTHY)
+    return view, newest
+
+
+@click.command(short_help="Compare the states of all members now.")
+@_options.any_node
+@_timeout_option
+@_options.sentence_option
+def verify(addr: str, timeout: float, output: str) -> None:
+    """Compare the whole state of every member now, at full speed. The cluster keeps serving meanwhile.
+
+    The exit code is 0 if all states are equal, and 5 if they differ or a member could not be compared.
+    """
+    _, newest = _cluster_view(addr, timeout)
+    if len(newest["voters"]) + len(newest["learners"]) == 1:
+        _render.say(output, "the cluster has one member, so there is nothing to compare", {"equal": True})
+        return
+    with _Progress() as progress:
+
+        def show(running: CheckProgress) -> None:
+            progress.show(f"comparing states: {running.progress:.0%}, {running.slices} slices")
+
+        result: Verification = _cluster.change(
+            _cluster.split_addrs([addr]), timeout, lambda client: client.verify(on_progress=show)
+        )
+    facts = dataclasses.asdict(result)
+    differences = [_differences.describe(one) for one in facts["differences"]]
+    # A member leaves the pass after its first difference, which needs no second explanation.
+    differing = {node for one in result.differences for group in one.groups for node in group}
+    skipped = [
+        f"node {node} was not compared: {reason}"
+        for node, reason in sorted(result.last.skipped.items() if result.last else ())
+        if node not in differing
+    ]
+    if output == "json":
+        _render.print_json({"equal": not differences and not skipped, **facts})
+    else:
+        for text in (*differences, *skipped):
+            _render.line(text)
+        if result.last and not differences and len(result.last.compared) > 1:
+            _render.line(f"the states of {_differences.nodes(result.last.compared)} are equal")
+    if differences:
+        command = _differences.repair_command(newest["addr"])
+        raise CliError(f"the members' states differ. {_differences.REPAIR_ADVICE}: {command}", ExitCode.UNHEALTHY)
+    if skipped:
+        raise CliError(f"{skipped[0]}; run verify again once it is available", ExitCode.UNHEALTHY)
+
+
+@click.command(short_help="Replace every member's state with that of one node.")
+@_options.any_node
+@click.option(
+    "--from", "source", type=_options.node_id_type, required=True, metavar="NODE", help="The id of the node to keep."
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_timeout_option
+@_options.sentence_option
+def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> None:
+    """Replace the state of every other member with that of node NODE.
+
+    Each of them first saves its own state as a backup in its data directory. A member that is unavailable does so
+    when it returns. Writes may pause during the repair. Ctrl-C stops the waiting, but not a repair that has started.
+    """
+    view, newest = _cluster_view(addr, timeout)
+    members = sorted((*newest["voters"], *newest["learners"]))
+    if source not in members:
+        raise CliError(
+            f"node {source} is not a member; --from must name one of {_differences.nodes(members)}", ExitCode.USAGE
+        )
+    if members == [source]:
+        raise CliError(f"node {source} is the only member, so there is nothing to repair", ExitCode.USAGE)
+    source_addr = next((status["addr"] for status in view.statuses if status["node_id"] == source), None)
+    if source_addr is None:
+        raise CliError(f"node {source} does not answer; start it, or choose another node", ExitCode.NO_CONNECTION)
+    others = [node for node in members if node != source]
+    if not yes:
+        _confirm(view, source, others)
+    # A source that cannot take a snapshot would pause the whole cluster, so find that out first.
+    _cluster.change([source_addr], timeout, lambda client: client.snapshot(timeout=None))
+    with _Progress() as progress:
+
+        def show(status: RepairStatus) -> None:
+            waiting = f"waiting for {_differences.nodes(status.waiting_for)}" if status.waiting_for else "finishing"
+            progress.show(f"repairing at index {status.index}: {status.error or waiting}")
+
+        result: RepairStatus = _cluster.change(
+            _cluster.split_addrs([addr]), timeout, lambda client: client.repair(source, on_progress=show)
+        )
+    _report_repair(result, others, _cluster.run(_status.look([source_addr], timeout)), output)
+
+
+def _confirm(view: _status.View, source: int, others: list[int]) -> None:
+    for text in _differences.known(view.newest()) or ["no difference between the states is known"]:
+        _render.line(text, err=True)
+    _render.paragraph(
+        f"This replaces the state of {_differences.nodes(others)} with that of node {source}. Each of them first "
+        f"saves its state in its data directory, as {_BACKUP_PATTERN.format(index='INDEX')}. Writes may pause.",
+        err=True,
+    )
+    if not sys.stdin.isatty():
+        raise CliError("nothing was done; to repair without a prompt, add --yes", ExitCode.USAGE)
+    click.confirm(f"Keep the state of node {source}?", abort=True, err=True)
+
+
+def _report_repair(result: RepairStatus, others: list[int], view: _status.View, output: str) -> None:
+    repairs = {status["node_id"]: status.get("repair") or {} for status in view.statuses}
+    backups = {node: one["backup"] for node, one in repairs.items() if one.get("index") == result.index}
+    if output == "json":
+        facts = {"index": result.index, "source": result.source, "waiting_for": result.waiting_for}
+        _render.print_json({**facts, "backups": {node: backups.get(node) for node in others}})
+        return
+    _render.line(f"repaired from node {result.source} at index {result.index}")
+    in_directory = f"{_BACKUP_PATTERN.format(index=result.index)} in its data directory"
+    for node in others:
+        if node in result.waiting_for:
+            _render.line(f"node {node} is unavailable. When it returns, it saves {in_directory} and is repaired")
+        else:
+            _render.line(f"node {node} saved its previous state as {backups.get(node) or in_directory}")
+
+
+COMMANDS = (verify, repair)
