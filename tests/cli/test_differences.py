@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from support.cli_runner import status_of
+from cli_runner import status_of
 
 from raftify_ffi.cli._status import View, explained
 

@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cli_runner import failure, raftify_cli
+from polling import eventually
+from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import Replicated, command
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import SharedState, SqliteStore
 from raftify_ffi.kit._counters import Counters
 from raftify_ffi.testing import Cluster
-from support.cli_runner import failure, raftify_cli
-from support.polling import eventually
-from support.sqlite_clusters import rows_of, stores
 
 
 class Users(Replicated):

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.digest_passes import differences
+from digest_passes import differences
 
 from raftify_ffi.kit._sqlite.digests import SqlDigests
 

@@ -16,9 +16,9 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
+sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from support.machines import Replica
+from machines import Replica
 
 from raftify_ffi import command
 from raftify_ffi.kit import SharedState
