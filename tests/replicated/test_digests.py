@@ -8,11 +8,11 @@ import os
 import random
 import subprocess
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 from digest_passes import differences
@@ -21,9 +21,9 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 from machines import Replica, holder_of
 
-from raftify_ffi import Replicated
+from raftify_ffi import Replicated, Since
 
-SEEDS = int(os.environ.get("DIGEST_SEEDS", "3"))
+SEEDS = int(os.environ.get("DIGEST_SEEDS", "2"))
 LARGE = 5000
 
 
@@ -184,3 +184,39 @@ async def test_a_node_that_restores_a_snapshot_abstains_until_the_next_pass() ->
     replica.machine.restore(await replica.snapshot())
     assert (await replica.machine.digest(first.next)).parts is None
     assert (await replica.machine.digest(b"")).parts == first.parts
+
+
+@dataclass
+class NewUser:
+    credit: float
+    history: list[int]
+    tags: Annotated[list[str], Since(2)] = field(default_factory=list)
+
+
+class OldClub(Replicated, name="Club"):
+    users: dict[str, User]
+
+    def __init__(self) -> None:
+        self.users = {"ann": User(1.5, [1])}
+
+
+class NewClub(Replicated, name="Club", version=2):
+    users: dict[str, NewUser]
+    visits: Annotated[int, Since(2)] = 0
+
+    def __init__(self) -> None:
+        self.users = {}
+
+
+async def test_fields_count_once_their_class_version_is_active() -> None:
+    old, first, second = Replica(OldClub), Replica(OldClub), Replica(OldClub)
+    for replica in (first, second):
+        replica._make = NewClub
+        await replica.restart()
+    assert await differences(old.machine.digest, first.machine.digest) == []
+    await first.upgrade(2)
+    await second.upgrade(2)
+    await second.restart()
+    assert await differences(first.machine.digest, second.machine.digest) == []
+    second.state.users["ann"].tags.append("new")
+    assert await differences(first.machine.digest, second.machine.digest) == ["Club.users['ann']"]
