@@ -45,7 +45,7 @@ fn a_client_of_nodes_with_certificates_has_one_too() {
     ok(unsafe { raftify_client_propose(plain, 1, null(), 0, 60_000, &mut error) }, error);
     let (status, said) = completion(queue, 1);
     assert_eq!(status, RAFTIFY_ERR_TLS, "{said}");
-    assert!(said.contains("wants TLS"), "{said}");
+    assert!(said.contains("requires TLS"), "{said}");
     ok(unsafe { raftify_client_new_with(rig.runtime, queue, rig.config, addrs, len, &mut client, &mut error) }, error);
     ok(unsafe { raftify_client_status(client, 2, RAFTIFY_TIMEOUT_DEFAULT, &mut error) }, error);
     assert_eq!(completion(queue, 2).0, 0);

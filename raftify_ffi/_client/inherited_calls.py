@@ -1,8 +1,7 @@
 """Lets a client call a command through the base class that defines it, as a member can.
 
-A call names the class, and a client may only know a base of the cluster's class. Bases are not part of a
-version's hash, so the nodes cannot accept their names in the log. Instead, the client asks for the name of the
-cluster's class after its first call was refused.
+A logged call must name the cluster's exact class, because the version hash excludes base classes. A client may only
+know a base class, so it looks up the name of the cluster's class after its first call is rejected.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use super::options::NodeOptions;
-use super::predecessor::refuse_to_forget;
+use super::predecessor::reject_unimported_data;
 use crate::address;
 use crate::cluster::{too_high, ClusterState, NodeId, Uid};
 use crate::core::{founder_is_fresh, founding_digest, new_log, SessionNotes};
@@ -182,7 +182,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
     }
     let tls = Tls::of_node(&options.config.tls, &options.raft_addr)?;
     let dir = directory(options);
-    refuse_to_forget(options, &dir)?;
+    reject_unimported_data(options, &dir)?;
     let start = random()?;
     let log_options = LogOptions {
         start: Some(start),

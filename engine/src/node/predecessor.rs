@@ -9,7 +9,7 @@ use crate::log::files::LOG_DIR;
 use crate::log::is_raftify_py;
 
 /// Fails with import instructions if `directory` is new and raftify-py has left data for this node.
-pub(super) fn refuse_to_forget(options: &NodeOptions, directory: &Path) -> Result<()> {
+pub(super) fn reject_unimported_data(options: &NodeOptions, directory: &Path) -> Result<()> {
     if directory.join(LOG_DIR).exists() {
         return Ok(());
     }
@@ -35,8 +35,8 @@ pub(super) fn refuse_to_forget(options: &NodeOptions, directory: &Path) -> Resul
              it: raftify_cli import {} {} --id {} {members}; then start the node with log_dir={:?}. For a \
              cluster, import one node's data and start that node first; then start the others one at a time, \
              with empty directories",
-            typed(old),
-            typed(&new),
+            shell_quote(old),
+            shell_quote(&new),
             options.node_id,
             new.display().to_string()
         ),
@@ -44,7 +44,7 @@ pub(super) fn refuse_to_forget(options: &NodeOptions, directory: &Path) -> Resul
 }
 
 /// Quotes a path for a shell.
-fn typed(path: &Path) -> String {
+fn shell_quote(path: &Path) -> String {
     let text = path.display().to_string();
     let plain = |c: char| c.is_alphanumeric() || "/._-+:@%,=".contains(c);
     match !text.is_empty() && text.chars().all(plain) {
@@ -66,7 +66,7 @@ mod tests {
         let peers = peers.map(|ids| ids.iter().map(|id| (*id, format!("h:{id}"))).collect::<BTreeMap<_, _>>());
         let config = crate::Config { log_dir, ..Default::default() };
         let options = NodeOptions { config, node_id: 1, raft_addr: "h:1".into(), peers, machine_applied: None };
-        let error = refuse_to_forget(&options, &super::super::open::directory(&options)).err()?;
+        let error = reject_unimported_data(&options, &super::super::open::directory(&options)).err()?;
         assert_eq!(error.code, ErrorCode::WrongDirectory);
         Some(error.message)
     }

@@ -22,7 +22,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The number of rounds for which a watch keeps polling after the last release, before it sleeps.
-const QUIET: u32 = 20;
+const IDLE_POLLS_BEFORE_SLEEP: u32 = 20;
 
 enum Slot<T> {
     Free(T),
@@ -123,7 +123,12 @@ impl<T> Handoff<T> {
     /// Creates a handoff whose value is available.
     pub(crate) fn new(thing: T) -> Self {
         // The watch sleeps until the first release.
-        let state = HandoffState { slot: Slot::Free(thing), since: Instant::now(), asleep: false, quiet: QUIET };
+        let state = HandoffState {
+            slot: Slot::Free(thing),
+            since: Instant::now(),
+            asleep: false,
+            quiet: IDLE_POLLS_BEFORE_SLEEP,
+        };
         Handoff(Arc::new(HandoffInner { state: Mutex::new(state), changed: Condvar::new() }))
     }
 
@@ -153,23 +158,23 @@ impl<T> Handoff<T> {
         }
     }
 
-    /// Calls `overdue` each time the value has been free for `patience`, until it is gone. While the value
-    /// is in use, this wakes once per `patience`. If the value has not been released for a while, this
+    /// Calls `overdue` each time the value has been free for `max_free_time`, until it is gone. While the value
+    /// is in use, this wakes once per `max_free_time`. If the value has not been released for a while, this
     /// sleeps, so that an idle node uses no CPU.
-    pub(crate) fn watch(&self, patience: Duration, overdue: impl Fn()) {
+    pub(crate) fn watch(&self, max_free_time: Duration, overdue: impl Fn()) {
         let mut state = self.0.lock();
         loop {
             match state.slot {
                 Slot::Gone => return,
-                Slot::Free(_) if state.since.elapsed() >= patience => {
-                    // After this call, a thread has another `patience` to take the value.
+                Slot::Free(_) if state.since.elapsed() >= max_free_time => {
+                    // After this call, a thread has another `max_free_time` to take the value.
                     state.since = Instant::now();
                     drop(state);
                     overdue();
                     state = self.0.lock();
                     continue;
                 }
-                Slot::Taken if state.quiet >= QUIET => {
+                Slot::Taken if state.quiet >= IDLE_POLLS_BEFORE_SLEEP => {
                     state.asleep = true;
                     state = self.0.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                     continue;
@@ -177,7 +182,7 @@ impl<T> Handoff<T> {
                 Slot::Free(_) | Slot::Taken => {}
             }
             state.quiet = state.quiet.saturating_add(1);
-            state = self.0.changed.wait_timeout(state, patience).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.0.changed.wait_timeout(state, max_free_time).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 }
@@ -246,10 +251,10 @@ mod tests {
         baton.take().unwrap().release();
         baton.watch(Duration::from_millis(1), || {
             // This exceeds the number of rounds for which a value in use is watched.
-            if calls.fetch_add(1, Ordering::Relaxed) == 2 * QUIET {
+            if calls.fetch_add(1, Ordering::Relaxed) == 2 * IDLE_POLLS_BEFORE_SLEEP {
                 drop(baton.take());
             }
         });
-        assert_eq!(calls.into_inner(), 2 * QUIET + 1);
+        assert_eq!(calls.into_inner(), 2 * IDLE_POLLS_BEFORE_SLEEP + 1);
     }
 }

@@ -68,7 +68,7 @@ class Job:
         The job is retried after `retry_in` seconds, or by default with exponential backoff from 2 seconds up to 10
         minutes. After its last attempt it becomes a dead letter with this reason.
         """
-        backoff = float(min(2 ** min(self.attempt, _MAX_BACKOFF_S), _MAX_BACKOFF_S))
+        backoff = float(min(2 ** min(self.attempt, 32), _MAX_BACKOFF_S))
         delay = backoff if retry_in is None else time_of("retry_in", retry_in, may_be_0=True)
         text, place = printable(text_of("fail()", reason)), bounded(self._calls.place, self._report_deadline())
         return await self._settle(place.call(Queues.fail, self._queue, self.number, self.token, text, delay))
