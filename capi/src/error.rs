@@ -134,20 +134,10 @@ pub(crate) fn left_behind(what: &str) -> Error {
 /// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub extern "C" fn raftify_status_name(status: i32) -> *const c_char {
-    macro_rules! names {
-        ($($code:ident)*) => {
-            match ErrorCode::from_i32(status) {
-                $(Some(ErrorCode::$code) => concat!(stringify!($code), "\0"),)*
-                None if status == 0 => "ok\0",
-                None => "unknown\0",
-            }
-        };
-    }
-    let name = names! {
-        InvalidConfig InvalidArgument NotLeader NoLeader Overloaded ProposalTooLarge LeadershipLost Timeout ApplyFailed
-        ResultLost SnapshotFailed StateDiverged Membership Removed Storage DiskFull CorruptData WrongDirectory DirectoryInUse
-        FormatTooNew ConnectionFailed Tls ClusterMismatch Closed Forked Internal Reentrant MachineFailed SessionExpired
-        HistoryLost QuotaExceeded
+    let name = match ErrorCode::from_i32(status) {
+        Some(code) => code.c_name(),
+        None if status == 0 => "ok\0",
+        None => "unknown\0",
     };
     name.as_ptr().cast()
 }
@@ -284,41 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn every_code_of_the_engine_has_its_constant_and_its_name() {
-        let constants = [
-            RAFTIFY_ERR_INVALID_CONFIG,
-            RAFTIFY_ERR_INVALID_ARGUMENT,
-            RAFTIFY_ERR_NOT_LEADER,
-            RAFTIFY_ERR_NO_LEADER,
-            RAFTIFY_ERR_OVERLOADED,
-            RAFTIFY_ERR_PROPOSAL_TOO_LARGE,
-            RAFTIFY_ERR_LEADERSHIP_LOST,
-            RAFTIFY_ERR_TIMEOUT,
-            RAFTIFY_ERR_APPLY_FAILED,
-            RAFTIFY_ERR_RESULT_LOST,
-            RAFTIFY_ERR_SNAPSHOT_FAILED,
-            RAFTIFY_ERR_STATE_DIVERGED,
-            RAFTIFY_ERR_MEMBERSHIP,
-            RAFTIFY_ERR_REMOVED,
-            RAFTIFY_ERR_STORAGE,
-            RAFTIFY_ERR_DISK_FULL,
-            RAFTIFY_ERR_CORRUPT_DATA,
-            RAFTIFY_ERR_WRONG_DIRECTORY,
-            RAFTIFY_ERR_DIRECTORY_IN_USE,
-            RAFTIFY_ERR_FORMAT_TOO_NEW,
-            RAFTIFY_ERR_CONNECTION_FAILED,
-            RAFTIFY_ERR_TLS,
-            RAFTIFY_ERR_CLUSTER_MISMATCH,
-            RAFTIFY_ERR_CLOSED,
-            RAFTIFY_ERR_FORKED,
-            RAFTIFY_ERR_INTERNAL,
-            RAFTIFY_ERR_REENTRANT,
-            RAFTIFY_ERR_MACHINE_FAILED,
-            RAFTIFY_ERR_SESSION_EXPIRED,
-            RAFTIFY_ERR_HISTORY_LOST,
-            RAFTIFY_ERR_QUOTA_EXCEEDED,
-        ];
-        assert_eq!(constants.to_vec(), ErrorCode::ALL.map(|code| code as i32).to_vec());
+    fn every_error_code_has_a_name() {
         for code in ErrorCode::ALL {
             assert_eq!(name_of(code as i32), code.name());
         }

@@ -41,9 +41,9 @@ def plain(default: object) -> float | str | None:
 def engine_defaults() -> dict[str, str | None]:
     """Returns the engine's settings, each with the Rust expression of its default if it is a field of its own."""
     constants = dict(re.findall(r"const (\w+): \w+ = (.+);", read(ENGINE_SETTINGS)))
-    fields = dict(re.findall(r"(\w+): (.+),", section(ENGINE_SETTINGS, "impl Default for Config", "\n}")))
-    names = re.findall(r'^ {12}"(\w+)" =>', section(ENGINE_SETTINGS, "pub fn set(", "\n    }"), re.M)
-    return {name: constants.get(fields.get(name), fields.get(name)) for name in names}
+    rows = re.findall(r"^    (\w+): .+? = (.+), [\w:]+;$", section(ENGINE_SETTINGS, "\nsettings! {", "\n}"), re.M)
+    nested = re.findall(r'^ {12}"(\w+)" =>', section(ENGINE_SETTINGS, "pub fn set(", "\n    }"), re.M)
+    return dict.fromkeys(nested) | {name: constants.get(default, default) for name, default in rows}
 
 
 def documented_defaults() -> dict[str, str]:
@@ -60,7 +60,7 @@ def test_every_setting_is_listed_everywhere_with_the_engines_default() -> None:
     header = dict(re.findall(r"^ \*   (\w+)  +(\S+)  ", read("include/raftify.h"), re.M))
     # Each place, with the settings that it must have and those that it has.
     places = {
-        f"Config::set in {ENGINE_SETTINGS}": (in_python | documented.keys() - own, engine),
+        f"settings! in {ENGINE_SETTINGS}": (in_python | documented.keys() - own, engine),
         "the table in capi/src/config.rs (then run `make header`)": (engine, header),
         f"the tables in {SETTINGS_PAGE}": (engine, documented),
         f"the TOML file in {SETTINGS_PAGE}": (in_python | own, toml),
@@ -104,7 +104,6 @@ def test_every_error_is_listed_everywhere_with_the_engines_code() -> None:
     for name, code in codes.items():
         constant = "RAFTIFY_ERR" + re.sub("[A-Z]", r"_\g<0>", name).upper()
         places = {
-            f"ErrorCode::ALL in {ENGINE_ERRORS}": f"Self::{name}," in section(ENGINE_ERRORS, "const ALL", "];"),
             f"capi/src/error.rs, as {constant}": f"{constant}: i32 = {code};" in read("capi/src/error.rs"),
             "include/raftify.h (run `make header`)": f"#define {constant} {code}\n" in read("include/raftify.h"),
             f"raftify_ffi/_errors.py, as @_status({code})": code in _errors._CLASS_BY_CODE or name in C_ONLY_ERRORS,

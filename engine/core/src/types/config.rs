@@ -58,158 +58,183 @@ impl TlsFiles {
     }
 }
 
-#[derive(Clone, Debug, PartialEq)]
-pub struct Config {
+/// Declares [`Config`]. Each row is `name: type = default, parser;`. A field without a parser cannot be set by name.
+macro_rules! settings {
+    ($($(#[$doc:meta])* $name:ident: $type:ty = $default:expr $(, $parse:path)?;)*) => {
+        #[derive(Clone, Debug, PartialEq)]
+        pub struct Config {
+            $($(#[$doc])* pub $name: $type,)*
+        }
+
+        impl Default for Config {
+            fn default() -> Self {
+                Config { $($name: $default,)* }
+            }
+        }
+
+        impl Config {
+            fn set_field(&mut self, name: &str, value: &str) -> Result<()> {
+                match name {
+                    $($(stringify!($name) => self.$name = $parse(name, value)?,)?)*
+                    _ => return Err(Error::config(name, "unknown setting")),
+                }
+                Ok(())
+            }
+        }
+    };
+}
+
+settings! {
     /// The parent of the node's directory `node-<id>`.
-    pub log_dir: PathBuf,
+    log_dir: PathBuf = PathBuf::from("./logs"), text;
     /// The name of the cluster. It is part of the bootstrap digest, so initial members with different names
     /// reject each other, with an error that quotes both names.
-    pub cluster_id: String,
+    cluster_id: String = "default".into(), text;
     /// The initial members that start as learners: they receive the log but do not vote. They are also part
     /// of the bootstrap digest. Ignored on a node that does not bootstrap a cluster.
-    pub initial_learners: BTreeSet<NodeId>,
+    initial_learners: BTreeSet<NodeId> = BTreeSet::new(), ids;
     /// The address to listen on. If empty, it is `raft_addr`, the address that the other nodes
     /// dial.
-    pub listen_addr: String,
+    listen_addr: String = String::new(), text;
     /// The certificates for all connections, with members and with clients. If empty, connections
     /// are not encrypted.
-    pub tls: TlsFiles,
+    tls: TlsFiles = TlsFiles::default();
     /// The length of one tick.
-    pub tick_interval: Duration,
+    tick_interval: Duration = Duration::from_millis(100), seconds;
     /// Ticks without a leader before an election starts: at least 2, and above `heartbeat_tick`.
     /// The election timeout is drawn from `min_election_tick..max_election_tick`. Where these are
     /// 0, the range is `election_tick..2 * election_tick`.
-    pub election_tick: u64,
-    pub min_election_tick: u64,
-    pub max_election_tick: u64,
-    pub heartbeat_tick: u64,
+    election_tick: u64 = 10, number;
+    min_election_tick: u64 = 0, number;
+    max_election_tick: u64 = 0, number;
+    heartbeat_tick: u64 = 2, number;
     /// The maximum bytes of entries in one append message.
-    pub max_size_per_msg: u64,
-    pub max_inflight_msgs: u64,
+    max_size_per_msg: u64 = 1 << 20, number;
+    max_inflight_msgs: u64 = 256, number;
     /// The maximum bytes of append messages in flight to one peer (S18, bounded send queues).
-    pub max_inflight_bytes: u64,
+    max_inflight_bytes: u64 = 64 << 20, number;
     /// The maximum bytes proposed on this node and not yet committed. Above this, proposals fail with
     /// `Overloaded`.
-    pub max_uncommitted_size: u64,
-    pub max_committed_size_per_ready: u64,
-    pub check_quorum: bool,
-    pub pre_vote: bool,
-    pub priority: i64,
+    max_uncommitted_size: u64 = 256 << 20, number;
+    max_committed_size_per_ready: u64 = 16 << 20, number;
+    check_quorum: bool = true, boolean;
+    pre_vote: bool = true, boolean;
+    priority: i64 = 0, integer;
     /// The default deadline of a call.
-    pub request_timeout: Duration,
+    request_timeout: Duration = Duration::from_secs(5), seconds;
     /// The default deadline of a membership change.
-    pub conf_change_request_timeout: Duration,
-    pub max_proposal_size: u64,
+    conf_change_request_timeout: Duration = Duration::from_secs(30), seconds;
+    max_proposal_size: u64 = DEFAULT_MAX_PROPOSAL_SIZE, number;
     /// The maximum number of pending proposals and reads on this node. Above this, they fail with
     /// `Overloaded`.
-    pub max_pending_proposals: u64,
+    max_pending_proposals: u64 = 100_000, number;
     /// The maximum total size of pending proposals and reads, in bytes.
-    pub max_pending_bytes: u64,
+    max_pending_bytes: u64 = 256 << 20, number;
     /// The maximum number of committed entries that this node has not applied yet. Above this, proposals fail
     /// with `Overloaded` (S14, two applied cursors).
-    pub max_unapplied_entries: u64,
+    max_unapplied_entries: u64 = 1_000_000, number;
     /// A snapshot is taken after at most this many entries; 0 means never by count. Each member
     /// takes its snapshots at different indexes, so that they do not all take one at the same time.
-    pub snapshot_entries: u64,
+    snapshot_entries: u64 = 100_000, number;
     /// A snapshot is taken after this many bytes of entries; 0 means never by size. A member may wait once
     /// for up to twice as many bytes, to stagger its snapshots against the others'.
-    pub snapshot_bytes: u64,
+    snapshot_bytes: u64 = 64 << 20, number;
     /// A snapshot is taken after at most this time, if anything was applied. Each member takes its
     /// snapshots at different moments.
-    pub snapshot_interval: Option<Duration>,
+    snapshot_interval: Option<Duration> = None, optional_seconds;
     /// The number of entries kept before the newest snapshot, for lagging followers. Their size is limited to
     /// `snapshot_bytes` or 64 MiB, whichever is larger. If they reach back to the previous snapshot, its file
     /// is kept too, as a fallback in case the newest one is corrupt (S6, snapshot before log).
-    pub trailing_entries: u64,
-    pub log_engine: LogEngine,
+    trailing_entries: u64 = 10_000, number;
+    log_engine: LogEngine = LogEngine::default(), log_engine;
     /// The maximum size of the log on disk, in bytes. `None` means no limit.
-    pub disk_quota: Option<u64>,
+    disk_quota: Option<u64> = None, optional_number;
     /// A write that takes longer than this counts as hung (S4, hung disk). 0 means two election
     /// timeouts.
-    pub hung_write: Duration,
+    hung_write: Duration = Duration::ZERO, seconds;
     /// An application that accepts no work from its node for longer than this counts as hung, and a leader
     /// then transfers leadership. 0 means three election timeouts.
-    pub hung_program: Duration,
+    hung_program: Duration = Duration::ZERO, seconds;
     /// Whether the node stops when an entry of the log removes it.
-    pub terminate_on_remove: bool,
+    terminate_on_remove: bool = false, boolean;
     /// Whether the node starts even if its directory was rolled back (S21, older copies). Use it for a single
     /// start, and only if the cluster has no majority without such members. Entries that the newest directory
     /// lacks are lost.
-    pub accept_older_copy: bool,
+    accept_older_copy: bool = false, boolean;
     /// The state machine versions that the application supports, oldest first. Empty if it has only ever had
     /// one (S22, versions).
-    pub versions: Vec<MachineVersion>,
+    versions: Vec<MachineVersion> = Vec::new(), machine_version::parse;
     /// Whether the next version is activated automatically once every member supports it.
-    pub activate_versions: bool,
+    activate_versions: bool = false, boolean;
     /// The newest library format that the state machine supports (S24, library format).
-    pub format: u32,
+    format: u32 = 1, format_number;
     /// Whether this node may raise the library format of an existing cluster. A state machine can keep
     /// this off until it has recognised the log as its own.
-    pub activate_format: bool,
+    activate_format: bool = true, boolean;
     /// Whether the state machine is paused, for example for a snapshot. Clients then use another member.
-    pub machine_paused: bool,
+    machine_paused: bool = false, boolean;
     /// Clients may not propose commands that start with these bytes. Empty if none are reserved.
-    pub reserved_prefix: Vec<u8>,
+    reserved_prefix: Vec<u8> = Vec::new(), hex;
     /// When the leader's state machine judges commands before they are logged (S27, prepare step).
-    pub prepare: PrepareMode,
+    prepare: PrepareMode = PrepareMode::Never, prepare_mode;
     /// The size of state, in bytes, that this member can hold; 0 means no limit (S28, state quota).
-    pub state_quota: u64,
+    state_quota: u64 = 0, number;
     /// Whether commands are rejected at `state_quota`. Otherwise it is only reported.
-    pub enforce_state_quota: bool,
+    enforce_state_quota: bool = true, boolean;
     /// Whether the application's state machine answers queries.
-    pub answers_queries: bool,
+    answers_queries: bool = false, boolean;
     /// The state machine's language runtime, including the version that its results may depend on, such as
     /// "Python 3.12". Empty if the application does not declare it.
-    pub language: String,
+    language: String = String::new(), language;
     /// An opaque fingerprint of the state machine's code, or empty (S29, changed code).
-    pub code: String,
+    code: String = String::new(), code;
     /// The last index that different code may have applied. Peers get these entries as a snapshot, if there is
     /// one.
-    pub code_changed_at: u64,
+    code_changed_at: u64 = 0, number;
     /// What the application has found out about changed code, for the status: an error, and a notice.
-    pub code_error: Option<String>,
-    pub code_notice: Option<String>,
+    code_error: Option<String> = None, code_text;
+    code_notice: Option<String> = None, code_text;
     /// The maximum number of outstanding batches for the state machine; the next two fields limit the size of
     /// each. Not a public setting: the simulator makes them small.
     #[doc(hidden)]
-    pub machine_batches: u64,
+    machine_batches: u64 = 3;
     #[doc(hidden)]
-    pub machine_batch_entries: u64,
+    machine_batch_entries: u64 = 4096;
     #[doc(hidden)]
-    pub machine_batch_bytes: u64,
+    machine_batch_bytes: u64 = 1 << 20;
     /// The bytes of log that are cached in memory, and that are kept on disk before a snapshot for lagging
     /// followers. Not a public setting.
     #[doc(hidden)]
-    pub tail_bytes: u64,
+    tail_bytes: u64 = 64 << 20;
     /// Whether nodes also compare the bytes that `apply` returned, not only whether it raised (S17,
     /// divergence). Only the value on the node that bootstraps the cluster matters, because the first log
     /// entry fixes it.
-    pub verify_results: bool,
+    verify_results: bool = false, boolean;
     /// The minimum time between the starts of two background comparisons of the members' states. 0 means that
     /// they are compared only on request (S25, state digests).
-    pub verify_interval: Duration,
+    verify_interval: Duration = Duration::from_secs(1), seconds;
     /// Identifies how the state machine hashes its state; 0 if it does not.
-    pub digest_version: u32,
+    digest_version: u32 = 0, small_number;
     /// Whether this node can take part in a repair, which needs snapshots (S26, repair). Not a public setting.
     #[doc(hidden)]
-    pub repairs: bool,
+    repairs: bool = true;
     /// The number of indexes after which the result digest is reset. It must be the same on all nodes. For
     /// tests.
     #[doc(hidden)]
-    pub outcomes_window: u64,
+    outcomes_window: u64 = 8192;
     /// The maximum number of open client sessions. It must be the same on all nodes. For tests.
     #[doc(hidden)]
-    pub max_sessions: u64,
+    max_sessions: u64 = 4096;
     /// How long a majority of fresh initial members waits for the others before it bootstraps a cluster
     /// without them. One of the others may hold the data of an existing cluster (S11, who founds). It is 10 s
     /// because an application's containers start seconds apart, and an unresponsive name server times out
     /// after 5 s. Not a public setting: the simulator shortens it.
     #[doc(hidden)]
-    pub founding_wait: Duration,
+    founding_wait: Duration = Duration::from_secs(10);
     /// How often a leader records in the log what members have acknowledged, if that has advanced (S21, older
     /// copies). For tests.
     #[doc(hidden)]
-    pub roll_call_interval: Duration,
+    roll_call_interval: Duration = Duration::from_secs(60);
 }
 
 /// The settings that may change while a node runs, because nothing is derived from them at startup.
@@ -223,76 +248,42 @@ const CHANGEABLE: [&str; 7] = [
     "verify_interval",
 ];
 
-impl Default for Config {
-    fn default() -> Self {
-        Config {
-            log_dir: PathBuf::from("./logs"),
-            cluster_id: "default".into(),
-            initial_learners: BTreeSet::new(),
-            listen_addr: String::new(),
-            tls: TlsFiles::default(),
-            tick_interval: Duration::from_millis(100),
-            election_tick: 10,
-            min_election_tick: 0,
-            max_election_tick: 0,
-            heartbeat_tick: 2,
-            max_size_per_msg: 1 << 20,
-            max_inflight_msgs: 256,
-            max_inflight_bytes: 64 << 20,
-            max_uncommitted_size: 256 << 20,
-            max_committed_size_per_ready: 16 << 20,
-            check_quorum: true,
-            pre_vote: true,
-            priority: 0,
-            request_timeout: Duration::from_secs(5),
-            conf_change_request_timeout: Duration::from_secs(30),
-            max_proposal_size: DEFAULT_MAX_PROPOSAL_SIZE,
-            max_pending_proposals: 100_000,
-            max_pending_bytes: 256 << 20,
-            max_unapplied_entries: 1_000_000,
-            snapshot_entries: 100_000,
-            snapshot_bytes: 64 << 20,
-            snapshot_interval: None,
-            trailing_entries: 10_000,
-            log_engine: LogEngine::default(),
-            disk_quota: None,
-            hung_write: Duration::ZERO,
-            hung_program: Duration::ZERO,
-            terminate_on_remove: false,
-            accept_older_copy: false,
-            versions: Vec::new(),
-            activate_versions: false,
-            format: 1,
-            activate_format: true,
-            machine_paused: false,
-            reserved_prefix: Vec::new(),
-            prepare: PrepareMode::Never,
-            state_quota: 0,
-            enforce_state_quota: true,
-            answers_queries: false,
-            language: String::new(),
-            code: String::new(),
-            code_changed_at: 0,
-            code_error: None,
-            code_notice: None,
-            machine_batches: 3,
-            machine_batch_entries: 4096,
-            machine_batch_bytes: 1 << 20,
-            tail_bytes: 64 << 20,
-            verify_results: false,
-            verify_interval: Duration::from_secs(1),
-            digest_version: 0,
-            repairs: true,
-            outcomes_window: 8192,
-            max_sessions: 4096,
-            founding_wait: Duration::from_secs(10),
-            roll_call_interval: Duration::from_secs(60),
-        }
+fn number(name: &str, value: &str) -> Result<u64> {
+    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not a non-negative integer")))
+}
+
+fn text<T: From<String>>(_name: &str, value: &str) -> Result<T> {
+    Ok(value.to_owned().into())
+}
+
+fn integer(name: &str, value: &str) -> Result<i64> {
+    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not an integer")))
+}
+
+/// Parses a number, where 0 means no limit.
+fn optional_number(name: &str, value: &str) -> Result<Option<u64>> {
+    Ok(Some(number(name, value)?).filter(|number| *number > 0))
+}
+
+/// Parses a duration, where 0 means never.
+fn optional_seconds(name: &str, value: &str) -> Result<Option<Duration>> {
+    Ok(Some(seconds(name, value)?).filter(|duration| !duration.is_zero()))
+}
+
+fn log_engine(name: &str, value: &str) -> Result<LogEngine> {
+    match value {
+        "lmdb" => Ok(LogEngine::Lmdb),
+        "segment" => Ok(LogEngine::Segment),
+        _ => Err(Error::config(name, format!("{value:?} is not a log engine; use \"lmdb\" or \"segment\""))),
     }
 }
 
-fn number(name: &str, value: &str) -> Result<u64> {
-    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not a non-negative integer")))
+fn small_number(name: &str, value: &str) -> Result<u32> {
+    u32::try_from(number(name, value)?).map_err(|_| Error::config(name, format!("{value} is above {}", u32::MAX)))
+}
+
+fn code(name: &str, value: &str) -> Result<String> {
+    Ok(code_text(name, value)?.unwrap_or_default())
 }
 
 fn format_number(name: &str, value: &str) -> Result<u32> {
@@ -366,83 +357,11 @@ impl Config {
     /// function, so a new setting needs no new C function.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         match name {
-            "log_dir" => self.log_dir = PathBuf::from(value),
-            "cluster_id" => self.cluster_id = value.into(),
-            "initial_learners" => self.initial_learners = ids(name, value)?,
-            "listen_addr" => self.listen_addr = value.into(),
             "tls_cert" => self.tls.cert = value.into(),
             "tls_key" => self.tls.key = value.into(),
             "tls_ca" => self.tls.ca = value.into(),
             "tls_server_name" => self.tls.server_name = value.into(),
-            "tick_interval" => self.tick_interval = seconds(name, value)?,
-            "election_tick" => self.election_tick = number(name, value)?,
-            "min_election_tick" => self.min_election_tick = number(name, value)?,
-            "max_election_tick" => self.max_election_tick = number(name, value)?,
-            "heartbeat_tick" => self.heartbeat_tick = number(name, value)?,
-            "max_size_per_msg" => self.max_size_per_msg = number(name, value)?,
-            "max_inflight_msgs" => self.max_inflight_msgs = number(name, value)?,
-            "max_inflight_bytes" => self.max_inflight_bytes = number(name, value)?,
-            "max_uncommitted_size" => self.max_uncommitted_size = number(name, value)?,
-            "max_committed_size_per_ready" => self.max_committed_size_per_ready = number(name, value)?,
-            "check_quorum" => self.check_quorum = boolean(name, value)?,
-            "pre_vote" => self.pre_vote = boolean(name, value)?,
-            "priority" => {
-                self.priority =
-                    value.parse().map_err(|_| Error::config(name, format!("{value:?} is not an integer")))?;
-            }
-            "request_timeout" => self.request_timeout = seconds(name, value)?,
-            "conf_change_request_timeout" => self.conf_change_request_timeout = seconds(name, value)?,
-            "max_proposal_size" => self.max_proposal_size = number(name, value)?,
-            "max_pending_proposals" => self.max_pending_proposals = number(name, value)?,
-            "max_pending_bytes" => self.max_pending_bytes = number(name, value)?,
-            "max_unapplied_entries" => self.max_unapplied_entries = number(name, value)?,
-            "snapshot_entries" => self.snapshot_entries = number(name, value)?,
-            "snapshot_bytes" => self.snapshot_bytes = number(name, value)?,
-            "snapshot_interval" => {
-                let every = seconds(name, value)?;
-                self.snapshot_interval = (!every.is_zero()).then_some(every);
-            }
-            "trailing_entries" => self.trailing_entries = number(name, value)?,
-            "log_engine" => match value {
-                "lmdb" => self.log_engine = LogEngine::Lmdb,
-                "segment" => self.log_engine = LogEngine::Segment,
-                _ => {
-                    return Err(Error::config(
-                        name,
-                        format!("{value:?} is not a log engine; use \"lmdb\" or \"segment\""),
-                    ));
-                }
-            },
-            "disk_quota" => {
-                let bytes = number(name, value)?;
-                self.disk_quota = (bytes > 0).then_some(bytes);
-            }
-            "hung_write" => self.hung_write = seconds(name, value)?,
-            "hung_program" => self.hung_program = seconds(name, value)?,
-            "verify_results" => self.verify_results = boolean(name, value)?,
-            "verify_interval" => self.verify_interval = seconds(name, value)?,
-            "digest_version" => {
-                let too_large = |_| Error::config(name, format!("{value} is above {}", u32::MAX));
-                self.digest_version = u32::try_from(number(name, value)?).map_err(too_large)?;
-            }
-            "terminate_on_remove" => self.terminate_on_remove = boolean(name, value)?,
-            "versions" => self.versions = machine_version::parse(name, value)?,
-            "activate_versions" => self.activate_versions = boolean(name, value)?,
-            "format" => self.format = format_number(name, value)?,
-            "activate_format" => self.activate_format = boolean(name, value)?,
-            "machine_paused" => self.machine_paused = boolean(name, value)?,
-            "reserved_prefix" => self.reserved_prefix = hex(name, value)?,
-            "prepare" => self.prepare = prepare_mode(name, value)?,
-            "state_quota" => self.state_quota = number(name, value)?,
-            "enforce_state_quota" => self.enforce_state_quota = boolean(name, value)?,
-            "answers_queries" => self.answers_queries = boolean(name, value)?,
-            "language" => self.language = language(name, value)?,
-            "code" => self.code = code_text(name, value)?.unwrap_or_default(),
-            "code_changed_at" => self.code_changed_at = number(name, value)?,
-            "code_error" => self.code_error = code_text(name, value)?,
-            "code_notice" => self.code_notice = code_text(name, value)?,
-            "accept_older_copy" => self.accept_older_copy = boolean(name, value)?,
-            _ => return Err(Error::config(name, "unknown setting")),
+            _ => self.set_field(name, value)?,
         }
         Ok(())
     }

@@ -4,10 +4,37 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// The kind of a failure. The numbers are part of the C ABI (`RAFTIFY_ERR_*`): never reuse one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[repr(i32)]
-pub enum ErrorCode {
+/// Declares [`ErrorCode`], and derives the list of codes and their names.
+macro_rules! error_codes {
+    ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
+        /// The kind of a failure. The numbers are part of the C ABI (`RAFTIFY_ERR_*`): never reuse one.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[repr(i32)]
+        pub enum ErrorCode {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        impl ErrorCode {
+            pub const ALL: [ErrorCode; [$($number),*].len()] = [$(Self::$name),*];
+
+            /// The name used in JSON and in log lines.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$name => stringify!($name),)*
+                }
+            }
+
+            /// The same name with a trailing NUL, for C.
+            pub fn c_name(self) -> &'static str {
+                match self {
+                    $(Self::$name => concat!(stringify!($name), "\0"),)*
+                }
+            }
+        }
+    };
+}
+
+error_codes! {
     InvalidConfig = -1,
     InvalidArgument = -2,
     NotLeader = -3,
@@ -53,80 +80,8 @@ pub enum ErrorCode {
 }
 
 impl ErrorCode {
-    /// All codes, for tables and for turning a number back into a code.
-    pub const ALL: [ErrorCode; 31] = [
-        Self::InvalidConfig,
-        Self::InvalidArgument,
-        Self::NotLeader,
-        Self::NoLeader,
-        Self::Overloaded,
-        Self::ProposalTooLarge,
-        Self::LeadershipLost,
-        Self::Timeout,
-        Self::ApplyFailed,
-        Self::ResultLost,
-        Self::SnapshotFailed,
-        Self::StateDiverged,
-        Self::Membership,
-        Self::Removed,
-        Self::Storage,
-        Self::DiskFull,
-        Self::CorruptData,
-        Self::WrongDirectory,
-        Self::DirectoryInUse,
-        Self::FormatTooNew,
-        Self::ConnectionFailed,
-        Self::Tls,
-        Self::ClusterMismatch,
-        Self::Closed,
-        Self::Forked,
-        Self::Internal,
-        Self::Reentrant,
-        Self::MachineFailed,
-        Self::SessionExpired,
-        Self::HistoryLost,
-        Self::QuotaExceeded,
-    ];
-
     pub fn from_i32(code: i32) -> Option<Self> {
         Self::ALL.into_iter().find(|c| *c as i32 == code)
-    }
-
-    /// The name used in the C header and in log lines.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::InvalidConfig => "InvalidConfig",
-            Self::InvalidArgument => "InvalidArgument",
-            Self::NotLeader => "NotLeader",
-            Self::NoLeader => "NoLeader",
-            Self::Overloaded => "Overloaded",
-            Self::ProposalTooLarge => "ProposalTooLarge",
-            Self::LeadershipLost => "LeadershipLost",
-            Self::Timeout => "Timeout",
-            Self::ApplyFailed => "ApplyFailed",
-            Self::ResultLost => "ResultLost",
-            Self::SnapshotFailed => "SnapshotFailed",
-            Self::StateDiverged => "StateDiverged",
-            Self::Membership => "Membership",
-            Self::Removed => "Removed",
-            Self::Storage => "Storage",
-            Self::DiskFull => "DiskFull",
-            Self::CorruptData => "CorruptData",
-            Self::WrongDirectory => "WrongDirectory",
-            Self::DirectoryInUse => "DirectoryInUse",
-            Self::FormatTooNew => "FormatTooNew",
-            Self::ConnectionFailed => "ConnectionFailed",
-            Self::Tls => "Tls",
-            Self::ClusterMismatch => "ClusterMismatch",
-            Self::Closed => "Closed",
-            Self::Forked => "Forked",
-            Self::Internal => "Internal",
-            Self::Reentrant => "Reentrant",
-            Self::MachineFailed => "MachineFailed",
-            Self::SessionExpired => "SessionExpired",
-            Self::HistoryLost => "HistoryLost",
-            Self::QuotaExceeded => "QuotaExceeded",
-        }
     }
 }
 
