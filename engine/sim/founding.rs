@@ -1,5 +1,5 @@
-//! Named scenarios of the beginning of a cluster, and of crashes in the middle of it (S11, who
-//! founds).
+//! Named scenarios of the beginning of a cluster, and of crashes in the middle of it (S11, cluster
+//! bootstrap).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! The new directory is built beside its place under another name, checked to the last byte, and
 //! renamed. The imported node is the only voter, in a cluster that is founded already, so it leads
-//! alone from its first start. The cluster's incarnation is drawn here (S11, who founds). The other
+//! alone from its first start. The cluster's incarnation is drawn here (S11, cluster bootstrap). The other
 //! members are added as learners, by entries at the end of the log. So the leader makes a snapshot
 //! that names them (S13, members at their index), and makes them voters once they have caught up
 //! with it.

@@ -55,7 +55,7 @@ impl Core {
     /// Whether raft's clock, and so the election timer, is running. It always runs on a leader and never on a
     /// removed node. Any other node first waits for five things:
     /// - a responsive disk (S4, hung disk);
-    /// - a majority of initial members with fresh directories (S11, who founds);
+    /// - a majority of initial members with fresh directories (S11, cluster bootstrap);
     /// - its entire log to be durable, because a voter that wins immediately must not lead with entries that
     ///   a crash could lose;
     /// - a newer copy of its directory, where there may be one (S21, older copies);

@@ -18,8 +18,8 @@ pub enum Bug {
     AcknowledgesBeforeSync,
     /// The hard state is written without the vote.
     ForgetsItsVote,
-    /// Votes are sent without waiting for the disk, like heartbeat responses (S2, answers that promise
-    /// nothing, applied too widely).
+    /// Votes are sent without waiting for the disk, like heartbeat responses (S2, replies
+    /// that need no sync, applied too widely).
     VotesPassTheDisk,
     /// Messages of a Ready without a write do not wait for the write in flight (S3, wait for the
     /// write in flight).
@@ -71,8 +71,8 @@ pub enum Bug {
     /// Older snapshot files are deleted as soon as a new one is complete, before the log references it (S6,
     /// snapshot before log).
     PrunesBeforeTheLogNamesIt,
-    /// A node with a fresh directory votes before it has seen a majority of fresh initial members (S11, who
-    /// founds).
+    /// A node with a fresh directory votes before it has seen a majority of fresh initial members (S11, cluster
+    /// bootstrap).
     FreshDirectoriesVote,
     /// A handshake from before the bootstrap is not repeated afterwards. An initial member whose own
     /// bootstrap entry was overwritten then ignores all peers (found by seed 115).

@@ -452,8 +452,8 @@ impl Core {
         }
         if before.incarnation.is_empty() && !self.cluster.incarnation.is_empty() {
             // The cluster has just been bootstrapped. Members that connected earlier but are not listed in
-            // the bootstrap entry must repeat the handshake, so that their directories are recorded (S11, who
-            // founds).
+            // the bootstrap entry must repeat the handshake, so that their directories are recorded (S11, cluster
+            // bootstrap).
             self.out.disconnect.extend(self.peers_without_directory());
         }
         if members_changed {

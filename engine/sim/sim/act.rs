@@ -196,7 +196,7 @@ pub enum Act {
         by: u64,
         long: u64,
     },
-    /// The next sync fails: the node stops for good (S10, the first failure is the last), and is
+    /// The next sync fails: the node stops for good (S10, stop after a failed write), and is
     /// started again after `down`.
     FailSync {
         node: u64,

@@ -72,7 +72,7 @@ impl World {
             let own = newest(id);
             host.life.is_some()
                 && voters.iter().filter(|half| !half.is_empty()).all(|half| {
-                    // A wiped node gives no vote (S11, who founds), nor does one that went back in
+                    // A wiped node gives no vote (S11, cluster bootstrap), nor does one that went back in
                     // time (S21, older copies).
                     let may = |v: &&u64| self.hosts.get(v).is_some_and(|h| !h.has_forgotten());
                     let votes = half.iter().filter(may).filter(|v| newest(v) <= own);
@@ -81,7 +81,7 @@ impl World {
         })
     }
 
-    /// Checks S11 (who founds): a wiped directory takes part in nothing.
+    /// Checks S11 (cluster bootstrap): a wiped directory takes part in nothing.
     pub(super) fn check_wiped(&self, at: Place) {
         let host = &self.hosts[&at.0];
         if let Some(life) = host.life.as_ref().filter(|_| host.wiped) {
@@ -95,7 +95,7 @@ impl World {
     }
 
     /// Checks that no message leaves that a crash could make untrue (S1, persist before send; S2,
-    /// answers that promise nothing).
+    /// replies that need no sync).
     pub(super) fn check_promise(&mut self, at: Place, outbound: &Outbound) {
         let PeerMessage::Raft(message) = &outbound.body else { return };
         let Some(kind) = MessageType::from_i32(message.msg_type) else { return };

@@ -191,12 +191,12 @@ impl Image {
 /// Known faults of the disk and the operator, put back to prove that the simulator finds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sabotage {
-    /// The content of the page cache is believed at open without a sync (S5, sync before
-    /// believing).
+    /// The content of the page cache is believed at open without a sync (S5, sync
+    /// before trusting).
     OpenDoesNotSync,
     /// A write counts as durable when it is issued (S1, persist before send).
     WrittenTooEarly,
-    /// A wiped directory comes back under its old identity (S11, who founds).
+    /// A wiped directory comes back under its old identity (S11, cluster bootstrap).
     WipedKeepsItsName,
     /// A snapshot file is restored without a check (S6, snapshot before log).
     RestoresUnchecked,
@@ -209,7 +209,7 @@ pub struct Disk {
     /// The content that survives a power loss.
     pub synced: Image,
     /// Writes of a process that died before their sync was done. They are readable, and lost with a
-    /// power loss (S5, sync before believing).
+    /// power loss (S5, sync before trusting).
     pub page_cache: Vec<LogWrite>,
     pub files: Files,
     /// The writes that the writer has in its hands, as one transaction.
@@ -218,7 +218,7 @@ pub struct Disk {
     pub queued: Vec<LogWrite>,
     /// No write finishes before this time.
     pub hung_until: u64,
-    /// The next sync fails (S10, the first failure is the last).
+    /// The next sync fails (S10, stop after a failed write).
     pub fails: bool,
     /// Each sync takes longer by the first value, until the second.
     pub slow: (u64, u64),
@@ -333,8 +333,8 @@ impl Disk {
         self.queued_since = None;
     }
 
-    /// Opens the disk. Everything found is synced before it is believed (S5, sync before
-    /// believing). Returns `None` if the snapshot that the log names is spoiled and no older one
+    /// Opens the disk. Everything found is synced before it is believed (S5, sync
+    /// before trusting). Returns `None` if the snapshot that the log names is spoiled and no older one
     /// can stand in (S6, snapshot before log).
     pub fn open(&mut self, sabotage: Option<Sabotage>, spares: bool) -> Option<(LogState, Vec<Entry>)> {
         if sabotage == Some(Sabotage::OpenDoesNotSync) && !self.page_cache.is_empty() {

@@ -49,7 +49,7 @@ impl World {
     fn may_lose(&self, id: u64) -> bool {
         let there = self.profile.wipes > 0 && self.hosts.get(&id).is_some_and(|h| !h.lost && !h.retired);
         let Some(cluster) = self.newest_view().filter(|_| there) else { return false };
-        // The limit of S11 (who founds): every member must be up and know whose directory it was.
+        // The limit of S11 (cluster bootstrap): every member must be up and know whose directory it was.
         let knows = |member: &u64| {
             let life = self.hosts.get(member).and_then(|h| h.life.as_ref());
             *member == id
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Loses a directory for good, if every running node knows whose directory it was (the limit of
-    /// S11, who founds).
+    /// S11, cluster bootstrap).
     pub fn wipe(&mut self, id: u64) {
         if !self.may_lose(id) {
             return;

@@ -193,7 +193,7 @@ pub fn finish(world: &mut World) {
         world.check_verdict(limit);
     }
     // Without a founded cluster, no node could join, and a wiped member would pass for a founder
-    // (S11, who founds).
+    // (S11, cluster bootstrap).
     let founded = |id: &u64| world.hosts[id].life.as_ref().is_none_or(|l| l.core.cluster().incarnation().is_some());
     assert!(members.iter().all(founded), "VIOLATION: a cluster serves that was never founded{}", world.describe());
     // A removed node is told so. The exception is a node that has lost its directory, and with it

@@ -1,7 +1,7 @@
 //! The fail-stop wrapper around every engine's writer: the first failure stops it permanently.
 //!
-//! Invariants: nothing is written after a failed write, not even the clean-shutdown marker (S10, first failure is
-//! the last). Nothing is written once another process holds the directory lock.
+//! Invariants: nothing is written after a failed write, not even the clean-shutdown marker (S10, stop
+//! after a failed write). Nothing is written once another process holds the directory lock.
 
 use std::sync::Arc;
 

@@ -71,8 +71,8 @@ pub(crate) fn write_error(path: &Path, attempted: &str, source: &std::io::Error)
     outcome_unknown(Error::io(path, attempted, source))
 }
 
-/// Marks an error as having interrupted a write: the outcome is unknown, and the node must stop (S10, first failure
-/// is the last).
+/// Marks an error as having interrupted a write: the outcome is unknown, and the node must stop (S10, stop
+/// after a failed write).
 pub(crate) fn outcome_unknown(mut error: Error) -> Error {
     error.committed = Committed::Unknown;
     if error.code == ErrorCode::Storage {
@@ -224,7 +224,7 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
     path.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Syncs the entry of an existing directory in its parent (S5, sync before believing). An earlier process may have
+/// Syncs the entry of an existing directory in its parent (S5, sync before trusting). An earlier process may have
 /// created this directory and been killed before syncing the entry, in which case it created no further
 /// directories. If the parent is unreadable or read-only, it belongs to another owner, who is responsible for the
 /// entry.
@@ -239,7 +239,7 @@ fn sync_name(directory: &Path) -> Result<()> {
     })
 }
 
-/// Syncs a file so that reads reflect what is actually on disk (S5, sync before believing). Set `forget_cache`
+/// Syncs a file so that reads reflect what is actually on disk (S5, sync before trusting). Set `forget_cache`
 /// after an unclean shutdown to also drop the cached pages: a sync that failed before the crash can leave data in
 /// the page cache that never reached the disk.
 pub(crate) fn settle(file: &File, path: &Path, forget_cache: bool) -> Result<()> {

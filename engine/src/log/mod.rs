@@ -6,7 +6,7 @@
 //!
 //! Invariants: entries are contiguous. An append at index `i` first removes every entry at or above `i`, in the
 //! same transaction. A batch of writes is one transaction with one sync. Nothing is written after the first error
-//! (S10, first failure is the last).
+//! (S10, stop after a failed write).
 
 #[cfg(test)]
 mod crash_tests;

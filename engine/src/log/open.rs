@@ -1,5 +1,5 @@
 //! Creates or opens a node's log. These are the steps common to both engines, in the order required by S5 (sync
-//! before believing).
+//! before trusting).
 //!
 //! Opening a log inspects the directory, locks it, detects the engine, and has that engine sync and validate the
 //! log. A new log is created under a temporary name and renamed once all of it is durable.

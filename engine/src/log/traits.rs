@@ -8,7 +8,7 @@ use crate::log_state::LogWrite;
 pub trait LogWriter: Send {
     /// Makes all writes durable in one transaction with one sync.
     ///
-    /// After an error, every later write fails with the same error (S10, first failure is the last). The one
+    /// After an error, every later write fails with the same error (S10, stop after a failed write). The one
     /// exception is `DiskFull` with `committed` set to `No`, which is detected before anything is written. In that
     /// case the batch can be retried, and writes without entries, such as compactions, still succeed.
     fn write(&mut self, writes: &[LogWrite]) -> Result<(), Error>;

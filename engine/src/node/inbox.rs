@@ -74,7 +74,7 @@ pub(crate) enum Input {
         id: u64,
         entries: Vec<Entry>,
     },
-    /// The disk has failed, so the node stops (S10, the first failure is the last).
+    /// The disk has failed, so the node stops (S10, stop after a failed write).
     DiskFailed(Error),
     Panicked(String),
     Close(Duration),

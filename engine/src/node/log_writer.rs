@@ -10,8 +10,8 @@
 //!
 //! - Writes happen in the order in which the driver submits them. A write may run on the runtime's thread
 //!   only if no earlier write is pending. Its job takes the log's handle immediately, and the log thread
-//!   waits for that handle, so two syncs are never in flight (rule F3, one sync a batch).
-//! - Nothing is written after the first failure (S10, the first failure is the last).
+//!   waits for that handle, so two syncs are never in flight (rule F3, one sync per batch).
+//! - Nothing is written after the first failure (S10, stop after a failed write).
 //! - The log thread exits last, once the directory has been released.
 //! - Every job is eventually run or dropped.
 
@@ -94,7 +94,7 @@ fn write(
             heard
         }
         Err(error) => {
-            // S10 (the first failure is the last): nothing more is written, and pending writes are never
+            // S10 (stop after a failed write): nothing more is written, and pending writes are never
             // acknowledged.
             drop(handle);
             let _ = tell.send(Input::DiskFailed(error));

@@ -16,7 +16,7 @@
 //! Invariants:
 //!
 //! - Only the driver touches the core.
-//! - All pending writes are combined into one transaction with one sync (rule F3, one sync a batch).
+//! - All pending writes are combined into one transaction with one sync (rule F3, one sync per batch).
 //! - A panic in the core stops only this node (rule P7, a node survives its input).
 //! - `closed` is the last call that a sink receives.
 

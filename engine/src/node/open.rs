@@ -417,7 +417,7 @@ mod tests {
         std::fs::write(path, bytes).unwrap();
     }
 
-    /// S5 (sync before believing): a file that was copied there by hand may be in memory only.
+    /// S5 (sync before trusting): a file that was copied there by hand may be in memory only.
     #[test]
     fn s5_a_snapshot_is_believed_once_it_is_on_the_disk() {
         let root = tempfile::tempdir().unwrap();

@@ -386,7 +386,7 @@ fn what_is_done_is_told_though_the_driver_breaks_before_it_tells_it() {
     assert_eq!(ended, [(10, true), (11, false)]);
 }
 
-/// S10 (the first failure is the last): the first failure of the disk ends the node, and so does a
+/// S10 (stop after a failed write): the first failure of the disk ends the node, and so does a
 /// panic of one of its threads.
 #[test]
 fn s10_a_node_ends_with_its_disk_or_one_of_its_threads_and_acknowledges_nothing_more() {

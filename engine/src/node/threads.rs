@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    /// S10 (the first failure is the last): a node that has found corruption neither votes nor
+    /// S10 (stop after a failed write): a node that has found corruption neither votes nor
     /// acknowledges.
     #[test]
     fn entries_that_cannot_be_read_are_told_as_the_failure_of_the_disk() {

@@ -72,7 +72,7 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
         cluster.note_lost_cluster(lost);
     }
     if !source.cluster_id.is_empty() {
-        // The digest detects a node that was started for a different cluster (S11, who founds).
+        // The digest detects a node that was started for a different cluster (S11, cluster bootstrap).
         cluster.founding_digest = founding_digest(&source.cluster_id, &ClusterState::founding(&options.members));
     }
     let building = Building::begin(into)?;

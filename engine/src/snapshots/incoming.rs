@@ -149,7 +149,7 @@ impl IncomingSnapshot {
     }
 
     /// Removes the partial file, so that the next attempt starts from scratch. After a failed write or sync, the
-    /// page cache may hold bytes that are not on disk (S5, sync before believing).
+    /// page cache may hold bytes that are not on disk (S5, sync before trusting).
     fn throw_away(&mut self) -> Result<()> {
         if let Some(chunks) = &mut self.chunks {
             chunks.forget();

@@ -87,7 +87,7 @@ impl SnapshotDir {
         for (path, _) in dir.files(UNFINISHED)? {
             remove(&path)?;
         }
-        // S5 (sync before believing): make the directory entries durable before reading them.
+        // S5 (sync before trusting): make the directory entries durable before reading them.
         dir.sync()?;
         Ok(dir)
     }
@@ -127,7 +127,7 @@ impl SnapshotDir {
     }
 
     /// Syncs a snapshot file, so that later reads return only durable data, even if the file was copied there by
-    /// hand (S5, sync before believing). A missing file is not an error here; it is reported on read.
+    /// hand (S5, sync before trusting). A missing file is not an error here; it is reported on read.
     pub fn settle(&self, meta: &SnapshotMeta) -> Result<()> {
         let path = self.path(meta);
         #[cfg(test)]

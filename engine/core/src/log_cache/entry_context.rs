@@ -21,10 +21,10 @@ pub struct Origin {
 pub enum EntryKind {
     /// A command for the state machine.
     Command,
-    /// The first entry of a cluster, with its incarnation and directories (S11 who founds). Data:
+    /// The first entry of a cluster, with its incarnation and directories (S11 cluster bootstrap). Data:
     /// [`Founding`].
     Founding,
-    /// The directory of a member that first connects after the bootstrap (S11 who founds). Data:
+    /// The directory of a member that first connects after the bootstrap (S11 cluster bootstrap). Data:
     /// [`crate::types::cluster::Member`] with id and directory.
     RecordDirectory,
     /// Uses up the next id (S12 ids are never reused). Data: the address that the id is for.

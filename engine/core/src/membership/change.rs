@@ -136,7 +136,7 @@ pub fn apply(cluster: &mut ClusterState, change: &ConfChangeV2, conf: &ConfState
     if let Ok(context) = MembershipContext::decode(change.context.as_slice()) {
         for mut member in context.members {
             // An entry since the change was planned may have recorded the directory. A recorded directory
-            // never changes (S11, who founds).
+            // never changes (S11, cluster bootstrap).
             if let Some(recorded) = cluster.member(member.id).map(|m| &m.directory).filter(|d| !d.is_empty()) {
                 member.directory.clone_from(recorded);
             }

@@ -184,8 +184,8 @@ impl Plan<'_> {
         if voters.is_empty() {
             return refuse("this would leave the cluster without a voter; add another voter first".into());
         }
-        // A voter whose directory is not recorded has never joined and may not vote (S11, who
-        // founds). If half of the voters were like that, no leader could be elected again.
+        // A voter whose directory is not recorded has never joined and may not vote (S11, cluster
+        // bootstrap). If half of the voters were like that, no leader could be elected again.
         let absent: Vec<NodeId> =
             voters.iter().copied().filter(|id| cluster.recorded_directory(*id).is_none()).collect();
         if cluster.incarnation().is_some() && absent.len().saturating_mul(2) >= voters.len() {

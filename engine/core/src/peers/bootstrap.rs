@@ -1,4 +1,4 @@
-//! Cluster bootstrap (S11, who founds): which nodes a fresh initial member must have seen first, and the
+//! Cluster bootstrap (S11, cluster bootstrap): which nodes a fresh initial member must have seen first, and the
 //! entry that gives the cluster its incarnation. The code calls this *founding*, and an initial member a
 //! *founder*.
 
@@ -167,7 +167,7 @@ impl Core {
     }
 
     /// Appends the bootstrap entry, if this node leads and there is none yet. The entry fixes the cluster's
-    /// incarnation and the directories seen so far (S11, who founds). It is not appended while the initial
+    /// incarnation and the directories seen so far (S11, cluster bootstrap). It is not appended while the initial
     /// members have no state machine version in common (S22, versions).
     pub(crate) fn found_cluster(&mut self) {
         self.open_founding();

@@ -1,4 +1,4 @@
-//! Handshakes (S11, who founds): what nodes exchange before any other message is accepted, and which peers
+//! Handshakes (S11, cluster bootstrap): what nodes exchange before any other message is accepted, and which peers
 //! this node listens to.
 //!
 //! ```text
@@ -173,7 +173,7 @@ impl Core {
                 // peer may have lost that entry in a crash.)
                 (Some(_), None) if self.is_named_by_founding(peer, directory) => (Verdict::Accepted, String::new()),
                 // Never record a node that was started to bootstrap another cluster, or it would count as one
-                // of our members (S11, who founds).
+                // of our members (S11, cluster bootstrap).
                 (Some(_), None) if theirs.is_none() && self.is_named_otherwise(hello) => {
                     (Verdict::ClusterMismatch, self.other_name(hello))
                 }

@@ -1,4 +1,4 @@
-//! Peers: their identities, their handshakes, and which of them this node listens to (S11, who founds).
+//! Peers: their identities, their handshakes, and which of them this node listens to (S11, cluster bootstrap).
 
 pub(super) mod bootstrap;
 mod code;

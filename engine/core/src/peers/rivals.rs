@@ -1,4 +1,4 @@
-//! Detects other clusters at the addresses where this node expects its peers (S11, who founds). A *place* is
+//! Detects other clusters at the addresses where this node expects its peers (S11, cluster bootstrap). A *place* is
 //! the address of a member or of a node in `peers`. A *rival* is another cluster that has a node at such an
 //! address.
 //!

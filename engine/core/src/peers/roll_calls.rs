@@ -163,7 +163,7 @@ impl Core {
 
     /// Stops this node permanently, because its directory is an older copy (S21, older copies). There is no
     /// way to know what it has forgotten, such as a vote, so it must never participate again, even after a
-    /// restart (S10, first failure is the last).
+    /// restart (S10, stop after a failed write).
     pub(crate) fn stop_as_older_copy(&mut self, lost: &str) -> String {
         let text = format!(
             "{lost}: this is an older copy of its directory, or the disk lost synced data. The node has \

@@ -1,4 +1,4 @@
-//! The table of known peers (S11, who founds): what they announced, their addresses, and which of their
+//! The table of known peers (S11, cluster bootstrap): what they announced, their addresses, and which of their
 //! directories are not recorded in the log yet.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -204,7 +204,7 @@ impl Core {
     }
 
     /// Records a late initial member's directory in the log, which must happen before it may vote or
-    /// acknowledge entries (S11, who founds). Proposed once per term; if the entry is lost, the next
+    /// acknowledge entries (S11, cluster bootstrap). Proposed once per term; if the entry is lost, the next
     /// handshake retries it.
     pub(crate) fn record_directory(&mut self, peer: NodeId, directory: Option<Uid>) {
         let term = self.raw.raft.term;

@@ -4,7 +4,7 @@
 //! Invariants:
 //! - On a non-leader, a message waits for the write that it acknowledges (S1, persist before send).
 //! - Heartbeat responses, pre-vote responses and ReadIndex requests of a durable term do not wait
-//!   (S2, answers that promise nothing).
+//!   (S2, replies that need no sync).
 //! - A Ready without a write waits for the write in flight, and the log cache is filled before raft
 //!   drops its entries (S3, wait for the write in flight).
 
@@ -71,7 +71,7 @@ impl Core {
             }
         }
         for message in ready.take_persisted_messages() {
-            // S2, answers that promise nothing: these are sent immediately, so that slow follower disks do
+            // S2, replies that need no sync: these are sent immediately, so that slow follower disks do
             // not depose the leader. A ReadIndex request promises nothing either, so reads never wait for a
             // write.
             let passes = matches!(

@@ -48,7 +48,7 @@ impl Core {
                 ));
                 return;
             }
-            // This node's directory was wiped, which its handshakes will reveal (S11, who founds). The
+            // This node's directory was wiped, which its handshakes will reveal (S11, cluster bootstrap). The
             // message was already in flight before that (seed 228012079).
             return self.refuse_peer(
                 from,

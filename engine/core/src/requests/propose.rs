@@ -315,7 +315,7 @@ impl Core {
         if self.raw.raft.has_pending_conf() || self.cluster.is_joint() || !self.raw.raft.commit_to_current_term() {
             return Ok(Proposed::Later);
         }
-        // S11, who founds: which members have joined is known only once the bootstrap entry is applied. An
+        // S11, cluster bootstrap: which members have joined is known only once the bootstrap entry is applied. An
         // earlier change could leave the quorum to absent members.
         if self.cluster.incarnation.is_empty() {
             return Ok(Proposed::Later);
@@ -391,7 +391,7 @@ impl Core {
     }
 
     /// Returns the change with promotions of lagging learners deferred: they are marked, and promoted once
-    /// they catch up. A learner without the log does not vote (S11, who founds), so as a voter it could block
+    /// they catch up. A learner without the log does not vote (S11, cluster bootstrap), so as a voter it could block
     /// elections.
     fn postponed(&self, change: &Change) -> Change {
         let mut change = change.clone();
@@ -500,7 +500,7 @@ mod tests {
     }
 
     /// Node 4 is a learner whose promotion is asked for. While it lacks the log, it would vote for
-    /// nobody (S11, who founds).
+    /// nobody (S11, cluster bootstrap).
     #[test]
     fn a_learner_votes_once_it_has_caught_up() {
         let mut core = leader(3, true);

@@ -73,8 +73,8 @@ pub struct Member {
     /// The address (host:port) that the other members dial.
     #[prost(string, tag = "2")]
     pub addr: String,
-    /// The identity of the member's directory; empty until an entry has recorded it (S11, who
-    /// founds).
+    /// The identity of the member's directory; empty until an entry has recorded it (S11, cluster
+    /// bootstrap).
     #[prost(bytes = "vec", tag = "3")]
     pub directory: Vec<u8>,
     /// Whether this learner is promoted automatically once it has caught up.
@@ -103,7 +103,7 @@ pub struct ClusterState {
     /// The ids of removed members. They are never reassigned (S12, ids are never reused).
     #[prost(uint64, repeated, tag = "8")]
     pub removed: Vec<u64>,
-    /// The cluster's random identifier, 16 bytes; empty until its first entry is applied (S11, who founds).
+    /// The cluster's random identifier, 16 bytes; empty until its first entry is applied (S11, cluster bootstrap).
     #[prost(bytes = "vec", tag = "9")]
     pub incarnation: Vec<u8>,
     /// The leader's clock at the newest entry, in microseconds since 1970. It never decreases within the log.
@@ -114,7 +114,7 @@ pub struct ClusterState {
     #[prost(uint64, tag = "11")]
     pub verify_results_after: u64,
     /// The bootstrap digest of the initial members; 0 if unknown. It lets members that joined later also
-    /// reject an initial member of another cluster (S11, who founds).
+    /// reject an initial member of another cluster (S11, cluster bootstrap).
     #[prost(uint64, tag = "12")]
     pub founding_digest: u64,
     /// Whether a client session was ever opened. If so, a node that skips commands during replay must scan

@@ -226,7 +226,7 @@ settings! {
     #[doc(hidden)]
     max_sessions: u64 = 4096;
     /// How long a majority of fresh initial members waits for the others before it bootstraps a cluster
-    /// without them. One of the others may hold the data of an existing cluster (S11, who founds). It is 10 s
+    /// without them. One of the others may hold the data of an existing cluster (S11, cluster bootstrap). It is 10 s
     /// because an application's containers start seconds apart, and an unresponsive name server times out
     /// after 5 s. Not a public setting: the simulator shortens it.
     #[doc(hidden)]

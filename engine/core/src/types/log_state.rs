@@ -10,7 +10,7 @@ use crate::types::entry::Entry;
 use crate::types::roll_call::Past;
 
 /// The identity of a directory, written when it is created. Later, `incarnation` changes once, from `None` to
-/// a cluster (S11, who founds), and `past` changes with each start.
+/// a cluster (S11, cluster bootstrap), and `past` changes with each start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub node_id: NodeId,

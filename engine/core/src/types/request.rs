@@ -171,7 +171,7 @@ pub struct Ticket {
     pub leader_id: NodeId,
     pub leader_addr: String,
     pub peers: std::collections::BTreeMap<NodeId, String>,
-    /// The cluster's incarnation, in hexadecimal (S11, who founds).
+    /// The cluster's incarnation, in hexadecimal (S11, cluster bootstrap).
     pub incarnation: String,
 }
 

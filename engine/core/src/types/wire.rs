@@ -17,7 +17,7 @@ use crate::types::verification::{RepairNotice, TransferPurpose};
 pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The handshake message: the first on a stream, and also part of the response. It identifies the sender and
-/// its directory (S11, who founds).
+/// its directory (S11, cluster bootstrap).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
     #[prost(uint32, tag = "1")]

@@ -116,7 +116,7 @@ fn child_that_writes_its_story(engine: LogEngine) {
         }
         if let Err(error) = result {
             say(format!("failed {}", error.code.name()));
-            // S10 (first failure is the last): the log stays stopped, whatever the disk does now.
+            // S10 (stop after a failed write): the log stays stopped, whatever the disk does now.
             let again = log.writer.write(part);
             let stays = again.as_ref().err().is_some_and(|e| e.code == error.code);
             return say(format!("{} {:?}", if stays { "stays" } else { "goes on" }, again));
@@ -314,7 +314,7 @@ fn a_power_loss_at_any_moment_loses_nothing_that_was_acknowledged(engine: LogEng
     }
 }
 
-/// S5 (sync before believing): if a directory's name is not durable in its parent, everything below
+/// S5 (sync before trusting): if a directory's name is not durable in its parent, everything below
 /// it is lost too.
 fn a_directory_that_was_made_with_its_parents_is_found_after_a_power_loss(engine: LogEngine) {
     let bench = || {
@@ -338,7 +338,7 @@ fn a_directory_that_was_made_with_its_parents_is_found_after_a_power_loss(engine
     }
 }
 
-/// S5 (sync before believing): somebody puts a copy of a directory in place by hand, and syncs
+/// S5 (sync before trusting): somebody puts a copy of a directory in place by hand, and syncs
 /// nothing.
 fn a_directory_that_was_put_there_by_hand_is_durable_once_it_is_believed(engine: LogEngine) {
     let origin = Bench::new(engine, 8, 24);
@@ -373,7 +373,7 @@ fn copy(from: &Path, root: &Path, name: &str, changes: &mut Vec<Change>) {
     }
 }
 
-/// S5 (sync before believing): data that can be read after a kill need not be on the disk. But a
+/// S5 (sync before trusting): data that can be read after a kill need not be on the disk. But a
 /// process that has opened the log may promise them.
 fn a_kill_and_then_a_power_loss_lose_nothing_that_was_believed(engine: LogEngine) {
     let whole = Bench::new(engine, 5, 8);

@@ -1,4 +1,4 @@
-//! Creates and opens LMDB logs, in the order required by S5 (sync before believing) and S8 (LMDB pages are
+//! Creates and opens LMDB logs, in the order required by S5 (sync before trusting) and S8 (LMDB pages are
 //! checked).
 //!
 //! Opening a log syncs everything, finds the newest proven commit, validates the entire file with pread, and
@@ -98,7 +98,7 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     })
 }
 
-/// Syncs the log (S5, sync before believing) and then validates it (S8, LMDB pages are checked). Returns the newest
+/// Syncs the log (S5, sync before trusting) and then validates it (S8, LMDB pages are checked). Returns the newest
 /// commit, the log, and whether the last shutdown was clean.
 fn settle_and_check(directory: &Path, pages: &PageFile) -> Result<(Newest, Loaded, bool)> {
     let log_dir = directory.join(files::LOG_DIR);

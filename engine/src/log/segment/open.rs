@@ -1,5 +1,5 @@
 //! Creates and opens segment logs. Opening a log finds its segments, validates every frame, and copies the content
-//! of the newest segment to another one (S5, sync before believing; S9, segment frames).
+//! of the newest segment to another one (S5, sync before trusting; S9, segment frames).
 //!
 //! A crash leaves at most one torn frame: the one being written. It can also leave a frame that is readable from
 //! the page cache but never reached the disk. So before the log is used, the content of the newest segment is
@@ -245,7 +245,7 @@ struct Rewritten {
     free: Vec<Arc<SegmentFile>>,
 }
 
-/// Copies the live content of the newest segment to another segment, as a single frame (S5, sync before believing).
+/// Copies the live content of the newest segment to another segment, as a single frame (S5, sync before trusting).
 /// The copy replaces the old segment in the chain.
 fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bool) -> Result<Rewritten> {
     let Found { loaded, mut locations, chain, .. } = found;

@@ -126,7 +126,7 @@ impl SegmentFile {
     }
 
     /// Writes `parts` consecutively and syncs them. After an error the on-disk state is unknown, and a second sync
-    /// would not reveal it (S5, sync before believing; S10, first failure is the last).
+    /// would not reveal it (S5, sync before trusting; S10, stop after a failed write).
     pub(crate) fn write_durably(&self, parts: &[&[u8]], at: u64) -> Result<()> {
         write_all_at(&self.file, parts, at)
             .and_then(|()| log_syncs::sync_data(&self.file))

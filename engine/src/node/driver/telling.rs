@@ -84,7 +84,7 @@ impl Driver {
         Error { code: ErrorCode::NotLeader, leader: known, ..error }
     }
 
-    /// Logs the failure of the disk and ends this node (S10, the first failure is the last).
+    /// Logs the failure of the disk and ends this node (S10, stop after a failed write).
     pub(super) fn disk_failed(&mut self, error: Error) {
         self.log(slog::Level::Error, "storage", || error.message.clone());
         self.core.fail(error);

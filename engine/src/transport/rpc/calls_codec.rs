@@ -59,7 +59,7 @@ pub struct MembersWire {
     /// The other member to which proposals are best sent. Empty if none is known.
     #[prost(string, tag = "4")]
     pub leader: String,
-    /// The cluster's 16-byte incarnation (S11, who founds). Empty before bootstrap.
+    /// The cluster's 16-byte incarnation (S11, cluster bootstrap). Empty before bootstrap.
     #[prost(bytes = "vec", tag = "5")]
     pub cluster: Vec<u8>,
     /// Whether the sender's state machine is paused, so that another member would reply sooner.

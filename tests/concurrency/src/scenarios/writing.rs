@@ -96,8 +96,8 @@ pub fn writes_keep_their_order_whoever_makes_them() {
     assert_eq!(*disk.numbers.lock().unwrap(), [1, 2, 3, 4]);
 }
 
-/// Nothing is written after the first failure, on whichever thread it happened, and the driver is told (S10, first
-/// failure is the last).
+/// Nothing is written after the first failure, on whichever thread it happened, and the driver is told (S10, stop
+/// after a failed write).
 pub fn the_first_failure_is_the_last_write() {
     let disk = Arc::new(Disk { fails: 2, ..Disk::default() });
     let (durable, failed) = hand_over(&disk, 4);
