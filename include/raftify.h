@@ -1,8 +1,8 @@
 /*
- * raftify: an embeddable Raft cluster. This is its C ABI. The file is generated from the crate
+ * raftify: an embeddable Raft cluster. This header declares its C ABI. It is generated from the crate
  * raftify-capi. Do not edit it.
  *
- * A node of one, whose state is a sum:
+ * This example runs a single-node cluster whose state is a sum:
  *
  *   #include <raftify.h>
  *   #include <stdio.h>
@@ -48,62 +48,63 @@
  *     return event.status != RAFTIFY_OK;
  *   }
  *
- * Build it with `cc sum.c $(pkg-config --cflags --libs raftify)`. For a cluster, start such a program
- * on several machines, each with another id and the same `peers`. raftify_reserve_id and raftify_join
- * bring in a later member. The pages that are named here, such as settings.md, are installed in
- * share/doc/raftify/docs.
+ * Build it with `cc sum.c $(pkg-config --cflags --libs raftify)`. To form a cluster, run the program on
+ * several machines, each with a different id and the same `peers`. To add a member later, use
+ * raftify_reserve_id and raftify_join. The pages that this header cites, such as settings.md, are installed
+ * in share/doc/raftify/docs.
  *
- * A state machine has two forms, and a queue has several ways to wake its owner. These suit:
+ * A state machine comes in two forms, push and pull, and a queue can wake its owner in several ways. Choose
+ * by language:
  *
- * - C, C++, Rust, Zig: the push form. The library calls the functions of a raftify_machine. For the
- *   answers RAFTIFY_WAKE_NONE, and a thread that waits with raftify_queue_wait. raftify.hpp, which is
- *   installed with this header, is a node as a C++17 class.
- * - Everybody else: the pull form. raftify_node_start gets no machine, and APPLY, SNAPSHOT and RESTORE
- *   arrive in the queue. So the library never calls into the program.
- * - Go: RAFTIFY_WAKE_NONE, and a goroutine that waits with raftify_queue_wait. No pointer to Go's memory
- *   is kept. But cgo refuses structs that point to Go's memory: use raftify_propose_row and
- *   raftify_apply_done_packed, and C.CString for the texts in a raftify_peer.
- * - JVM, .NET: RAFTIFY_WAKE_NONE, and a thread that waits with raftify_queue_wait.
- * - Node.js: RAFTIFY_WAKE_NONE. A thread of the pool waits with raftify_queue_wait, half a second at a
- *   time, because the process waits for it at its end. The event loop drains.
- * - Python, Ruby, and event loops in C: RAFTIFY_WAKE_FD, and a descriptor for the loop.
+ * - C, C++, Rust, Zig: use the push form, in which the library calls the functions of a raftify_machine. To
+ *   receive completions, use RAFTIFY_WAKE_NONE and a thread that blocks in raftify_queue_wait. raftify.hpp,
+ *   which is installed with this header, wraps a node in a C++17 class.
+ * - All other languages: use the pull form. Pass no machine to raftify_node_start, and APPLY, SNAPSHOT and
+ *   RESTORE arrive in the queue. The library then never calls into the application.
+ * - Go: use RAFTIFY_WAKE_NONE and a goroutine that blocks in raftify_queue_wait. The library keeps no
+ *   pointer to Go memory. However, cgo rejects structs that point to Go memory, so use raftify_propose_row
+ *   and raftify_apply_done_packed, and C.CString for the strings in a raftify_peer.
+ * - JVM, .NET: use RAFTIFY_WAKE_NONE and a thread that blocks in raftify_queue_wait.
+ * - Node.js: use RAFTIFY_WAKE_NONE. Call raftify_queue_wait on a pool thread, half a second at a time,
+ *   because the process waits for that thread when it exits. Drain the queue on the event loop.
+ * - Python, Ruby, and event loops in C: use RAFTIFY_WAKE_FD and add the descriptor to the loop.
  *
- * These rules hold for every function, unless its own text says otherwise:
+ * These rules apply to every function, unless its documentation says otherwise:
  *
- * - Status: functions return an int32_t. It is 0 on success, and otherwise one of RAFTIFY_ERR_*,
- *   which are negative. Out parameters are written only on success. `error` may be NULL. It is
- *   written only on failure, with an object that the caller frees with raftify_error_free.
- * - Text is UTF-8, given as a pointer and a length. Bytes are given in the same way, and their
- *   pointer may be NULL if the length is 0. Inputs are copied before the call returns. Texts that
- *   are returned without a length end with a NUL.
- * - Pointers: a pointer that is not NULL must be aligned. It must be valid for the whole call, for
- *   as many elements as its length says, and nobody may write to its memory during the call. A
- *   NULL that is not allowed is refused with RAFTIFY_ERR_INVALID_ARGUMENT.
- * - Ownership: the caller owns what a *_new or *_start function or a char ** out parameter gives
- *   it, and frees it once, with the function that the text names. Do not use malloc or free for
- *   objects of the library.
- * - End: call raftify_node_close and drain the queue until CLOSED comes. Then free the node, the queue
- *   and the runtime, in this order.
- * - Threads: many threads may use a handle at once, also while another one frees it. A handle that was
- *   freed is refused with RAFTIFY_ERR_CLOSED, until 10000 more handles were freed. These are runtimes,
- *   queues, settings, nodes and clients; an error object and a text are gone once they are freed.
- * - Requests are named by tokens. These are numbers from 1 to 2^63 - 1 that the caller chooses. A
- *   request that is accepted (status 0) has exactly one COMPLETION, and a refused one has none. The
- *   COMPLETION never comes from inside the call that submits the request. But another thread that
- *   drains the queue may see it before that call has returned, so register the token first.
- * - Every node takes requests, and hands to the leader what only that can do. Only raftify_step_down
- *   has to be called on the leader itself.
- * - Callbacks are called while the library holds no lock. They must not unwind (no C++ exception,
- *   no longjmp). They may not close, free, wait or start anything (RAFTIFY_ERR_REENTRANT).
- * - Fork: after fork() the child cannot use any handle of the parent (RAFTIFY_ERR_FORKED). See
+ * - Status: functions return an int32_t, which is 0 on success and otherwise one of the negative
+ *   RAFTIFY_ERR_* codes. Out parameters are written only on success. `error` may be NULL. It is written
+ *   only on failure, with an object that the caller frees with raftify_error_free.
+ * - Strings are UTF-8, passed as a pointer and a length. Bytes are passed the same way, and their pointer
+ *   may be NULL if the length is 0. Inputs are copied before the call returns. Strings that are returned
+ *   without a length are NUL-terminated.
+ * - Pointers: a non-NULL pointer must be aligned. It must be valid for the whole call, for as many elements
+ *   as its length says, and its memory must not be modified during the call. A NULL where none is allowed
+ *   is rejected with RAFTIFY_ERR_INVALID_ARGUMENT.
+ * - Ownership: the caller owns whatever it receives from a *_new or *_start function or through a char **
+ *   out parameter, and frees it once, with the function that the documentation names. Do not use malloc or
+ *   free on the library's objects.
+ * - Shutdown: call raftify_node_close and drain the queue until CLOSED arrives. Then free the node, the
+ *   queue and the runtime, in that order.
+ * - Threads: many threads may use a handle concurrently, even while another thread frees it: a call in
+ *   progress keeps the object alive. A freed handle is rejected with RAFTIFY_ERR_CLOSED until 10000 more
+ *   handles have been freed; using it after that is undefined behavior. Handles are runtimes, queues,
+ *   settings, nodes and clients. Error objects and strings are invalid as soon as they are freed.
+ * - Requests are identified by tokens: numbers from 1 to 2^63 - 1 that the caller chooses. An accepted
+ *   request (status 0) gets exactly one COMPLETION, and a rejected one gets none. The COMPLETION is never
+ *   delivered from inside the call that submits the request. However, another thread that drains the queue
+ *   may see it before that call returns, so register the token first.
+ * - Every node accepts requests, and forwards those that need the leader. Only raftify_step_down must be
+ *   called on the leader itself.
+ * - Callbacks run while the library holds no lock. They must not unwind (no C++ exception, no longjmp).
+ *   They must not close, free, wait for or start anything (RAFTIFY_ERR_REENTRANT).
+ * - Fork: after fork(), the child cannot use any of the parent's handles (RAFTIFY_ERR_FORKED). See
  *   raftify_after_fork_in_child.
- * - Process: the library starts no thread before raftify_runtime_new, installs no signal handler
- *   and prints nothing. Its threads block all signals except SIGPROF and those that a fault of the
- *   thread itself raises. So signal handlers run on the program's threads, and a peer that goes
- *   away raises no SIGPIPE. The thread that calls a state machine counts as one of the program's
- *   threads here.
- * - Growth: functions, constants, settings and JSON keys are added, and never changed. "Since"
- *   names the first ABI number that has a function.
+ * - Process: the library starts no thread before raftify_runtime_new, installs no signal handler and prints
+ *   nothing. Its threads block all signals except SIGPROF and those raised by a fault in the thread itself.
+ *   Signal handlers therefore run on the application's threads, and a peer that disconnects raises no
+ *   SIGPIPE. For this rule, the thread that calls a state machine counts as an application thread.
+ * - Compatibility: functions, constants, settings and JSON keys may be added, but never change. "Since"
+ *   gives the first ABI version that has a function.
  */
 
 
@@ -141,12 +142,12 @@
 #define RAFTIFY_OK 0
 
 /**
- * A setting is wrong; the error names its field.
+ * A setting is invalid. The error names the field.
  */
 #define RAFTIFY_ERR_INVALID_CONFIG -1
 
 /**
- * An argument of the call is wrong.
+ * An argument is invalid.
  */
 #define RAFTIFY_ERR_INVALID_ARGUMENT -2
 
@@ -156,12 +157,12 @@
 #define RAFTIFY_ERR_NOT_LEADER -3
 
 /**
- * The deadline came, and nothing was ever sent to a leader.
+ * The deadline passed before anything was sent to a leader.
  */
 #define RAFTIFY_ERR_NO_LEADER -4
 
 /**
- * A queue is full. Try again later.
+ * A queue is full. Retry later.
  */
 #define RAFTIFY_ERR_OVERLOADED -5
 
@@ -177,18 +178,18 @@
 #define RAFTIFY_ERR_LEADERSHIP_LOST -7
 
 /**
- * The deadline came. The error's `committed` says whether the command is in the log.
+ * The deadline passed. The error's `committed` says whether the command is in the log.
  */
 #define RAFTIFY_ERR_TIMEOUT -8
 
 /**
- * The command failed in the state machine, on every node alike.
+ * The command failed in the state machine, in the same way on every node.
  */
 #define RAFTIFY_ERR_APPLY_FAILED -9
 
 /**
- * The command is committed, but its result is lost: a snapshot overtook it, or it is not kept any
- * more.
+ * The command is committed, but its result is lost: a snapshot replaced its entry, or the result is no
+ * longer retained.
  */
 #define RAFTIFY_ERR_RESULT_LOST -10
 
@@ -198,13 +199,13 @@
 #define RAFTIFY_ERR_SNAPSHOT_FAILED -11
 
 /**
- * A command had another outcome on this node than on the majority: the node has stopped. `index`
- * names the command.
+ * A command had a different outcome on this node than on the majority, so the node has stopped. `index`
+ * identifies the command.
  */
 #define RAFTIFY_ERR_STATE_DIVERGED -12
 
 /**
- * The change of membership or leadership is impossible, now or at all.
+ * The membership or leadership change is not possible, either temporarily or permanently.
  */
 #define RAFTIFY_ERR_MEMBERSHIP -13
 
@@ -224,7 +225,7 @@
 #define RAFTIFY_ERR_DISK_FULL -16
 
 /**
- * The data that was read is not the data that was written.
+ * Data is corrupt: what was read differs from what was written.
  */
 #define RAFTIFY_ERR_CORRUPT_DATA -17
 
@@ -244,13 +245,13 @@
 #define RAFTIFY_ERR_FORMAT_TOO_NEW -20
 
 /**
- * Nobody could be reached.
+ * No node could be reached.
  */
 #define RAFTIFY_ERR_CONNECTION_FAILED -21
 
 /**
- * Certificates: a file of them cannot be used, or one side refuses the certificate of the other.
- * The error says which and why.
+ * A certificate file cannot be used, or one side rejected the other's certificate. The error says which,
+ * and why.
  */
 #define RAFTIFY_ERR_TLS -22
 
@@ -265,12 +266,12 @@
 #define RAFTIFY_ERR_CLOSED -24
 
 /**
- * The handle was made before a fork, in the parent process.
+ * The handle was created in the parent process, before a fork.
  */
 #define RAFTIFY_ERR_FORKED -25
 
 /**
- * A defect of the library. The node or client is closed. Please report it.
+ * A bug in the library. The node or client is closed. Please report it.
  */
 #define RAFTIFY_ERR_INTERNAL -26
 
@@ -285,14 +286,14 @@
 #define RAFTIFY_ERR_MACHINE_FAILED -28
 
 /**
- * The cluster does not know the client's session any more. Nobody can find out any more whether a
- * command of that session was applied.
+ * The client's session has expired on the cluster. It is no longer possible to find out whether a command
+ * of that session was applied.
  */
 #define RAFTIFY_ERR_SESSION_EXPIRED -29
 
 /**
- * Members came back with older copies of their directories, and a majority went on without entries
- * that this node knows to be committed.
+ * Members restarted from older copies of their directories, and a majority continued without entries that
+ * this node knows to be committed.
  */
 #define RAFTIFY_ERR_HISTORY_LOST -30
 
@@ -313,33 +314,29 @@
 #define RAFTIFY_WAKE_FD 1
 
 /**
- * The library calls the function `wake` each time that the queue turns non-empty, and when a drain
- * leaves records behind.
+ * The library calls `wake` whenever the queue becomes non-empty, and when a drain leaves records behind.
  */
 #define RAFTIFY_WAKE_CALLBACK 2
 
 /**
- * The answer to the request with this `token`. With status 0 `data` depends on the request.
- * Otherwise `data` is the error as JSON (raftify_error_json), of which raftify_event_error makes
- * an object. A COMPLETION with token 0 says that the node has restored its own snapshot and
- * listens; `data` is {"addr":"host:port"}.
+ * The answer to the request with this `token`. If the status is 0, `data` depends on the request. Otherwise `data`
+ * is the error as JSON (raftify_error_json), which raftify_event_error converts into an object. A COMPLETION with
+ * token 0 means that the node has restored its own snapshot and is listening; `data` is {"addr":"host:port"}.
  */
 #define RAFTIFY_EVENT_COMPLETION 1
 
 /**
- * Pull form: apply `count` commands. `token` is the request's number. `index` and `term` are those
- * that the state machine has reached afterwards.
+ * Pull form: apply `count` commands. `token` is the request's number. `index` and `term` are the state machine's
+ * position after the batch.
  *
- * `data` is `count` times raftify_entry, then the commands' bytes. `offset` counts from the start
- * of `data`, which is aligned for raftify_entry. A batch may contain no commands, and needs an
- * answer all the same. Answer with raftify_apply_done, raftify_apply_done_packed or
- * raftify_apply_told_packed, or with raftify_machine_failed.
+ * `data` holds `count` raftify_entry structs, followed by the commands' bytes. `offset` is relative to the start
+ * of `data`, which is aligned for raftify_entry. A batch may contain no commands, but it still needs an answer.
+ * Answer with raftify_apply_done, raftify_apply_done_packed, raftify_apply_told_packed or raftify_machine_failed.
  *
- * For a program that has named versions ("versions" of raftify_config_set), all commands of the
- * batch are of the version that raftify_event_version returns. That version comes into force with
- * a batch without commands. If the state machine cannot go over to it, it says so as a failure at
- * `index`. Its state stays as it was, and raftify_event_version returns the new version all the same:
- * such a state machine has to apply what follows as it did before.
+ * If the application declares versions ("versions" of raftify_config_set), all commands in the batch have the
+ * version that raftify_event_version returns. A new version is activated by a batch without commands. If the state
+ * machine cannot migrate to it, it reports a failure at `index`. Its state is then unchanged, although
+ * raftify_event_version returns the new version, and it must apply later commands as it did before.
  *
  * If the setting "format" is above 1, `data` has four more bytes after the commands: the library format
  * of the batch, as a little-endian uint32.
@@ -347,7 +344,7 @@
 #define RAFTIFY_EVENT_APPLY 2
 
 /**
- * Pull form: hand over the state at exactly `index`. `token` is the request's number. Answer with
+ * Pull form: write a snapshot of the state at exactly `index`. `token` is the request's number. Answer with
  * raftify_snapshot_chunk and raftify_snapshot_done.
  */
 #define RAFTIFY_EVENT_SNAPSHOT 3
@@ -360,17 +357,17 @@
 #define RAFTIFY_EVENT_RESTORE 4
 
 /**
- * A notice of something that happened without a request. `data` is JSON, for instance
- * {"event":"leader_changed","term":3,"leader_id":1}. These are the events with their keys:
+ * A notification of an event that no request caused. `data` is JSON, for example
+ * {"event":"leader_changed","term":3,"leader_id":1}. The events and their keys are:
  *
- * - leader_changed: term, leader_id (null: there is none now)
+ * - leader_changed: term, leader_id (null if there is no leader)
  * - role_changed: term, role (see raftify_node_status)
  * - members_changed: index, voters, learners, addresses ({"1":"host:port"})
  * - snapshot_taken, snapshot_installed: index, size
- * - snapshot_failed: index, reason; the node goes on, and tries again later
- * - snapshot_damaged: index, stands_in (the index of the older one that took its place), reason
+ * - snapshot_failed: index, reason; the node keeps running and retries later
+ * - snapshot_damaged: index, stands_in (the index of the older snapshot that replaces it), reason
  * - snapshot_not_sent: peer, index, reason; a newer one follows
- * - peer_refused: peer, reason; the two nodes do not listen to each other
+ * - peer_refused: peer, reason; the two nodes reject each other's messages
  * - disk_hung: millis; disk_recovered
  * - version_changed: index, version; held_back: version, reason. See raftify_set_machine_version
  * - state_diverged: node_id, index; CLOSED follows, with RAFTIFY_ERR_STATE_DIVERGED
@@ -384,31 +381,30 @@
 #define RAFTIFY_EVENT_NOTICE 5
 
 /**
- * A line for the log. `data` is {"level":"info", "target":"raft"|"storage"|"transport",
- * "message":"...", "node_id":1, "term":3}; the last two are 0 in a client's. When nobody drains the
- * queue, the newest lines are left out, and a later line says how many.
+ * A log line. `data` is {"level":"info", "target":"raft"|"storage"|"transport", "message":"...", "node_id":1,
+ * "term":3}; the last two are 0 for a client. If the queue is not drained, the newest lines are dropped, and a
+ * later line reports how many.
  */
 #define RAFTIFY_EVENT_LOG 6
 
 /**
- * The last record of a node or client. The status is 0 after a close. Otherwise it says what ended
- * the node or client, and `data` is the error as JSON. No callback of its state machine runs any
- * more.
+ * The last record of a node or client. The status is 0 after a normal close. Otherwise it says why the node or
+ * client stopped, and `data` is the error as JSON. No state machine callback runs after this record.
  */
 #define RAFTIFY_EVENT_CLOSED 7
 
 /**
- * Pull form, with the setting "answers_queries": answer the query `data` from the present state, and
- * change nothing. Answer with raftify_answer, which repeats `token`. These tokens have nothing to do
- * with the numbers of the other requests, and neither has the order of the answers. Whoever has asked
- * is told at a deadline that the program has not answered.
+ * Pull form, with the setting "answers_queries": answer the query `data` from the current state, without changing
+ * it. Answer with raftify_answer, passing the same `token`. Query tokens are independent of the numbers of other
+ * requests, and so is the order of the answers. If the application has not answered by the deadline, the caller is
+ * told so.
  *
- * With `count` 1 callers watch the query: they wait for the next other answer. After every APPLY the
- * library asks for all such answers again, unless the program names those that may be others now. It does so
- * by an outcome of index 0, before those of commands. `data` of that outcome has the tokens of these QUERY
- * records, each as a little-endian uint64, and may be empty. A batch has to name every record that was drained
- * before its last command was applied, and whose answer it may have changed since. Once a record was named, the
- * library asks again, with another token.
+ * If `count` is 1, callers are watching the query: they wait for its answer to change. After every APPLY, the
+ * library repeats all watched queries, unless the application lists those whose answers may have changed. To list
+ * them, add an outcome with index 0 before the outcomes of the commands. Its `data` holds the tokens of those
+ * QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
+ * before its last command was applied and whose answer it may have changed since. Once a record has been listed,
+ * the library repeats the query with a new token.
  */
 #define RAFTIFY_EVENT_QUERY 8
 
@@ -534,8 +530,8 @@ typedef struct raftify_config raftify_config;
 typedef struct raftify_digest_writer raftify_digest_writer;
 
 /**
- * A failure: its code, a text for people (what, why, what to do), and the facts that a program
- * acts on. An error object never changes, so that many threads may read it.
+ * An error: its code, a human-readable message (what failed, why, and what to do), and the fields that an
+ * application acts on. Error objects are immutable, so many threads may read one.
  */
 typedef struct raftify_error raftify_error;
 
@@ -545,8 +541,8 @@ typedef struct raftify_error raftify_error;
 typedef struct raftify_node raftify_node;
 
 /**
- * A queue in which completions, notices, and the requests to a state machine in pull form arrive.
- * One queue may serve any number of nodes and clients.
+ * A queue that delivers completions, notices, and requests to a pull-form state machine. One queue may
+ * serve any number of nodes and clients.
  */
 typedef struct raftify_queue raftify_queue;
 
@@ -562,22 +558,22 @@ typedef struct raftify_results raftify_results;
 typedef struct raftify_runtime raftify_runtime;
 
 /**
- * The place from which a state machine reads its state. It exists only while `restore` runs.
+ * The input from which a state machine reads its state. It exists only while `restore` runs.
  */
 typedef struct raftify_snapshot_reader raftify_snapshot_reader;
 
 /**
- * The place to which a state machine writes its state. It exists only while `snapshot` runs.
+ * The output to which a state machine writes its state. It exists only while `snapshot` runs.
  */
 typedef struct raftify_snapshot_writer raftify_snapshot_writer;
 
 /**
- * A record of a queue.
+ * A queue record.
  */
 typedef struct raftify_event {
   /**
-   * The number of a request. The caller chose it, or the library if this is a request to the
-   * state machine (from 1 on, without a gap). Otherwise 0.
+   * The number of a request, or 0. The caller chooses it, except for state machine requests, which the library
+   * numbers consecutively from 1.
    */
   uint64_t token;
   /**
@@ -585,7 +581,7 @@ typedef struct raftify_event {
    */
   uint64_t index;
   /**
-   * The term of the entry at that index; in the answer to a query its digest.
+   * The term of the entry at that index. In the answer to a query, the answer's digest.
    */
   uint64_t term;
   /**
@@ -595,8 +591,8 @@ typedef struct raftify_event {
   const uint8_t *data;
   size_t len;
   /**
-   * The node or client that the record is about: raftify_node_number, raftify_client_number.
-   * Records may come before raftify_node_start has returned.
+   * The node or client that the record belongs to: raftify_node_number, raftify_client_number. Records may
+   * arrive before raftify_node_start returns.
    */
   uint64_t source;
   /**
@@ -608,11 +604,11 @@ typedef struct raftify_event {
    */
   int32_t status;
   /**
-   * The number of commands of an APPLY; 1 in the answer to a query, and in a QUERY that is watched.
+   * The number of commands in an APPLY. It is 1 in the answer to a query, and in a watched QUERY.
    */
   uint32_t count;
   /**
-   * For the library: see raftify_event_version.
+   * Reserved for the library; see raftify_event_version.
    */
   uint32_t reserved;
 } raftify_event;
@@ -629,7 +625,7 @@ typedef int32_t raftify_status;
 typedef void (*raftify_wake_fn)(void *user_data);
 
 /**
- * Frees the program's `user_data`, after its last use.
+ * Frees the application's `user_data` after its last use.
  */
 typedef void (*raftify_destroy_fn)(void *user_data);
 
@@ -649,33 +645,32 @@ typedef struct raftify_peer {
 } raftify_peer;
 
 /**
- * A command of a batch.
+ * A command in a batch.
  */
 typedef struct raftify_entry {
   uint64_t index;
   uint64_t term;
   /**
-   * The leader's clock when it took the command, in microseconds since 1970. It never goes back
-   * in the log.
+   * The leader's clock when it accepted the command, in microseconds since 1970. It never decreases along the
+   * log.
    */
   uint64_t time_us;
   /**
-   * The place where the command's bytes begin, counted from `data`.
+   * The offset of the command's bytes from `data`.
    */
   uint64_t offset;
   /**
-   * The number of the command's bytes.
+   * The length of the command in bytes.
    */
   uint32_t len;
   /**
-   * 1 if the result of the command is needed: somebody waits for it on this node, or the cluster
-   * compares results (`verify_results`). 0 if only a failure has to be reported.
+   * 1 if the command's result is needed: a caller on this node is waiting for it, or the cluster compares
+   * results (`verify_results`). 0 if only a failure must be reported.
    */
   uint32_t wanted;
   /**
-   * The token of the proposal that waits for this result, if this node accepted it in this
-   * process. 0 if there is no such proposal, or if its result has to be given back to the
-   * library. See raftify_apply_told_packed.
+   * The token of the proposal that is waiting for this result, if this node accepted it in this process. 0 if
+   * there is no such proposal, or if its result must be returned to the library. See raftify_apply_told_packed.
    */
   uint64_t token;
 } raftify_entry;
@@ -723,15 +718,13 @@ typedef int32_t (*raftify_digest_fn)(void *user_data,
                                      struct raftify_digest_writer *writer);
 
 /**
- * A state machine in push form: the library calls these functions. All calls come from one thread
- * of the node's own, in log order, never two at a time. The functions must not unwind (no C++
- * exception, no longjmp). Inside them requests may be submitted; close, free, wait and start are
- * refused (RAFTIFY_ERR_REENTRANT).
+ * A push-form state machine: the library calls these functions. All calls come from one thread that the node owns,
+ * in log order, and never concurrently. The functions must not unwind (no C++ exception, no longjmp). They may
+ * submit requests, but calls that close, free, wait or start are rejected (RAFTIFY_ERR_REENTRANT).
  *
- * Zero the struct first, then set struct_size to its size. The library treats fields that a
- * shorter struct lacks as NULL. It refuses a longer struct whose tail is not zero. If struct_size
- * cannot be right (0, say), the library reads nothing of the struct and calls none of its
- * functions.
+ * Zero the struct first, then set struct_size to its size. The library treats fields that a shorter struct lacks
+ * as NULL. It rejects a longer struct whose extra bytes are not zero. If struct_size is invalid (0, for example),
+ * the library reads nothing else from the struct and calls none of its functions.
  */
 typedef struct raftify_machine {
   /**
@@ -744,38 +737,38 @@ typedef struct raftify_machine {
    */
   void *user_data;
   /**
-   * Required. Applies `count` commands, in order. The bytes of entries[i] lie at data +
-   * entries[i].offset. All pointers are borrowed for the call.
+   * Required. Applies `count` commands, in order. The bytes of entries[i] start at data + entries[i].offset. All
+   * pointers are borrowed for the call.
    *
-   * Set the outcome of command i with raftify_results_set(results, i, ...); without that its
-   * result is empty. A command that fails has to fail on every node alike: report that in its
-   * outcome, and still return 0. Any other number says that the state machine itself has failed
-   * (its disk, its memory): the node stops.
+   * Set the outcome of command i with raftify_results_set(results, i, ...); otherwise its result is empty. A
+   * command that fails must fail in the same way on every node: report the failure in its outcome, and still
+   * return 0. Any other return value means that the state machine itself has failed (disk, memory), and stops
+   * the node.
    */
   raftify_apply_fn apply;
   /**
-   * Writes out the state with raftify_snapshot_write, which may be called any number of times.
-   * Return 0. On any other number there is no snapshot; the node goes on and tries again later.
-   * Without this function there are no snapshots, and the log is never shortened.
+   * Writes the state with raftify_snapshot_write, which may be called any number of times. Return 0. Any other
+   * value discards the snapshot; the node keeps running and retries later. Without this function, there are no
+   * snapshots and the log is never compacted.
    */
   raftify_snapshot_fn snapshot;
   /**
-   * Replaces the state by the one that raftify_snapshot_read returns. Return 0; on any other
-   * number the node stops. Without this function a node stops where it has to restore: at each
-   * start with a snapshot, and when a leader sends one.
+   * Replaces the state with the one that raftify_snapshot_read returns. Return 0; any other value stops the
+   * node. Without this function, a node stops whenever it needs to restore: at every start with a snapshot, and
+   * when a leader sends one.
    */
   raftify_restore_fn restore;
   /**
-   * Optional. The library calls it exactly once, on any thread, after the last call of the other
-   * functions. It is also called if raftify_node_start fails, and then before that returns,
-   * unless the failure is a wrong struct_size.
+   * Optional. The library calls it exactly once, on any thread, after the last call to the other functions. If
+   * raftify_node_start fails, it is called before that function returns, unless the cause is an invalid
+   * struct_size.
    */
   raftify_destroy_fn destroy;
   /**
-   * Optional: without it the node refuses queries. Answers the query `data` from the present state,
-   * and changes nothing. Give the answer, or the text of what went wrong, with
-   * raftify_results_set(answer, 0, ...), and return 0. On any other number whoever has asked is told
-   * that the query has failed; the node goes on. All pointers are borrowed for the call.
+   * Optional: without it, the node rejects queries. Answers the query `data` from the current state, without
+   * changing it. Set the answer, or an error message, with raftify_results_set(answer, 0, ...), and return 0.
+   * Any other value tells the caller that the query has failed; the node keeps running. All pointers are
+   * borrowed for the call.
    */
   raftify_query_fn query;
   /**
@@ -948,14 +941,14 @@ const char *raftify_version(void);
 const char *raftify_status_name(int32_t status);
 
 /**
- * Returns the status that this error stands for; 0 for NULL.
+ * Returns the error's status code, or 0 for NULL.
  *
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 int32_t raftify_error_code(const struct raftify_error *error);
 
 /**
- * Returns the text for people, as UTF-8: what happened, to what, why, and what to do about it.
+ * Returns the human-readable message in UTF-8: what failed, why, and what to do about it.
  *
  * Returns: text, NUL-terminated, that lives as long as `error`; "" for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -963,18 +956,18 @@ int32_t raftify_error_code(const struct raftify_error *error);
 const char *raftify_error_message(const struct raftify_error *error);
 
 /**
- * Returns whether the command is in the log although the call failed. This decides whether the
- * command may be sent again.
+ * Returns whether the command is in the log even though the call failed. Use it to decide whether the
+ * command can be retried.
  *
- * Returns: 1: it is committed, for good; 0: it certainly is not and never will be; -1: nobody can
- *   say, also for NULL.
+ * Returns: 1 if it is permanently committed; 0 if it is not and never will be; -1 if the outcome is
+ *   unknown, and for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 int32_t raftify_error_committed(const struct raftify_error *error);
 
 /**
- * Returns whether trying again is safe and can help: the request certainly was not carried out,
- * and the cause may pass.
+ * Returns whether a retry is safe and may succeed: the request was definitely not executed, and the cause
+ * may be temporary.
  *
  * Returns: 1 or 0; 0 for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -982,7 +975,8 @@ int32_t raftify_error_committed(const struct raftify_error *error);
 int32_t raftify_error_retryable(const struct raftify_error *error);
 
 /**
- * Returns the id of the leader, if the error names one: the node that can do what this one could not.
+ * Returns the id of the leader, if the error names one. The leader can handle the request that this node
+ * could not.
  *
  * Returns: above 0; 0 if no leader is known, and for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -998,13 +992,13 @@ uint64_t raftify_error_leader_id(const struct raftify_error *error);
 const char *raftify_error_leader_addr(const struct raftify_error *error);
 
 /**
- * Returns everything that the error knows, as one JSON object: {"code":-8, "name":"Timeout",
+ * Returns all fields of the error as one JSON object: {"code":-8, "name":"Timeout",
  * "message":"...", "committed":true|false|null, "retryable":false, "leader_id":1|null,
  * "leader_addr":"..."|null, "path":"..."|null, "index":7|null, "field":"..."|null}.
  *
- * `committed`: the command is in the log for good (true), it certainly is not and never will be
- * (false), or nobody can say (null). `retryable`: the request certainly was not carried out, and
- * the cause may pass. Newer libraries may add keys.
+ * `committed` is true if the command is permanently in the log, false if it is not and never will be, and
+ * null if the outcome is unknown. `retryable` means that the request was definitely not executed, and that
+ * the cause may be temporary. Newer libraries may add keys.
  *
  * Returns: text, NUL-terminated, that lives as long as `error`; "null" for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
@@ -1012,24 +1006,24 @@ const char *raftify_error_leader_addr(const struct raftify_error *error);
 const char *raftify_error_json(const struct raftify_error *error);
 
 /**
- * Makes an error object of the error that a record carries. A COMPLETION or CLOSED has one if its
- * status is not 0. This is for programs that would rather not read JSON.
+ * Creates an error object from the error in a record. A COMPLETION or CLOSED carries an error if its
+ * status is not 0. Use this function to avoid parsing JSON.
  *
- * event: borrowed for the call; its `data` must be live still, which it is until the next drain.
+ * event: borrowed for the call; its `data` must still be valid, which it is until the next drain.
  * Returns: owned, free with raftify_error_free; NULL for NULL and for a record without an error.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 struct raftify_error *raftify_event_error(const struct raftify_event *event);
 
 /**
- * Frees an error object; NULL is ignored. The texts that came from it are freed too.
+ * Frees an error object, and the strings obtained from it. NULL is ignored.
  *
  * Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
  */
 void raftify_error_free(struct raftify_error *error);
 
 /**
- * Frees a text that a function of this library handed out as `char **`; NULL is ignored.
+ * Frees a string that this library returned through a `char **` parameter. NULL is ignored.
  *
  * Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
  */
@@ -1221,20 +1215,19 @@ raftify_status raftify_runtime_new(struct raftify_runtime **out, struct raftify_
 raftify_status raftify_runtime_free(struct raftify_runtime *runtime);
 
 /**
- * Makes a queue.
+ * Creates a queue.
  *
  * wake_kind: RAFTIFY_WAKE_*; how the queue's owner learns that there are records.
- * wake: for RAFTIFY_WAKE_CALLBACK; called from threads of the library, or from within
- *   raftify_queue_drain when that leaves records behind. It must not block nor unwind, and should
- *   only wake the thread that drains (raftify_queue_drain returns 0 inside it). It may come once
- *   too often, never too seldom.
- * user_data: handed to `wake` and `destroy`.
- * destroy: optional; called exactly once, on any thread, after the last use of `user_data`; also
- *   if this call fails (then before it returns).
+ * wake: for RAFTIFY_WAKE_CALLBACK; called from the library's threads, or from inside raftify_queue_drain
+ *   when it leaves records behind. It must not block or unwind, and should only wake the thread that
+ *   drains (raftify_queue_drain returns 0 inside it). A call may be spurious, but no wake-up is ever
+ *   missed.
+ * user_data: passed to `wake` and `destroy`.
+ * destroy: optional; called exactly once, on any thread, after the last use of `user_data`. If this call
+ *   fails, `destroy` runs before it returns.
  * out: receives the queue on success; owned, free with raftify_queue_free.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor to be had).
- *   Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor is available). Since: ABI 1.
  */
 raftify_status raftify_queue_new(int32_t wake_kind,
                                  raftify_wake_fn wake,
@@ -1247,29 +1240,27 @@ raftify_status raftify_queue_new(int32_t wake_kind,
  * Returns the descriptor that is readable while the queue may hold records. Add it to poll, epoll,
  * kqueue or an event loop; do not read or close it.
  *
- * Returns: the descriptor, which lives as long as the queue; -1 if the queue is not of
- *   RAFTIFY_WAKE_FD, for NULL, and in a forked child.
+ * Returns: the descriptor, which lives as long as the queue; -1 if the queue does not use RAFTIFY_WAKE_FD,
+ *   for NULL, and in a forked child.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 int32_t raftify_queue_fd(const struct raftify_queue *queue);
 
 /**
- * Takes up to `capacity` records out of the queue, oldest first. The drain takes the signal back,
- * and gives it again if records remain. It frees the data of the records that the drain before it
- * returned.
+ * Removes up to `capacity` records from the queue, oldest first. It clears the signal, and signals again
+ * if records remain. It also frees the data of the records that the previous drain returned.
  *
- * out: receives the records; their `data` is borrowed until the next drain of this queue, or its
- *   free.
- * Returns: how many; 0 if there was none, for NULL, for capacity 0, inside a callback, and in a
- *   forked child.
+ * out: receives the records; their `data` is borrowed until the queue is drained again or freed.
+ * Returns: the number of records; 0 if the queue is empty, for NULL, for capacity 0, inside a callback,
+ *   and in a forked child.
  * Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: ABI 1.
  */
 size_t raftify_queue_drain(struct raftify_queue *queue, struct raftify_event *out, size_t capacity);
 
 /**
- * Returns the number of records that wait.
+ * Returns the number of queued records.
  *
- * Returns: their number; 0 for NULL and in a forked child.
+ * Returns: the count; 0 for NULL and in a forked child.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 size_t raftify_queue_len(const struct raftify_queue *queue);
@@ -1277,32 +1268,31 @@ size_t raftify_queue_len(const struct raftify_queue *queue);
 /**
  * Waits until the queue holds a record. This works with every kind of queue.
  *
- * timeout_ms: milliseconds; below 0: for ever.
+ * timeout_ms: milliseconds; a negative value waits indefinitely.
  * Threads: any number. Blocks: yes.
  * Returns: 0 when there is a record; RAFTIFY_ERR_TIMEOUT; RAFTIFY_ERR_CLOSED once the queue is freed,
- *   which so ends the threads that wait; INVALID_ARGUMENT for NULL; REENTRANT inside a callback; FORKED.
+ *   which releases all waiting threads; INVALID_ARGUMENT for NULL; REENTRANT inside a callback; FORKED.
  *   Since: ABI 1.
  */
 raftify_status raftify_queue_wait(struct raftify_queue *queue, int64_t timeout_ms);
 
 /**
- * Frees the queue and drops the records that are still in it; NULL is ignored. Nodes and clients
- * that fill the queue may live on: their further records are dropped, and nobody is woken for
- * them. One last call of `wake` may still come after this function has returned, if another thread
- * was about to make it. `destroy` comes after that call.
+ * Frees the queue and drops its remaining records. NULL is ignored. Nodes and clients that use the queue
+ * may outlive it: their later records are dropped without a wake-up. One last call to `wake` may happen
+ * after this function returns, if another thread was about to make it. `destroy` runs after that call.
  *
- * Threads: any, but not while another one uses the data of records. Blocks: no.
- * Returns: 0; CLOSED if it was freed before; REENTRANT inside a callback: then nothing was done;
- *   FORKED in a forked child: the handle is gone. Since: ABI 1.
+ * Threads: any, but not while another thread uses record data. Blocks: no.
+ * Returns: 0; CLOSED if it was already freed; REENTRANT inside a callback, where the call has no effect;
+ *   FORKED in a forked child, where the handle is invalid. Since: ABI 1.
  */
 raftify_status raftify_queue_free(struct raftify_queue *queue);
 
 /**
- * Returns the version of the state machine in which the commands of an APPLY are applied, and which
- * comes into force with it if it has no commands.
+ * Returns the state machine version that applies the commands of an APPLY. An APPLY without commands activates
+ * this version.
  *
  * event: borrowed for the call.
- * Returns: from 1 on; 0 for a program that has named no versions, for other records, and for NULL.
+ * Returns: 1 or higher; 0 if the application declares no versions, for other records, and for NULL.
  * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
  */
 uint32_t raftify_event_version(const struct raftify_event *event);
@@ -1985,12 +1975,11 @@ raftify_status raftify_prepare_wake(struct raftify_node *node, struct raftify_er
 raftify_status raftify_report_state_size(struct raftify_node *node, uint64_t bytes, struct raftify_error **error);
 
 /**
- * Sets the outcome of command `i` of the batch; to be called inside `apply`, or inside `query` for the
- * answer, with `i` 0. If it is called again for the same `i`, the later outcome counts.
+ * Sets the outcome of command `i` of the batch. Call it inside `apply`, or inside `query` with `i` 0 to set the
+ * answer. If it is called again for the same `i`, the later outcome wins.
  *
- * failed: 0: `data` is the result for the proposer; otherwise the UTF-8 text of the command's
- *   failure.
- * data: copied; NULL is right for len 0.
+ * failed: if 0, `data` is the result for the proposer; otherwise it is the command's error message, in UTF-8.
+ * data: copied; may be NULL if len is 0.
  * Threads: the one that runs the function, until it returns. Blocks: no. Errors: INVALID_ARGUMENT (also
  *   for an `i` beyond the batch). Since: ABI 1.
  */
@@ -2001,31 +1990,31 @@ raftify_status raftify_results_set(struct raftify_results *results,
                                    size_t len);
 
 /**
- * Returns the version of the state machine in which all commands of this batch are applied; to be
- * called inside `apply`. The version is set by an entry of the log, for all commands after it, so
- * that every node applies a command in the same one. `apply` is not called for that entry itself.
+ * Returns the state machine version that applies all commands of this batch. Call it inside `apply`. A log entry
+ * sets the version for all commands after it, so every node applies a command with the same version. `apply` is
+ * not called for that entry itself.
  *
- * Returns: from 1 on; 0 for a program that has named no versions ("versions" of
- *   raftify_config_set), and for NULL.
+ * Returns: 1 or higher; 0 if the application declares no versions ("versions" of raftify_config_set), and for
+ *   NULL.
  * Threads: the one that runs `apply`, until it returns. Blocks: no. Errors: none. Since: ABI 1.
  */
 uint32_t raftify_results_version(const struct raftify_results *results);
 
 /**
- * Appends bytes to the snapshot, in pieces of any size; to be called inside `snapshot`.
+ * Appends bytes to the snapshot, in chunks of any size. Call it inside `snapshot`.
  *
- * data: copied; NULL is right for len 0.
+ * data: copied; may be NULL if len is 0.
  * Threads: the one that runs `snapshot`, until it returns. Blocks: on the disk.
- * Errors: what the disk says (STORAGE, DISK_FULL), CLOSED; after an error the snapshot is lost,
- *   whatever `snapshot` returns. Since: ABI 1.
+ * Errors: disk errors (STORAGE, DISK_FULL), CLOSED; after an error the snapshot is discarded, whatever `snapshot`
+ *   returns. Since: ABI 1.
  */
 raftify_status raftify_snapshot_write(struct raftify_snapshot_writer *writer, const uint8_t *data, size_t len);
 
 /**
- * Reads the next bytes of the state, which have been checked; to be called inside `restore`.
+ * Reads the next bytes of the state, which have been verified. Call it inside `restore`.
  *
- * out: borrowed for the call; gets up to `capacity` bytes, which must be above 0.
- * n: receives how many; 0 at the end. There may be fewer than `capacity` before the end.
+ * out: borrowed for the call; receives up to `capacity` bytes. `capacity` must be above 0.
+ * n: receives the number of bytes read, or 0 at the end. It may be less than `capacity` before the end.
  * Threads: the one that runs `restore`, until it returns. Blocks: on the disk.
  * Errors: CORRUPT_DATA, STORAGE, CLOSED; after an error the node stops, whatever `restore`
  *   returns. Since: ABI 1.
@@ -2550,19 +2539,19 @@ raftify_status raftify_import(const char *old,
                               struct raftify_error **error);
 
 /**
- * Closes the descriptors that a forked child has inherited. Call it in the child right after
- * fork(), when the parent had used this library (`pthread_atfork`, Python's
- * `os.register_at_fork`). The descriptors are those of queues, of the locks of directories, and of
- * every socket. Without this call a port stays taken, and a connection of a peer stays open, after
- * the parent has closed them, until the child ends.
+ * Closes the descriptors that a forked child has inherited. If the parent has used this library, call it
+ * in the child right after fork() (`pthread_atfork`, Python's `os.register_at_fork`). It closes the
+ * descriptors of queues, directory locks and all sockets. Without this call, ports stay bound and peer
+ * connections stay open after the parent has closed them, until the child exits.
  *
- * The call is needless before an exec: every descriptor of this library is close-on-exec. A second
- * call has no effect.
+ * The call is not needed before an exec, because all of this library's descriptors are close-on-exec. A
+ * second call has no effect.
  *
- * Every handle of the parent is dead in the child, also without this call. Calls return
- * `RAFTIFY_ERR_FORKED`; a free returns it too, and leaks the handle. No call waits for a thread.
+ * The parent's handles are invalid in the child, with or without this call. Calls return
+ * `RAFTIFY_ERR_FORKED`. Freeing a handle returns the same status and leaks the handle. No call waits for a
+ * thread.
  *
- * Threads: the one that forked, which is the only one of the child. Blocks: no; waits for no lock.
+ * Threads: the thread that forked, which is the child's only thread. Blocks: no; waits for no lock.
  *   Errors: none. Since: ABI 1.
  */
 void raftify_after_fork_in_child(void);

@@ -90,7 +90,7 @@ async def test_a_voter_without_room_for_a_snapshot_does_not_count_until_space_is
         async with node(3):
             expected = "3/3 voters up, 2 healthy, tolerates 0 failures; node 3: it cannot catch up"
             healthy, why = await until_health_says(expected, one.addr)
-            assert not healthy and "make room" in why
+            assert not healthy and "free space" in why
             filler.unlink()
             assert (await until_health_says("3/3 voters up, tolerates 1 failure; leader", one.addr))[0]
 

@@ -158,7 +158,7 @@ async def test_a_member_that_comes_back_with_the_old_program_goes_on_with_the_ne
         while nodes.rafts[1].status.peers[3].connected or (nodes.rafts[1].status.peers[3].last_seen or 0) < 1:
             await asyncio.sleep(0.05)
         # Nobody knows with which program it will come back.
-        with pytest.raises(MembershipError, match="node 3 version is unknown; start it, or remove the member"):
+        with pytest.raises(MembershipError, match="node 3, so its version is unknown; start it, or remove the member"):
             await nodes.rafts[1].set_version(2)
         await nodes.start(3, New)
         await switched(nodes.rafts[1])

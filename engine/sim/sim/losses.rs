@@ -209,8 +209,8 @@ impl World {
         }
     }
 
-    /// Turns a bit of this node's log. The node stops when it reads that bit (S10, the first
-    /// failure is the last), and does not start any more.
+    /// Turns a bit of this node's log. The node stops when it reads that bit (S10, stop after
+    /// a failed write), and does not start any more.
     pub fn flip(&mut self, id: u64) {
         if self.may_lose(id) {
             self.profile.wipes -= 1;
