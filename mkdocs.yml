@@ -13,6 +13,8 @@ nav:
       - guides/stores.md
       - guides/clients.md
       - guides/sqlite.md
+      - guides/sql-shell.md
+      - guides/sqlalchemy.md
       - guides/testing-your-store.md
       - guides/coming-from.md
       - guides/raftify-py.md
@@ -38,6 +40,7 @@ nav:
           - reference/api/config.md
           - reference/api/kit.md
           - reference/api/sqlite.md
+          - reference/api/dbapi.md
           - reference/api/testing.md
           - reference/api/raftify-py.md
       - reference/errors.md

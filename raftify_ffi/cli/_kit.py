@@ -32,7 +32,7 @@ _CONNECT_TIMEOUT_S: Final = 5.0
 _DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
 
 
-@click.command("serve", short_help="Run a node of a coordination service: locks, elections, queues and more.")
+@click.command("serve", short_help="Run a node of a coordination service, or of an SQL database.")
 @click.option(
     "--id", "node_id", type=click.IntRange(1, 2**64 - 1), default=1, show_default=True, help="Id of this node."
 )
@@ -58,10 +58,11 @@ _DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
 @click.option(
     "--state-quota",
     type=Size("none"),
-    help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory]",
+    help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory; none with --sql]",
 )
+@click.option("--sql", is_flag=True, help="Serve an SQLite database instead of the kit. Use it on every node.")
 def _serve(
-    node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str | None, state_quota: int | None
+    node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str | None, state_quota: int | None, sql: bool
 ) -> None:
     """Run a node of a coordination service for locks, elections, queues and the rest of the kit:
 
@@ -70,6 +71,9 @@ def _serve(
     Run the same command with --id 2 and --id 3 to start the other nodes. Applications connect with raftify_ffi.kit.
     Without --peers, it runs a single node for experiments, and does not start on the data of a node with another
     address.
+
+    With --sql, the cluster is a replicated SQLite database for raftify_cli sql, raftify_ffi.dbapi and SQLAlchemy.
+    The node keeps its copy in sql-ID/data.db in --log-dir.
 
     Ctrl-C shuts the node down gracefully.
     """
@@ -88,9 +92,29 @@ def _serve(
     nodes = parse_peers(peers)
     if state_quota is not None:
         config.state_quota = state_quota
-    elif config.state_quota is None:
+    elif config.state_quota is None and not sql:
         config.state_quota = default_quota(_local_members(nodes or config.initial_peers or {}, node_id))
-    run(kit.SharedState(), nodes=nodes or None, node_id=node_id, config=config)
+    database = _database_path(config.log_dir, node_id, sql)
+    store: Any = kit.SqliteStore(database) if sql else kit.SharedState()
+    run(store, nodes=nodes or None, node_id=node_id, config=config)
+
+
+def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:
+    """Returns the file of an SQL node. Raises `CliError` if `log_dir` holds the other kind of node."""
+    own = f"node-{node_id}"
+    parent = Path(expand_path("log_dir", log_dir, holding=own))
+    directory = parent / f"sql-{node_id}"
+    if not sql and directory.exists():
+        raise CliError(f"{parent} holds an SQL node; add --sql, or use another --log-dir", ExitCode.USAGE)
+    if sql and not directory.exists():
+        if any((parent / own).glob("*")):
+            raise CliError(
+                f"{parent / own} was not created with --sql; use another --log-dir, or if you restored it from a backup "
+                f"of an SQL cluster, create the directory {directory}",
+                ExitCode.USAGE,
+            )
+        directory.mkdir(mode=0o700, parents=True)
+    return directory / "data.db"
 
 
 def _local_members(nodes: Mapping[int, str], node_id: int) -> int:

@@ -1,11 +1,14 @@
-"""`raftify_cli sql`: statements for a cluster of `SqliteStore`s."""
+"""`raftify_cli sql`: statements, a shell and imports for a cluster of `SqliteStore`s."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+import shlex
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 from rich.measure import Measurement
 
 from .._errors import Refused
@@ -16,6 +19,7 @@ if TYPE_CHECKING:
     from raftify_ffi import RaftServiceClient
 
     from ..kit._sqlite import Rows
+    from ..kit._sqlite.sessions import BlockingSession
 
 #: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
 _MIN_COLUMN_CHARS: Final = 12
@@ -48,18 +52,43 @@ def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: floa
                 raise
         return [await db.execute(sql, parameters, timeout=timeout)]
 
+    with _on_database():
+        _show(_cluster.change(addrs, timeout, work), output)
+
+
+@contextlib.contextmanager
+def _on_database() -> Iterator[None]:
+    """Explains the error of a cluster that has no database."""
     try:
-        found = _cluster.change(addrs, timeout, work)
+        yield
     except Refused as error:
         if error.code != "raftify.wrong_call":
             raise
         raise CliError(
-            "the state of this cluster is a class, and no SqliteStore; it takes: raftify_cli call and query",
+            "this cluster replicates a class, not an SQL database; use raftify_cli call and query, or start a new "
+            "cluster with raftify_cli serve --sql",
             ExitCode.REJECTED,
         ) from None
+
+
+@contextlib.contextmanager
+def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
+    """Connects for the shell or an import. Their statements get more time, unless --timeout is given."""
+    from ..kit._sqlite.sessions import BlockingSession, Settings
+
+    _cluster.run(_cluster.first_alive(addrs, timeout))
+    settings = Settings(addrs, _cluster.chosen_tls(), timeout, flags={"foreign_keys"})
+    if click.get_current_context().get_parameter_source("timeout") is not ParameterSource.DEFAULT:
+        settings.statement_timeout = timeout
+    with _on_database(), contextlib.closing(BlockingSession(settings)) as session:
+        session.call(lambda it: it.db.query("SELECT 1", timeout=timeout))
+        yield session
+
+
+def _show(found: list[Rows], output: str | None) -> None:
     if _render.wants_json(output):
         shown = [_plain(rows) for rows in found]
-        _render.print_json(shown if len(shown) > 1 else shown[0])
+        _render.print_json(shown[0] if len(shown) == 1 else shown)
         return
     for rows in found:
         if rows.columns:
@@ -92,22 +121,54 @@ def _print(rows: Rows) -> None:
 @click.command("sql", short_help="Run SQL on a cluster whose state is an SQLite database.", **_options.OPTIONS_FIRST)
 @_options.online
 @_options.any_node
-@click.argument("statement")
+@click.option(
+    "--import",
+    "file",
+    metavar="FILE",
+    callback=_arguments.path_or_stream,
+    help="Import an SQL dump or an SQLite database file into an empty database, in chunks. Use - for stdin.",
+)
+@click.argument("statement", required=False)
 @click.argument("parameters", metavar="[PARAMETER]...", nargs=-1, type=click.UNPROCESSED)
-def sql(addr: str, statement: str, parameters: tuple[str, ...], timeout: float, output: str | None) -> None:
+def sql(
+    addr: str, statement: str | None, parameters: tuple[str, ...], file: str | None, timeout: float, output: str | None
+) -> None:
     """Run a statement on a cluster of SqliteStores, and show its rows:
 
         raftify_cli sql 127.0.0.1:7001 "SELECT * FROM stock WHERE item = ?" chair
 
-    Options stand before ADDR. The parameters are text. A statement that changes nothing sees everything that
-    was acknowledged before.
+    Options go before ADDR. The parameters are text. A query sees every acknowledged write.
 
     Several statements are one transaction. They may come from stdin:
 
         raftify_cli sql 127.0.0.1:7001 - < schema.sql
+
+    Without a statement, it starts a shell. Enter .help for its commands, which also work as the statement:
+
+        raftify_cli sql 127.0.0.1:7001 .dump > dump.sql
+
+    In the shell and in imports, a statement may take 60 seconds unless you pass --timeout.
     """
-    text = _arguments.read_bytes("-").decode(errors="surrogateescape") if statement == "-" else statement
-    run(_cluster.split_addrs([addr]), text, parameters, timeout, output)
+    from ..kit._sqlite import Rows
+    from . import _sql_dumps
+    from ._sql_shell import Shell
+
+    addrs = _cluster.split_addrs([addr])
+    if file is not None and statement is not None:
+        raise click.UsageError("--import cannot be combined with a statement")
+    if file is not None or statement == "-":
+        with _sql_dumps.opened(file or "-") as source:
+            if file is None and not (source.is_dump or source.is_database):
+                return run(addrs, "".join(source.lines()), parameters, timeout, output)
+            with _session(addrs, timeout) as session:
+                load = _sql_dumps.load if file is None else _sql_dumps.import_source
+                _show([Rows(rowcount=load(session, source))], output)
+    elif statement is None or statement.startswith("."):
+        with _session(addrs, timeout) as session:
+            shell = Shell(session, lambda rows: _show([rows], output))
+            shell.run(statement and " ".join([statement, *map(shlex.quote, parameters)]))
+    else:
+        run(addrs, statement, parameters, timeout, output)
 
 
 COMMANDS = (sql,)

@@ -233,7 +233,7 @@ async def test_the_blocks_of_the_page_work(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program, *in_a_node = (block for block in blocks(ROOT / "docs" / "guides" / "sqlite.md") if block.directive)
-    assert [program.directive, *(one.directive for one in in_a_node)] == ["save stock.py", *["in a node"] * 4]
+    assert [program.directive, *(one.directive for one in in_a_node)] == ["save stock.py", *["in a node"] * 3]
     (tmp_path / "stock.py").write_text(program.text.replace(":7001", f":{free_ports(1)[0]}"))
     for _ in range(2):
         done = await asyncio.to_thread(run_command, [sys.executable, "stock.py"], tmp_path, environment(), PATIENCE)
@@ -242,17 +242,15 @@ async def test_the_blocks_of_the_page_work(
     schema = """
         CREATE TABLE users (name TEXT PRIMARY KEY);
         CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT, name REFERENCES users);
+        INSERT INTO users VALUES ('ann');
+        INSERT INTO orders VALUES (5, 'chair', 'ann'), (7, 'chair', 'ann');
     """
-    Path("schema.sql").write_text(schema)
-    with closing(sqlite3.connect("old.db")) as old, old:
-        old.executescript(schema)
-        old.execute("INSERT INTO users VALUES ('ann')")
-        old.executemany("INSERT INTO orders VALUES (?, 'chair', 'ann')", [(5,), (7,)])
-    names: dict[str, Any] = {"Refused": Refused, "Path": Path, "closing": closing, "sqlite3": sqlite3}
+    names: dict[str, Any] = {"Refused": Refused}
     async with one_node(tmp_path / "other", SqliteStore(tmp_path / "other.db")) as raft:
         db = SqliteStore.on(raft)
-        insert, transaction, load, _ = in_a_node
-        for block in (load, insert, transaction):
+        await db.executescript(schema)
+        insert, transaction, _ = in_a_node
+        for block in (insert, transaction):
             await run_block(block.text, db, names)
         assert await db.query("SELECT id, name FROM orders") == [(5, "ann"), (7, "ann"), (8, None), (9, "ann")]
     said = "1 row has the id 8\nsqlite3.IntegrityError UNIQUE constraint failed: orders.id\n"

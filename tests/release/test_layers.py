@@ -24,7 +24,7 @@ LAYERS = [
     ["_node"],
     ["__init__"],
     ["kit"],
-    ["testing"],
+    ["dbapi", "testing"],
     ["cli", "compat", "demo"],
 ]
 HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}

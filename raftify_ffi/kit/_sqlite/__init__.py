@@ -1,7 +1,8 @@
 """`SqliteStore`: a replicated SQLite database.
 
 - Callers: `database.py` and `transactions.py` are the handles, `calls.py` batches concurrent writes, and `scripts.py`
-  splits scripts.
+  splits scripts. `sessions.py` emulates a connection for the DB-API module and the shell, and `dumps.py` describes a
+  database as SQL.
 - `format.py`: the encoding of commands, entries, queries and replies. It is stored in logs, and must never change.
 - `store.py`: the store that a node uses. `leader.py` runs a write before it is logged, within `limits.py`, and checks
   it with `controls.py` and `commit_check.py`. `writer.py` applies entries, and `format1.py` those of library format 1.

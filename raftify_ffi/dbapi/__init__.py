@@ -1,0 +1,53 @@
+"""A DB-API 2.0 (PEP 249) driver for a cluster of `SqliteStore`s. It behaves like `sqlite3`, and raises its exceptions.
+
+Example:
+    ```python
+    db = dbapi.connect("raftify://ann:7001?node=bob:7001&node=eve:7001")
+    with db:
+        db.execute("INSERT INTO stock VALUES (?, ?)", ("chair", 4))
+    db.close()
+    ```
+"""
+
+from __future__ import annotations
+
+from datetime import datetime as Timestamp
+from sqlite3 import (
+    Binary,
+    DatabaseError,
+    DataError,
+    Date,
+    DateFromTicks,
+    Error,
+    IntegrityError,
+    InterfaceError,
+    InternalError,
+    NotSupportedError,
+    OperationalError,
+    ProgrammingError,
+    Row,
+    Time,
+    TimeFromTicks,
+    TimestampFromTicks,
+    Warning,
+    register_adapter,
+    sqlite_version,
+    sqlite_version_info,
+)
+
+from ._connection import Connection, Cursor, connect
+
+apilevel = "2.0"
+#: Threads may share the module and connections, but not cursors.
+threadsafety = 2
+paramstyle = "qmark"
+
+# PEP 249's type objects. No column compares equal to them, because SQLite's values have types and its results do not.
+STRING, BINARY, NUMBER, DATETIME, ROWID = str, bytes, float, Timestamp, int
+
+__all__ = [
+    "BINARY", "DATETIME", "NUMBER", "ROWID", "STRING", "Binary", "Connection", "Cursor", "DataError", "DatabaseError",
+    "Date", "DateFromTicks", "Error", "IntegrityError", "InterfaceError", "InternalError", "NotSupportedError",
+    "OperationalError", "ProgrammingError", "Row", "Time", "TimeFromTicks", "Timestamp", "TimestampFromTicks", "Warning",
+    "apilevel", "connect", "paramstyle", "register_adapter", "sqlite_version", "sqlite_version_info", "threadsafety",
+]  # fmt: skip

@@ -1,0 +1,291 @@
+"""PEP 249's connection and cursor. Transactions are managed by `kit/_sqlite/sessions.py`."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
+from itertools import islice
+from typing import Any, Final, NoReturn, TypeVar
+
+from .._errors import InvalidArgument, InvalidConfig, RaftError, Refused
+from ..kit._sqlite.format import Parameters, Rows
+from ..kit._sqlite.scripts import statements_of
+from ..kit._sqlite.sessions import BlockingSession, Session
+from ..kit._sqlite.syntax import Kind, classify
+from ._url import parse_url
+
+T = TypeVar("T")
+RowFactory = Callable[[Any, tuple[Any, ...]], Any]
+
+CLOSED: Final = "Cannot operate on a closed database."
+_ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
+_NATIVE_TYPES: Final = frozenset((type(None), int, float, str, bytes))
+
+
+@contextlib.contextmanager
+def sqlite_errors() -> Iterator[None]:
+    """Converts the library's errors to `sqlite3`'s, and keeps their `committed` attribute."""
+    try:
+        yield
+    except RaftError as error:
+        kind: type[Exception] = sqlite3.OperationalError
+        message, details = str(error), {}
+        if isinstance(error, (InvalidArgument, InvalidConfig)):
+            kind = sqlite3.ProgrammingError
+        elif isinstance(error, Refused):
+            kind = getattr(Connection, str(error.code).removeprefix("sqlite3."), kind)
+            details = error.data if isinstance(error.data, dict) else {}
+            if error.code == "raftify.wrong_call":
+                message = "this cluster has no SQL database; start its nodes with `raftify_cli serve --sql`"
+        converted = kind(message)
+        vars(converted).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})
+        vars(converted)["committed"] = error.committed
+        raise converted from error
+
+
+def connect(
+    url: str, timeout: float | None = None, *, isolation_level: str | None = "", check_same_thread: bool = False
+) -> Connection:
+    """Connects to a cluster of `SqliteStore`s.
+
+    Args:
+        url: The nodes and options, as in `raftify://ann:7001?node=bob:7001&foreign_keys=on`.
+        timeout: How many seconds to wait for the connection, and for the write lock. Overrides the URL's `timeout`,
+            which defaults to 5.
+        isolation_level: None for autocommit. Otherwise `INSERT`, `UPDATE`, `DELETE` and `REPLACE` begin a transaction.
+        check_same_thread: Ignored, because any thread may use the connection.
+
+    Raises:
+        ProgrammingError: The URL is invalid.
+        OperationalError: The cluster did not answer.
+    """
+    with sqlite_errors():
+        return Connection(BlockingSession(parse_url(url, timeout)), isolation_level)
+
+
+class Connection:
+    """A connection, like `sqlite3.Connection`. Create one with `connect`.
+
+    As a context manager, it commits when the block ends and rolls back if the block raises. It stays open.
+    """
+
+    Warning, Error, InterfaceError = sqlite3.Warning, sqlite3.Error, sqlite3.InterfaceError
+    DatabaseError, DataError, OperationalError = sqlite3.DatabaseError, sqlite3.DataError, sqlite3.OperationalError
+    IntegrityError, InternalError = sqlite3.IntegrityError, sqlite3.InternalError
+    ProgrammingError, NotSupportedError = sqlite3.ProgrammingError, sqlite3.NotSupportedError
+
+    def __init__(self, runner: BlockingSession, isolation_level: str | None = "") -> None:
+        self._runner = runner
+        self._closed = False
+        #: The default `row_factory` of new cursors, such as `sqlite3.Row`.
+        self.row_factory: RowFactory | None = None
+        try:
+            self.isolation_level = isolation_level
+            timeout = max(runner.session.settings.lock_timeout, 5.0)
+            found = self._call(lambda session: session.db.query("SELECT sqlite_version()", timeout=timeout))
+        except BaseException:
+            self.close()
+            raise
+        #: The version of SQLite on the nodes.
+        self.sqlite_version_info = tuple(map(int, found[0][0].split(".")))
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise sqlite3.ProgrammingError(CLOSED)
+
+    def _call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        self._check_open()
+        with sqlite_errors():
+            return self._runner.call(work)
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        self._check_open()
+        return self._runner.session.in_transaction
+
+    @property
+    def isolation_level(self) -> str | None:
+        """None for autocommit. Setting it to None commits the open transaction."""
+        return self._isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        if level is None:
+            self.commit()
+        elif str(level).upper() not in _ISOLATION_LEVELS:
+            raise ValueError(f"isolation_level={level!r}: it must be None, '', 'DEFERRED', 'IMMEDIATE' or 'EXCLUSIVE'")
+        self._isolation_level = level and level.upper()
+
+    def cursor(self) -> Cursor:
+        """Returns a new cursor."""
+        self._check_open()
+        return Cursor(self)
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+        """Runs a statement on a new cursor, and returns the cursor."""
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, rows: Iterable[Any], /) -> Cursor:
+        """Runs a statement for each row of parameters on a new cursor, and returns the cursor."""
+        return self.cursor().executemany(sql, rows)
+
+    def executescript(self, script: str, /) -> Cursor:
+        """Runs a script on a new cursor, and returns the cursor."""
+        return self.cursor().executescript(script)
+
+    def commit(self) -> None:
+        """Commits the open transaction, if there is one. If this raises, the error's `committed` is the outcome."""
+        if self.in_transaction:
+            self._call(Session.commit)
+
+    def rollback(self) -> None:
+        """Rolls back the open transaction, if there is one."""
+        if self.in_transaction:
+            self._call(Session.rollback)
+
+    def close(self) -> None:
+        """Rolls back the open transaction, and closes the connection. Closing is idempotent."""
+        if not self._closed:
+            self._closed = True
+            self._runner.close()
+
+    def create_function(self, *_: object, **__: object) -> NoReturn:
+        """Raises `NotSupportedError`, as do `create_aggregate` and `create_collation`."""
+        raise sqlite3.NotSupportedError(
+            "custom functions and collations are not supported, because SQL runs on the nodes; process the rows in "
+            "your application"
+        )
+
+    create_aggregate = create_collation = create_function
+
+    def __enter__(self) -> Connection:
+        self._check_open()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            if kind is None:
+                self.commit()
+        finally:
+            self.rollback()
+
+
+class Cursor:
+    """A cursor, like `sqlite3.Cursor`. `execute` receives all rows, so fetching them never waits."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.row_factory = connection.row_factory
+        self.arraysize = 1
+        #: A 7-tuple for each column, of which only the name is set. None if the statement returns no rows.
+        self.description: tuple[tuple[Any, ...], ...] | None = None
+        #: The number of rows that the last statement changed, or -1 if it was not DML.
+        self.rowcount = -1
+        #: The rowid of the connection's latest insert, as of the last `execute`.
+        self.lastrowid: int | None = None
+        self._rows: Iterator[tuple[Any, ...]] = iter(())
+        self._columns: tuple[str, ...] = ()
+        self._closed = False
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
+        self.connection._check_open()
+
+    def _run(self, sql: str, rows: Iterable[Any], *, begins: bool) -> None:
+        self._check_open()
+        self._set_result(Rows(), -1)
+        adapted = list(map(_adapted, rows))
+        result = self.connection._call(lambda session: session.execute(sql, adapted, begins=begins))
+        self._set_result(result, result.rowcount if _kind(sql) is Kind.WRITE else -1)
+
+    def _set_result(self, rows: Rows, rowcount: int) -> None:
+        self._rows, self._columns, self.rowcount = iter(rows), rows.columns, rowcount
+        self.description = tuple((name, None, None, None, None, None, None) for name in rows.columns) or None
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
+        """Runs one statement, with a sequence or a mapping of parameters."""
+        _kind(sql)
+        self._run(sql, [parameters], begins=self.connection.isolation_level is not None)
+        self.lastrowid = self.connection._runner.session.last_row_id
+        return self
+
+    def executemany(self, sql: str, rows: Iterable[Any], /) -> Cursor:
+        """Runs a DML statement once for each row of parameters."""
+        if _kind(sql) is not Kind.WRITE:
+            raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+        self._run(sql, rows, begins=self.connection.isolation_level is not None)
+        return self
+
+    def executescript(self, script: str, /) -> Cursor:
+        """Commits the open transaction, and runs the statements one by one. Use `BEGIN` and `COMMIT` to group them."""
+        self._check_open()
+        with sqlite_errors():
+            statements = statements_of(script)
+        self.connection.commit()
+        for sql in statements:
+            self._run(sql, [()], begins=False)
+        self._set_result(Rows(), -1)
+        return self
+
+    def __iter__(self) -> Cursor:
+        return self
+
+    def __next__(self) -> Any:
+        self._check_open()
+        row, factory = next(self._rows), self.row_factory
+        if factory is None:
+            return row
+        is_row = isinstance(factory, type) and issubclass(factory, sqlite3.Row)
+        return factory(_sqlite_cursor(self._columns) if is_row else self, row)
+
+    def fetchone(self) -> Any:
+        """Returns the next row, or None."""
+        return next(self, None)
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        """Returns up to `size` rows, or up to `arraysize`."""
+        return list(islice(self, self.arraysize if size is None else size))
+
+    def fetchall(self) -> list[Any]:
+        """Returns the remaining rows."""
+        return list(self)
+
+    def close(self) -> None:
+        """Discards the remaining rows, and closes the cursor."""
+        self._closed, self._rows = True, iter(())
+
+    def setinputsizes(self, sizes: object, /) -> None:
+        """Does nothing, as PEP 249 allows."""
+
+    def setoutputsize(self, size: object, column: object = None, /) -> None:
+        """Does nothing, as PEP 249 allows."""
+
+
+def _kind(sql: object) -> Kind:
+    if not isinstance(sql, str):
+        raise TypeError(f"SQL must be a str, not {type(sql).__name__}")
+    return classify(sql).kind
+
+
+def _adapted(parameters: Any) -> Parameters:
+    """Applies `sqlite3`'s adapters, such as those for dates."""
+
+    def adapt(value: Any) -> Any:
+        return value if type(value) in _NATIVE_TYPES else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
+
+    if isinstance(parameters, Mapping):
+        return {name: adapt(value) for name, value in parameters.items()}
+    if not hasattr(parameters, "__getitem__"):
+        raise sqlite3.ProgrammingError(f"parameters must be a sequence or a mapping, not {type(parameters).__name__}")
+    return list(map(adapt, parameters))
+
+
+@lru_cache(maxsize=256)
+def _sqlite_cursor(columns: tuple[str, ...]) -> sqlite3.Cursor:
+    """Returns a cursor with these columns, because `sqlite3.Row` takes its names only from a real one."""
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        return db.execute("SELECT " + ", ".join('0 AS "{}"'.format(name.replace('"', '""')) for name in columns))

@@ -1,0 +1,99 @@
+"""The SQLAlchemy dialect `sqlite+raftify`, for sync and asyncio engines. pyproject.toml registers it."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+from sqlalchemy import URL, exc, pool
+from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.util import await_only
+
+from .. import dbapi
+from ..kit._sqlite.rules import PLACE
+from ..kit._sqlite.sessions import BlockingSession, Session
+from ._connection import Connection, Cursor, sqlite_errors
+from ._url import parse_url
+
+T = TypeVar("T")
+
+
+class RaftifyDialect(SQLiteDialect_pysqlite):
+    """SQLAlchemy's dialect for `sqlite3`, on the connections of `raftify_ffi.dbapi`."""
+
+    driver = "raftify"
+    supports_statement_cache = True
+
+    @classmethod
+    def import_dbapi(cls) -> Any:
+        return dbapi
+
+    @classmethod
+    def get_async_dialect_cls(cls, url: URL) -> type[AsyncRaftifyDialect]:
+        return AsyncRaftifyDialect
+
+    @classmethod
+    def get_pool_class(cls, url: URL) -> type[pool.Pool]:
+        return pool.AsyncAdaptedQueuePool if cls.is_async else pool.QueuePool
+
+    def create_connect_args(self, url: URL) -> Any:
+        text = url.set(drivername="raftify").render_as_string()
+        try:
+            parse_url(text)
+        except sqlite3.ProgrammingError as error:
+            raise exc.ArgumentError(str(error).replace("use raftify:", "use sqlite+raftify:")) from None
+        return [text], {}
+
+    def on_connect(self) -> Any:
+        return None  # the base class registers Python functions
+
+    def _get_server_version_info(self, connection: Any) -> Any:
+        return connection.connection.dbapi_connection.sqlite_version_info
+
+    def get_table_names(self, connection: Any, *args: Any, **kwargs: Any) -> list[str]:
+        """Hides the library's own table, which Alembic and `drop_all` would try to drop."""
+        names = super().get_table_names(connection, *args, **kwargs)  # type: ignore[no-untyped-call, unused-ignore]
+        return [name for name in names if name != PLACE]
+
+
+class _GreenletSession(BlockingSession):
+    """Waits without blocking the event loop, from the greenlet in which SQLAlchemy calls the driver."""
+
+    def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        return await_only(self.call_async(work))
+
+    def close(self, *, wait: bool = False) -> None:
+        super().close(wait=wait)
+
+
+class _AsyncCursor(Cursor):
+    async def _async_soft_close(self) -> None:
+        """SQLAlchemy calls this before it returns a buffered result."""
+
+
+class _AsyncConnection(Connection):
+    def cursor(self) -> Cursor:
+        self._check_open()
+        return _AsyncCursor(self)
+
+
+class _AsyncContext(SQLiteExecutionContext):
+    def create_server_side_cursor(self) -> Any:
+        return self.create_default_cursor()
+
+
+class AsyncRaftifyDialect(RaftifyDialect):
+    """The dialect that `create_async_engine` chooses."""
+
+    is_async = True
+    supports_statement_cache = True
+    supports_server_side_cursors = True  # `stream()` requires it
+    execution_ctx_cls = _AsyncContext
+
+    def connect(
+        self, url: str, timeout: float | None = None, isolation_level: str | None = "", check_same_thread: bool = False
+    ) -> Any:
+        with sqlite_errors():
+            return _AsyncConnection(_GreenletSession(parse_url(url, timeout)), isolation_level)

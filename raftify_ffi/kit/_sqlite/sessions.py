@@ -1,0 +1,248 @@
+"""The state of an SQLite connection, kept in the client: its transaction, savepoints and pragmas.
+
+The DB-API module and the SQL shell pass every statement through a `Session`, including `BEGIN` and `COMMIT`.
+
+- Outside a transaction, a read is a linearizable query and takes no lock.
+- A transaction takes the write lock at its first statement, so everything in it is serializable. An implicit one
+  begins with a write, as in `sqlite3`.
+- If the cluster ends a transaction, every statement fails until the caller ends it too. The rest of its statements can
+  therefore never commit on their own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final, TypeVar
+
+from ..._client.blocking import _refuse_green_threads
+from ..._client.client import RaftServiceClient
+from ..._client.loop_thread import LoopThread
+from ..._errors import Refused
+from ..._model.reentrancy import refuse_inside_store
+from ..._model.tls import TlsConfig
+from .database import Database
+from .format import Parameters, Rows
+from .syntax import SETTING_PRAGMAS, Kind, classify, words_of
+from .transactions import SqlTransaction
+
+T = TypeVar("T")
+
+#: Taking even a free lock needs a round trip to the leader.
+_MIN_LOCK_TIMEOUT_S: Final = 1.0
+#: Boolean pragmas that belong to a connection.
+_FLAGS: Final = ("foreign_keys", "read_uncommitted", *SETTING_PRAGMAS)
+#: Pragmas that tune access to a local file. Applications set them on connecting, and the nodes have their own values.
+_TUNING: Final = frozenset(
+    (
+        *("busy_timeout", "cache_size", "journal_mode", "journal_size_limit", "mmap_size", "synchronous"),
+        *("temp_store", "wal_autocheckpoint"),
+    )
+)
+_QUOTES: Final = "'\"`[]"
+
+
+@dataclass
+class Settings:
+    """The settings of a session. A forked child inherits them."""
+
+    addrs: Sequence[str]
+    tls: TlsConfig | None = None
+    lock_timeout: float = 5.0
+    statement_timeout: float = 60.0
+    #: The boolean pragmas that are on.
+    flags: set[str] = field(default_factory=set)
+
+
+def _error(message: str, kind: str = "OperationalError") -> Refused:
+    return Refused(message, code=f"sqlite3.{kind}", committed=False)
+
+
+class Session:
+    """One connection to the database. It owns its client."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self._client = RaftServiceClient(*settings.addrs, tls=settings.tls)
+        self.db = Database(self._client)
+        self.in_transaction = False
+        self.last_row_id = 0
+        #: The open transaction, once it has the write lock.
+        self._tx: SqlTransaction | None = None
+        #: The savepoints of a transaction that `SAVEPOINT` began. Releasing the first one commits it.
+        self._savepoints: list[str] = []
+        self._one_at_a_time = asyncio.Lock()
+
+    async def execute(self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False) -> Rows:
+        """Runs a statement once for each row of parameters. If `begins` is set, DML begins a transaction."""
+        kind, verb, _ = classify(sql)
+        async with self._one_at_a_time:
+            if kind is Kind.BEGIN:
+                if self.in_transaction:
+                    raise _error("cannot start a transaction within a transaction")
+                if {"IMMEDIATE", "EXCLUSIVE"}.intersection(words_of(sql)):
+                    await self._locked()
+                self.in_transaction = True
+                return Rows()
+            if kind in (Kind.COMMIT, Kind.ROLLBACK):
+                if not self.in_transaction:
+                    raise _error(f"cannot {kind.name.lower()} - no transaction is active")
+                await (self._commit() if kind is Kind.COMMIT else self._rollback())
+                return Rows()
+            if verb == "PRAGMA" and (answer := await self._pragma(sql)) is not None:
+                return answer
+            if kind is Kind.SAVEPOINT:
+                return await self._savepoint(sql, verb)
+            if self.in_transaction or (begins and kind is Kind.WRITE):
+                return await self._run(sql, rows)
+            if kind is Kind.READ:
+                return await self.db.query(sql, rows[0], timeout=self.settings.statement_timeout)
+            try:
+                result = await self._run(sql, rows)
+                await self._commit()
+                return result
+            finally:
+                await self._rollback()
+
+    async def commit(self) -> None:
+        """Commits the open transaction, if there is one."""
+        async with self._one_at_a_time:
+            await self._commit()
+
+    async def rollback(self) -> None:
+        """Rolls back the open transaction, if there is one."""
+        async with self._one_at_a_time:
+            await self._rollback()
+
+    async def close(self) -> None:
+        try:
+            await self._rollback()
+        finally:
+            await self._client.close()
+
+    async def _locked(self) -> SqlTransaction:
+        if self._tx is None:
+            flags, timeout = self.settings.flags, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
+            self._tx = await self.db.begin(foreign_keys="foreign_keys" in flags, timeout=timeout)
+            self.in_transaction = True
+            for name in sorted(flags.intersection(SETTING_PRAGMAS)):
+                await self._tx.execute(f"PRAGMA {name} = ON")
+        elif not self._tx.active:
+            raise _error("the transaction was rolled back after an earlier error; end it with a rollback, and retry it")
+        return self._tx
+
+    async def _run(self, sql: str, rows: Sequence[Parameters]) -> Rows:
+        tx = await self._locked()
+        try:
+            result = await tx.executemany(sql, rows, timeout=self.settings.statement_timeout)
+        except Refused as error:
+            if error.code == "sqlite3.IntegrityError" and not tx.active:  # the SQL asked for it, with OR ROLLBACK
+                await self._rollback()
+            raise
+        if result.lastrowid is not None:
+            self.last_row_id = result.lastrowid
+        return result
+
+    async def _commit(self) -> None:
+        try:
+            if self._tx is not None:
+                await self._tx.commit(timeout=self.settings.statement_timeout)
+        finally:
+            if self._tx is None or not self._tx.active:  # a deferred foreign key leaves it open
+                await self._rollback()
+
+    async def _rollback(self) -> None:
+        tx, self._tx, self._savepoints, self.in_transaction = self._tx, None, [], False
+        if tx is not None:
+            self.settings.flags.discard("defer_foreign_keys")
+            await tx.rollback()
+
+    async def _savepoint(self, sql: str, verb: str) -> Rows:
+        name, was_open = list(words_of(sql))[-1].strip(_QUOTES), self.in_transaction
+        names = self._savepoints
+        if verb == "RELEASE" and names[:1] == [name] and names.count(name) == 1:
+            await self._commit()
+            return Rows()
+        try:
+            await self._run(sql, [()])
+        except BaseException:
+            if not was_open:
+                await self._rollback()
+            raise
+        if verb == "SAVEPOINT":
+            if names or not was_open:
+                names.append(name)
+        elif name in names:
+            latest = len(names) - 1 - names[::-1].index(name)
+            del names[latest + (verb == "ROLLBACK") :]
+        return Rows()
+
+    async def _pragma(self, sql: str) -> Rows | None:
+        """Answers a pragma that belongs to the connection. Returns None for any other."""
+        words = [word.strip(_QUOTES).lower() for word in islice(words_of(sql), 1, 8)]
+        name, *rest = (words[2:] if words[1:2] == ["."] else words) or [""]
+        if name in _TUNING and rest:
+            return Rows([("wal",)], [name]) if name == "journal_mode" else Rows()
+        if name not in _FLAGS or len(rest) == 1 or rest[2:] not in ([], [")"]):
+            return None
+        flags = self.settings.flags
+        if not rest:
+            return Rows([(int(name in flags),)], [name])
+        if name == "foreign_keys" and self.in_transaction:  # SQLite ignores this too
+            return Rows()
+        if name in SETTING_PRAGMAS and self._tx is not None:
+            await self._run(sql, [()])
+        is_on = rest[1] in ("on", "yes", "true") or (rest[1].isdecimal() and bool(rest[1].strip("0")))
+        (flags.add if is_on else flags.discard)(name)
+        return Rows()
+
+
+class BlockingSession:
+    """Runs a `Session` on a thread. A forked child gets a new one, without the parent's transaction.
+
+    Unlike `BlockingClient`, it may block a running event loop, because applications do that with `sqlite3`.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._by_pid: dict[int, tuple[Session, LoopThread[Session]]] = {}
+        weakref.finalize(self, _end, self._by_pid).atexit = False
+
+    def _here(self) -> tuple[Session, LoopThread[Session]]:
+        if os.getpid() not in self._by_pid:
+            _refuse_green_threads()
+            session = Session(self._settings)
+            self._by_pid.setdefault(os.getpid(), (session, LoopThread(session)))
+        return self._by_pid[os.getpid()]
+
+    @property
+    def session(self) -> Session:
+        return self._here()[0]
+
+    def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        refuse_inside_store("an SQL connection")
+        return self._here()[1].call(work)
+
+    async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        """Like `call`, for any event loop. A pooled connection may outlive the loop that opened it."""
+        session, thread = self._here()
+
+        async def run() -> T:
+            return await work(session)
+
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(run(), thread._started()))
+
+    def close(self, *, wait: bool = True) -> None:
+        _, thread = self._here()
+        thread.end()
+        if wait:
+            thread.join()
+
+
+def _end(by_pid: dict[int, tuple[Session, LoopThread[Session]]]) -> None:
+    for _, thread in list(by_pid.values()):
+        thread.end()

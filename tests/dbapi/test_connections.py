@@ -1,0 +1,147 @@
+"""The DB-API module, compared with `sqlite3`."""
+
+from __future__ import annotations
+
+import datetime
+import os
+import random
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+from certificates import Authority
+from polling import eventually
+from processes import Process, free_ports
+from sql_nodes import CLI, drop_all, serve
+
+from raftify_ffi import dbapi
+
+pytestmark = pytest.mark.xdist_group("dbapi")
+
+
+@pytest.fixture(scope="module")
+def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serve(tmp_path_factory.mktemp("node")) as addr:
+        yield addr
+
+
+@pytest.fixture
+def db(addr: str) -> Iterator[dbapi.Connection]:
+    drop_all(addr)
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=60)) as db:
+        db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+        yield db
+
+
+STEPS = [
+    *["INSERT INTO t VALUES ({n}, 'a')", "INSERT OR ROLLBACK INTO t VALUES ({n}, 'b')", "INSERT INTO t (v) VALUES (1)"],
+    *["INSERT OR FAIL INTO t VALUES ({n} + 10, 1), ({n}, 2)", "REPLACE INTO t VALUES ({n}, x'00')"],
+    *["UPDATE t SET v = 1.5 WHERE id > {n}", "DELETE FROM t WHERE id = {n}", "INSERT INTO child VALUES ({n})"],
+    *["SELECT * FROM t", "SELECT * FROM child", "SELECT * FROM missing", "CREATE TABLE other{n} (a)"],
+    *["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK", "commit()", "commit()", "rollback()"],
+    *["SAVEPOINT {s}", "SAVEPOINT {s}", "RELEASE {s}", "RELEASE SAVEPOINT {s}", "ROLLBACK TO {s}"],
+    *["PRAGMA foreign_keys = ON", "PRAGMA foreign_keys = 0", "PRAGMA foreign_keys"],
+]
+
+
+def outcome(db: Any, step: str) -> object:
+    try:
+        if step.endswith("()"):
+            return getattr(db, step[:-2])(), db.in_transaction
+        cursor = db.execute(step)
+        row_id = cursor.lastrowid if step.startswith(("INSERT", "REPLACE")) else None
+        return cursor.fetchall(), cursor.description, cursor.rowcount, row_id, db.in_transaction
+    except sqlite3.Error as error:
+        return type(error), str(error), db.in_transaction
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int) -> None:
+    choose = random.Random(seed).choice
+    with closing(sqlite3.connect(":memory:")) as model:
+        model.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+        model.isolation_level = db.isolation_level = None if seed % 2 else ""
+        steps = ["CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED)"]
+        steps += [choose(STEPS).format(n=choose(range(1, 7)), s=choose(["a", '"A"', "b"])) for _ in range(150)]
+        for number, step in enumerate(steps, start=1):
+            assert outcome(db, step) == outcome(model, step), steps[:number]
+
+
+def test_the_write_lock_is_taken_at_the_first_write(db: dbapi.Connection, addr: str) -> None:
+    with closing(dbapi.connect(f"raftify://{addr}?timeout=2")) as other:
+        assert db.execute("SELECT * FROM t").fetchall() == []
+        other.execute("INSERT INTO t VALUES (1, 'other')")
+        assert db.execute("SELECT * FROM t").fetchall() == []
+        other.commit()
+        db.execute("INSERT INTO t VALUES (2, 'mine')")
+        with pytest.raises(sqlite3.OperationalError) as locked:
+            other.execute("DELETE FROM t")
+        assert locked.value.committed is False and not other.in_transaction
+        db.close()
+        assert other.execute("SELECT * FROM t").fetchall() == [(1, "other")]
+
+
+def test_the_rest_of_a_lost_transaction_cannot_commit(db: dbapi.Connection, addr: str) -> None:
+    endless = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+    with closing(dbapi.connect(f"raftify://{addr}?timeout=60&statement_timeout=1")) as other:
+        other.execute("INSERT INTO t VALUES (1, 1)")
+        for step in (
+            lambda: other.execute(endless),
+            lambda: other.execute("INSERT INTO t VALUES (2, 2)"),
+            other.commit,
+        ):
+            with pytest.raises(sqlite3.OperationalError):
+                step()
+        assert not other.in_transaction
+    assert db.execute("SELECT * FROM t").fetchall() == []
+
+
+async def test_cursors_rows_and_adapters_work_even_in_an_event_loop(db: dbapi.Connection) -> None:
+    db.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 'a;b');")
+    with db:
+        assert db.executemany("INSERT INTO t (v) VALUES (:v)", ({"v": n} for n in range(3))).rowcount == 3
+    with pytest.raises(sqlite3.IntegrityError, match="UNIQUE"), db:
+        db.execute("DELETE FROM t WHERE id > 1")
+        db.execute("INSERT INTO t VALUES (1, 1)")
+    db.row_factory = sqlite3.Row
+    cursor = db.execute('SELECT id, v AS "a""b" FROM t')
+    assert dict(cursor.fetchone()) == {"id": 1, 'a"b': "a;b"}
+    assert [row["id"] for row in cursor.fetchmany(2)] == [2, 3]
+    assert len(cursor.fetchall()) == 1 and cursor.fetchone() is None
+    assert db.execute("SELECT ?", [datetime.date(2020, 1, 2)]).fetchone()[0] == "2020-01-02"
+    with pytest.raises(sqlite3.ProgrammingError, match="parameter 1"):
+        db.execute("SELECT ?", [object()])
+    db.close()
+    with pytest.raises(sqlite3.ProgrammingError, match="closed database"):
+        cursor.fetchall()
+
+
+@pytest.mark.parametrize(
+    ("url", "reason"),
+    [
+        ("data.db", "not the URL of a cluster"),
+        ("raftify://127.0.0.1:1,127.0.0.1:2", "not the address of one node"),
+        ("raftify://127.0.0.1", "not the address of one node"),
+        ("raftify://127.0.0.1:1?nodes=127.0.0.1:2", "'nodes' is unknown"),
+        ("raftify://127.0.0.1:1?timeout=nan", "number of seconds"),
+        ("raftify://127.0.0.1:1?tls_ca=ca.pem", "tls_cert is missing"),
+    ],
+)
+def test_an_invalid_url_is_explained(url: str, reason: str) -> None:
+    with pytest.raises(dbapi.ProgrammingError, match=reason):
+        dbapi.connect(url)
+
+
+def test_a_url_has_several_nodes_and_certificates(tmp_path: Path) -> None:
+    tls = Authority(tmp_path / "ca").issue("node")
+    down, up = (f"127.0.0.1:{port}" for port in free_ports(2))
+    files = {f"tls_{name}": str(getattr(tls, name)) for name in ("cert", "key", "ca")}
+    options = [f"--{name.replace('_', '-')}={path}" for name, path in files.items()]
+    with Process([*CLI, *options, "serve", "--sql", "--peers", f"1={up}"], tmp_path):
+        eventually("the database exists", (tmp_path / "logs" / "sql-1" / "data.db").exists)
+        with closing(dbapi.connect(f"raftify://{down}?node={up}&timeout=60&{urlencode(files)}")) as db:
+            assert db.execute("SELECT 1").fetchall() == [(1,)]

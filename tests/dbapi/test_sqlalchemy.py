@@ -1,0 +1,167 @@
+"""The SQLAlchemy dialect, used as applications use it. `make test-integrations` runs SQLAlchemy's own suites."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+import sqlalchemy as sa
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from cluster import free_addrs
+from doc_examples import blocks
+from locations import ROOT
+from polling import eventually
+from sql_nodes import drop_all, node, serve
+from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+from raftify_ffi import connect_blocking
+
+pytestmark = pytest.mark.xdist_group("sqlalchemy")
+
+
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Account(Base):
+    __tablename__ = "accounts"
+    id = orm.mapped_column(sa.Integer, primary_key=True)
+    balance = orm.mapped_column(sa.Integer)
+
+
+class Transfer(Base):
+    __tablename__ = "transfers"
+    id = orm.mapped_column(sa.Integer, primary_key=True)
+    source = orm.mapped_column(sa.ForeignKey("accounts.id", ondelete="CASCADE"))
+    target = orm.mapped_column(sa.Integer)
+
+
+@pytest.fixture(scope="module")
+def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serve(tmp_path_factory.mktemp("node")) as addr:
+        yield addr
+
+
+@pytest.fixture
+def url(addr: str) -> str:
+    drop_all(addr)
+    return f"sqlite+raftify://{addr}?timeout=60"
+
+
+def test_a_batch_migration_keeps_child_rows(url: str) -> None:
+    engine = sa.create_engine(url)
+    Base.metadata.create_all(engine)
+    with orm.Session(engine) as session, session.begin():
+        session.add_all([Account(id=1, balance=5), Transfer(source=1, target=1)])
+    with engine.begin() as connection:
+        context = MigrationContext.configure(connection)
+        assert compare_metadata(context, Base.metadata) == []
+        with Operations(context).batch_alter_table("accounts", recreate="always") as batch:
+            batch.alter_column("balance", type_=sa.Text)
+    with engine.connect() as connection:
+        joined = "SELECT balance, target FROM accounts JOIN transfers ON source = accounts.id"
+        assert connection.exec_driver_sql(joined).all() == [("5", 1)]
+    engine.dispose()
+
+
+def test_an_asyncio_engine_commits_rolls_back_and_survives_cancellation(url: str) -> None:
+    engine = create_async_engine(url)
+
+    async def deposit(then: asyncio.Event | None = None) -> None:
+        async with AsyncSession(engine) as session, session.begin():
+            await session.execute(sa.update(Account).values(balance=Account.balance + 1))
+            if then is not None:
+                then.set()
+                await asyncio.Event().wait()
+
+    async def write() -> None:
+        async with engine.begin() as connection:
+            await connection.run_sync(Base.metadata.create_all)
+            await connection.execute(sa.insert(Account).values(id=1, balance=0))
+        holder = asyncio.create_task(deposit(has_written := asyncio.Event()))
+        await has_written.wait()
+        others = asyncio.gather(*(deposit() for _ in range(3)))
+        holder.cancel()
+        await others
+        await asyncio.wait([holder])
+
+    async def read() -> None:
+        async with engine.connect() as connection:
+            with pytest.raises(sa.exc.IntegrityError):
+                await connection.execute(sa.insert(Account).values(id=1))
+            assert [row async for row in await connection.stream(sa.select(Account.balance))] == [(3,)]
+        await engine.dispose()
+
+    for step in (write, read):  # the pool's connections outlive an event loop
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(asyncio.run, step()).result()
+
+
+def test_an_invalid_url_fails_when_the_engine_is_created() -> None:
+    with pytest.raises(sa.exc.ArgumentError, match=r"use sqlite\+raftify://HOST:PORT"):
+        sa.create_engine("sqlite+raftify:///data.db")
+
+
+def test_concurrent_transfers_keep_their_total_when_the_leader_is_killed(tmp_path: Path) -> None:
+    addrs = free_addrs(3)
+    engine = sa.create_engine(f"sqlite+raftify://{addrs[0]}?node={addrs[1]}&node={addrs[2]}&timeout=60")
+    stop, committed, rolled_back = threading.Event(), [], []
+
+    def transfer(seed: int) -> None:
+        choices = random.Random(seed)
+        while not stop.is_set():
+            source, target = choices.sample(range(4), 2)
+            number = choices.getrandbits(32)
+            try:
+                with orm.Session(engine) as session, session.begin():
+                    session.add(Transfer(id=number, source=source, target=target))
+                    session.flush()  # takes the write lock, so the reads below are serializable
+                    session.get_one(Account, source).balance -= 1
+                    session.get_one(Account, target).balance += 1
+                committed.append(number)
+            except sa.exc.OperationalError as error:
+                if error.orig.committed is False:
+                    rolled_back.append(number)
+
+    def wait_for_transfers() -> None:
+        goal = len(committed) + 8
+        eventually("transfers commit", lambda: len(committed) >= goal or any(one.done() for one in workers))
+
+    with ExitStack() as stack:
+        nodes = {number: stack.enter_context(node(tmp_path, number, addrs)) for number in (1, 2, 3)}
+        stack.callback(engine.dispose)
+        Base.metadata.create_all(engine)
+        with orm.Session(engine) as session, session.begin():
+            session.add_all(Account(id=number, balance=100) for number in range(4))
+        with ThreadPoolExecutor(3) as threads, connect_blocking(*addrs) as client:
+            workers = [threads.submit(transfer, seed) for seed in range(3)]
+            try:
+                wait_for_transfers()
+                nodes[eventually("a leader", lambda: client.status(timeout=60).leader_id)].kill()
+                wait_for_transfers()
+            finally:
+                stop.set()
+        for worker in workers:
+            worker.result()
+        with orm.Session(engine) as session:
+            transfers = session.scalars(sa.select(Transfer)).all()
+            balances = session.scalars(sa.select(Account.balance).order_by(Account.id)).all()
+    numbers = {one.id for one in transfers}
+    assert numbers.issuperset(committed) and numbers.isdisjoint(rolled_back)
+    assert balances == [100 + sum((one.target == n) - (one.source == n) for one in transfers) for n in range(4)]
+    assert sum(balances) == 400
+
+
+def test_the_examples_of_the_guide_run(url: str, addr: str, capsys: pytest.CaptureFixture[str]) -> None:
+    for block in blocks(ROOT / "docs" / "guides" / "sqlalchemy.md"):
+        exec(block.text.replace("127.0.0.1:7001", addr), {})
+    assert capsys.readouterr().out == "[('chair', 5)]\n"
