@@ -75,6 +75,7 @@ test-deep: ## run `test` without rotation, plus slow checks: all known bugs and 
 	@$(MAKE) --no-print-directory test LONG_SEEDS=2000
 	@$(MAKE) --no-print-directory test-upstream
 	@$(MAKE) --no-print-directory test-older
+	@$(MAKE) --no-print-directory test-integrations
 	@$(MAKE) --no-print-directory test-raftify-py
 	@$(MAKE) --no-print-directory sanitize
 	@$(MAKE) --no-print-directory test-dist
@@ -114,7 +115,7 @@ NEWEST_PYTHON := 3.14
 UV ?= $(BIN)/uv
 UPGRADE ?= --upgrade
 COMPILE = $(UV) pip compile --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
-RESOLVE = $(COMPILE) --extra example --extra testing --extra tls --extra toml pyproject.toml
+RESOLVE = $(COMPILE) --extra example --extra sqlalchemy --extra testing --extra tls --extra toml pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
 lock: $(TOOLS) ## lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
@@ -256,6 +257,14 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 .PHONY: test-older
 test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## test rolling upgrades from earlier releases, which are built from the git history
 	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest tests/compat/test_older_release.py
+
+.PHONY: test-integrations test-integrations-quick
+test-integrations: $(INSTALLED) ## SQLAlchemy's dialect suite and ORM tests, from its source distribution, against a database node
+	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
+
+test-integrations-quick: $(INSTALLED) ## the slice of test-integrations that `make test` runs
+	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations test/dialect/test_suite.py test/orm/test_transaction.py \
+		-k 'LastrowidTest or RowCountTest or AutocommitIsolationTest or CleanSavepointTest or RollbackRecoverTest'
 
 .PHONY: test-raftify-py
 test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client programs against current nodes

@@ -1,0 +1,55 @@
+"""Runs SQLAlchemy's own test suites against a node of `raftify_cli serve --sql`.
+
+    python tests/integrations/run.py DIRECTORY [PYTEST_ARGUMENT]...
+
+The suites come from the source distribution that requirements.txt pins, which is unpacked in DIRECTORY.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "support"))
+
+from sql_nodes import serve  # noqa: E402
+
+SUITES = [
+    "test/dialect/test_suite.py",
+    *(f"test/orm/test_{name}.py" for name in ("transaction", "session", "unitofwork")),
+]
+
+
+def sources(directory: Path) -> Path:
+    """Returns the unpacked source distribution. pip checks its hash before it runs any of its code."""
+    pins = HERE / "requirements.txt"
+    target = directory / hashlib.sha256(pins.read_bytes() + sys.version.encode()).hexdigest()[:12]
+    if not target.exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=directory) as work:
+            options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-binary=sqlalchemy", "--require-hashes"]
+            subprocess.run([sys.executable, "-m", "pip", "download", *options, "-r", pins, "-d", work], check=True)
+            subprocess.run(["tar", "-xf", *Path(work).glob("*.tar.gz"), "-C", work], check=True)
+            shutil.move(next(path for path in Path(work).iterdir() if path.is_dir()), target)
+    return target
+
+
+def main(directory: str, *arguments: str) -> int:
+    root = sources(Path(directory).resolve())
+    (root / "test.cfg").write_text("[sqla_testing]\nrequirement_cls = sqlalchemy_requirements:Requirements\n")
+    paths = [] if any(argument.startswith("test/") for argument in arguments) else SUITES
+    with tempfile.TemporaryDirectory() as work, serve(Path(work)) as addr:
+        command = [sys.executable, "-m", "pytest", "-qq", "-p", "sqlalchemy_plugin", "-p", "no:cacheprovider", "-rfE"]
+        command += [f"--dburi=sqlite+raftify://{addr}"]
+        environment = {**os.environ, "PYTHONPATH": str(HERE), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        return subprocess.run([*command, *paths, *arguments], cwd=root, env=environment, check=False).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
