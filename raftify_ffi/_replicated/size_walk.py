@@ -1,7 +1,7 @@
 """Adds up the memory that a state uses, in small steps between which commands may change it.
 
 Every value is visited, because a sample would miss a few large values among many small ones. Containers are sized by
-their length and not by their capacity, so that deleting entries makes room at once.
+their length and not by their capacity, so that deleting entries makes room immediately.
 """
 
 from __future__ import annotations
