@@ -31,7 +31,6 @@ nav:
       - operations/verify.md
       - operations/tls.md
       - operations/troubleshooting.md
-      - operations/troubleshooting.md
   - Reference:
       - Python API:
           - reference/api/node.md
