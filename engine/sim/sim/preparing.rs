@@ -64,7 +64,8 @@ impl World {
         let seen = match result {
             Ok(Reply::Applied { data, .. }) if data.len() > 8 => String::from_utf8_lossy(data).into_owned(),
             Err(error) if error.code == ErrorCode::QuotaExceeded || error.message.starts_with(SEEN) => {
-                assert_eq!(error.committed, Committed::No, "VIOLATION: a rejection is not final: {error:?} (S27)");
+                let committed = error.committed_after(self.earlier_attempts(&asked));
+                assert_eq!(committed, Committed::No, "VIOLATION: a rejection is not final: {error:?} (S27)");
                 self.count(if error.index.is_some() { "rejections logged" } else { "rejections not logged" });
                 error.message.clone()
             }

@@ -45,6 +45,14 @@ impl World {
         self.sessions.customers.entry(retry.customer).or_default()
     }
 
+    /// The outcome of the other attempts at this command, as its client knows it.
+    pub fn earlier_attempts(&mut self, asked: &Retry) -> Committed {
+        match asked.seat.is_some_and(|seat| self.customer(asked).doubtful.contains(&seat)) {
+            true => Committed::Unknown,
+            false => Committed::No,
+        }
+    }
+
     /// Sends a command of a client with a session, or sends it again.
     pub fn propose_in_session(&mut self, retry: Retry) {
         let customer = self.customer(&retry);
