@@ -43,7 +43,7 @@ class Applied(NamedTuple):
         """The library format in which the command is applied. The kit, replicated classes and SQL
         use it to replay old commands with their original results. A log entry raises it once every
         member supports the new format, so it is the same on every node and in every replay. It is
-        always 1 for a store that implements `apply` itself, unless it has `state_size`."""
+        always 1 for a store that implements `apply` itself, unless it enables the state quota."""
         return 1
 
     @property
@@ -95,9 +95,9 @@ class StateMachine(Protocol):
       the command's effect, and in your snapshots.
     - `query(data)` serves queries and watches. It takes and returns bytes, and must not change the state. If it is
       async, commands keep running while it awaits.
-    - `state_size()` returns the size of the state in bytes, and enables the state quota. It is called after every
-      batch of commands, so keep a running total. It must be synchronous. Once every member has this method, the
-      cluster activates library format 2, and a store without it can no longer start there.
+    - `state_size()` returns the size of the state in bytes, and is called after every batch of commands, so keep a
+      running total. Together with `frees_space` it enables the state quota. Both must be synchronous. Once every
+      member has them, the cluster activates library format 2, and a store without them can no longer start there.
     - `frees_space(command)` returns whether a command is accepted above the quota, such as a delete. It is called only
       on the leader. It must be synchronous, and must not change the state.
 
@@ -318,24 +318,24 @@ def _check_call(store: object, name: str, method: Callable[..., Any] | None, arg
 
 
 def _quota_methods(store: object) -> tuple[Callable[..., Any] | None, Callable[..., Any] | None]:
-    """Returns `state_size` and `frees_space`. A `state_size` that is not a synchronous method without parameters is
-    assumed to be the application's own, and enables nothing.
+    """Returns `state_size` and `frees_space`, or neither. Enabling the quota cannot be undone, so a `state_size`
+    without `frees_space` is assumed to be the application's own.
     """
-    state_size = inspect.getattr_static(store, "state_size", None)
-    if state_size is None or isinstance(state_size, property):
-        return None, None
-    state_size = store.state_size  # type: ignore[attr-defined]
-    if not callable(state_size) or inspect.iscoroutinefunction(_function(state_size)):
-        return None, None
-    try:
-        _check_call(store, "state_size", state_size, ())
-    except InvalidConfig:
-        return None, None
     frees_space = _method(store, "frees_space", needed=False)
-    _check_call(store, "frees_space", frees_space, ("command",))
-    if frees_space is not None and inspect.iscoroutinefunction(_function(frees_space)):
+    if frees_space is None:
+        return None, None
+    state_size = getattr(store, "state_size", None)
+    if not callable(state_size):
         raise InvalidConfig(
-            f"store: {type(store).__name__}.frees_space must be synchronous; define it without async",
+            f"store: {type(store).__name__} has frees_space() but no state_size(); the state quota needs both",
+            field="store",
+            value=store,
+        )
+    _check_call(store, "state_size", state_size, ())
+    _check_call(store, "frees_space", frees_space, ("command",))
+    if any(inspect.iscoroutinefunction(_function(method)) for method in (state_size, frees_space)):
+        raise InvalidConfig(
+            f"store: {type(store).__name__}.state_size and frees_space must be synchronous; remove async",
             field="store",
             value=store,
         )

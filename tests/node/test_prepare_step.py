@@ -21,7 +21,7 @@ from raftify_ffi import (
     Refused,
 )
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Reply, Verdict
-from raftify_ffi._model.store import StoreMethods
+from raftify_ffi._model.store import StoreMethods, inspect_store
 from raftify_ffi.testing import Cluster
 
 
@@ -223,3 +223,14 @@ async def test_a_store_without_a_size_has_no_quota(tmp_path: Path) -> None:
         assert (raft.status.quota, raft.status.format) == (None, None)
         with pytest.raises(InvalidArgument, match="state_size"):
             await raft.set_state_quota(5)
+
+
+def test_a_state_size_method_alone_does_not_enable_the_quota() -> None:
+    class Existing:
+        def apply(self, command: bytes) -> None: ...
+        def snapshot(self) -> bytes: ...
+        def restore(self, snapshot: bytes) -> None: ...
+        def state_size(self) -> int: ...
+
+    methods = inspect_store(Existing())
+    assert (methods.state_size, methods.format) == (None, 1)
