@@ -76,12 +76,21 @@ class StateSize:
         self.changed.set()
         self._debt += (written - self._paced_at) * self._steps_per_byte
         self._paced_at = written
-        if self._debt >= 1:
+        if self.limit is not None and self._measured < self.limit <= self._measured + self._expected_growth():
+            self.advance(_MAX_SLICE_S)  # avoid rejecting commands on an expectation alone
+        elif self._debt >= 1:
             self.advance(_MAX_SLICE_S, self._debt)
         elif (now := monotonic()) >= self._next_slice_at:
             self._next_slice_at = now + self.advance(_SLICE_S) / TIME_SHARE
-        expected = int((written - self._measured_at) * min(self._growth, _MAX_EXPECTED_GROWTH))
+        expected = self._expected_growth()
         return self._measured + expected - expected % self._resolution
+
+    def _expected_growth(self) -> int:
+        """Small commands grow the state by a multiple of their size, and large ones do not. So a ratio above 1 is only
+        applied to about as many bytes as it was observed for.
+        """
+        written, growth = self.written - self._measured_at, min(self._growth, _MAX_EXPECTED_GROWTH)
+        return int(written * min(growth, 1) + min(written, 2 * self._recent_written) * max(growth - 1, 0))
 
     def set_limit(self, limit: int | None) -> None:
         self.limit = limit

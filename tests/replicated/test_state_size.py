@@ -14,6 +14,7 @@ from raftify_ffi import QuotaExceeded, Replicated, command
 from raftify_ffi._model.quota import cgroup_limits, default_quota
 from raftify_ffi._replicated.replicated import versions_of
 from raftify_ffi._replicated.size_walk import walk
+from raftify_ffi._replicated.state_size import StateSize
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
@@ -82,6 +83,19 @@ def test_a_walk_continues_while_the_state_changes() -> None:
         size += found
         state.value[-1 - step] = b""
     assert step > 5 and size == before
+
+
+def test_growth_from_small_commands_is_not_expected_of_large_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = Cache()
+    size = StateSize(lambda: state)
+    size.advance(60)
+    state.items["small command"] = bytes(1000)
+    size.written += 100
+    size.advance(60)
+    monkeypatch.setattr(size, "advance", lambda *_: 0.0)  # like a large state, whose walk takes long
+    state.items["large command"] = bytes(100_000)
+    size.written += 100_000
+    assert 100_000 < size.estimate() < 110_000
 
 
 def test_marks_do_not_change_the_version_hash() -> None:
