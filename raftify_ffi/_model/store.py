@@ -321,16 +321,10 @@ def _quota_methods(store: object) -> tuple[Callable[..., Any] | None, Callable[.
     """Returns `state_size` and `frees_space`, or neither. Enabling the quota cannot be undone, so a `state_size`
     without `frees_space` is assumed to be the application's own.
     """
-    frees_space = _method(store, "frees_space", needed=False)
-    if frees_space is None:
+    frees_space = getattr(store, "frees_space", None)
+    state_size = getattr(store, "state_size", None) if callable(frees_space) else None
+    if not callable(state_size) or not callable(frees_space):
         return None, None
-    state_size = getattr(store, "state_size", None)
-    if not callable(state_size):
-        raise InvalidConfig(
-            f"store: {type(store).__name__} has frees_space() but no state_size(); the state quota needs both",
-            field="store",
-            value=store,
-        )
     _check_call(store, "state_size", state_size, ())
     _check_call(store, "frees_space", frees_space, ("command",))
     if any(inspect.iscoroutinefunction(_function(method)) for method in (state_size, frees_space)):
