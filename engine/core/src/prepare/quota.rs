@@ -131,7 +131,7 @@ impl Core {
         self.follow_leadership();
         let refuse = |text: &str| Err(Error::not_done(ErrorCode::InvalidArgument, text).lasting());
         if self.config.prepare == PrepareMode::Never {
-            return refuse("a state quota needs a state machine that reports its size; give it a state_size method");
+            return refuse("a state quota needs a state machine with state_size and frees_space methods");
         }
         if self.awaits_format() {
             return Ok(Proposed::Later);
