@@ -130,7 +130,9 @@ impl Cluster {
                             self.done += batch.entries.iter().filter(|entry| entry.token != 0).count() as u64;
                             MachineAnswer::AppliedAndTold { id, outcomes: Vec::new() }
                         }
-                        MachineRequest::Prepare(_) => unreachable!("the prepare step is off"),
+                        MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+                            unreachable!("the prepare step and digests are off")
+                        }
                         MachineRequest::Restore { .. } => MachineAnswer::Restored { id },
                         MachineRequest::Snapshot { .. } => MachineAnswer::Snapshot { id, result: Err("none".into()) },
                     });

@@ -117,7 +117,9 @@ fn serve(probe: &Probe, request: MachineRequest) {
             }
             let _ = node.snapshot_done(id, Ok(()));
         }
-        MachineRequest::Prepare(_) => unreachable!("the prepare step is off"),
+        MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+            unreachable!("the prepare step and digests are off")
+        }
         MachineRequest::Restore { id, size, .. } => {
             let mut state = vec![0; size as usize];
             let mut at = 0;

@@ -61,7 +61,9 @@ fn run_with(core: &mut Core, entry: &dyn Fn(u64) -> Entry) -> (Vec<(u32, usize)>
                 }
                 MachineRequest::Restore { id, .. } => core.machine_answer(MachineAnswer::Restored { id }),
                 MachineRequest::Snapshot { .. } => {}
-                MachineRequest::Prepare(_) => panic!("the prepare step is off"),
+                MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+                    panic!("the prepare step and digests are off")
+                }
             }
         }
         if idle {

@@ -125,7 +125,9 @@ fn serve(node: &Node, request: MachineRequest) {
             let _ = node.snapshot_done(id, Ok(()));
             return;
         }
-        MachineRequest::Prepare(_) => unreachable!("the prepare step is off"),
+        MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+            unreachable!("the prepare step and digests are off")
+        }
         MachineRequest::Restore { id, .. } => MachineAnswer::Restored { id },
     };
     let _ = node.answer(answer);

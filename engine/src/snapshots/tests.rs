@@ -298,6 +298,7 @@ fn damage_in_what_has_arrived_is_asked_for_again() {
     let dir = SnapshotDir::open(root.path()).unwrap();
     let content = state(3 * CHUNK);
     let header = SnapshotHeader {
+        purpose: None,
         index: 9,
         term: 2,
         size: content.len() as u64,
@@ -377,6 +378,7 @@ fn a_peer_that_announces_more_of_sessions_than_there_can_be_is_refused_before_a_
 /// The header that a peer sends ahead of this state.
 fn announced(content: &[u8]) -> SnapshotHeader {
     SnapshotHeader {
+        purpose: None,
         index: 9,
         term: 2,
         size: content.len() as u64,
@@ -545,6 +547,7 @@ proptest! {
         let dir = SnapshotDir::open(root.path()).unwrap();
         let content = state(size);
         let header = SnapshotHeader {
+            purpose: None,
             index: 3, term: 1, size: size as u64, crc: crc32c::crc32c(&content), cluster: Some(cluster()), has_file: true, result_digest: None,
             sessions: (size / 3) as u64,
         };

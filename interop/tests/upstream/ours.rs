@@ -60,7 +60,9 @@ impl State {
                 node.snapshot_done(id, Ok(())).unwrap();
                 MachineAnswer::Snapshot { id, result: Ok(()) }
             }
-            MachineRequest::Prepare(_) => unreachable!("the prepare step is off"),
+            MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+                unreachable!("the prepare step and digests are off")
+            }
             MachineRequest::Restore { id, size, .. } => {
                 let mut bytes = vec![0; size as usize];
                 let mut at = 0;

@@ -270,7 +270,9 @@ fn heard(core: &mut Core) -> (bool, Vec<u64>) {
                     core.machine_answer(MachineAnswer::Applied { id: batch.id, outcomes: Vec::new() });
                 }
                 MachineRequest::Snapshot { .. } => {}
-                MachineRequest::Prepare(_) => panic!("the prepare step is off"),
+                MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+                    panic!("the prepare step and digests are off")
+                }
             }
         }
     }

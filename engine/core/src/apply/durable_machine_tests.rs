@@ -40,7 +40,9 @@ fn told(core: &mut Core) -> (Option<u64>, Vec<u64>) {
                     core.machine_answer(MachineAnswer::Applied { id: batch.id, outcomes: Vec::new() });
                 }
                 MachineRequest::Snapshot { .. } => {}
-                MachineRequest::Prepare(_) => panic!("the prepare step is off"),
+                MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+                    panic!("the prepare step and digests are off")
+                }
             }
         }
         for Fetch { id, low, high, .. } in actions.fetches {

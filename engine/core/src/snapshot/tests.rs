@@ -402,7 +402,9 @@ fn settle(core: &mut Core) -> Actions {
                 }
                 MachineRequest::Restore { id, .. } => core.machine_answer(MachineAnswer::Restored { id: *id }),
                 MachineRequest::Snapshot { .. } => {}
-                MachineRequest::Prepare(_) => panic!("the prepare step is off"),
+                MachineRequest::Prepare(_) | MachineRequest::Digest { .. } => {
+                    panic!("the prepare step and digests are off")
+                }
             }
         }
         for fetch in fetches {
