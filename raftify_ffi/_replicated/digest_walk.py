@@ -13,16 +13,16 @@ indexes. Commands run during the pauses. Invariants:
 from __future__ import annotations
 
 import enum
-import gc
 import math
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Final
 
 from .._apply.digest_slice import DigestSlice, Labeler, short_hash
 from .._util.canonical import SETS
+from .._util.collector import untracked_chunks
 from .digest_values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
 from .replicated import Interface
 
@@ -74,15 +74,12 @@ def _fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:
     return child(fetch(), key)
 
 
-def _copied(keys: Iterable[Any]) -> Generator[Pause, None, Iterator[Any]]:
+def _copied(keys: Collection[Any]) -> Generator[Pause, None, Iterator[Any]]:
     """Copies references in chunks, and returns an iterator that frees each chunk after use."""
-    chunks: deque[tuple[Any, ...]] = deque()
-    remaining = iter(keys)
-    while chunk := tuple(islice(remaining, _KEYS_PER_COPY)):
+    chunks: deque[Sequence[Any]] = deque()
+    for chunk in untracked_chunks(keys, len(keys), _KEYS_PER_COPY):
         chunks.append(chunk)
         if len(chunk) == _KEYS_PER_COPY:
-            if gc.isenabled():
-                gc.collect(0)  # otherwise the garbage collector scans all the chunks in one long pause
             yield Pause.BREATHE
     return chain.from_iterable(chunks.popleft() for _ in range(len(chunks)))
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from .._util.collector import untracked
+from .._util.collector import untracked, untracked_chunks
 from .codec.annotations import look
 from .codec.shapes import Items, Shape
 from .layout import Field
@@ -213,9 +213,7 @@ def _source(container: Any) -> _Source:
 
 def _slices(container: Any) -> Iterator[_Source]:
     """Yields a shallow copy in slices, each of which is freed once it has been encoded."""
-    iterators = list(map(iter, _source(container)))
-    for _ in range(0, len(container), _REFERENCES_PER_STEP):
-        yield [untracked(islice(one, _REFERENCES_PER_STEP)) for one in iterators]
+    return zip(*(untracked_chunks(one, len(container), _REFERENCES_PER_STEP) for one in _source(container)))
 
 
 def _header(is_map: bool, length: int) -> bytes:

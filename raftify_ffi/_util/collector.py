@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
@@ -29,6 +30,20 @@ def untracked(items: Iterable[Any]) -> Sequence[Any]:
     copy = list(items)  # faster than a tuple, if the length is unknown
     _untrack(copy)
     return copy
+
+
+def untracked_chunks(items: Iterable[Any], length: int, chunk_length: int) -> Iterator[Sequence[Any]]:
+    """Like `untracked`, but copies one chunk per step. `length` must be the number of items."""
+    iterator = iter(items)
+    full_chunks, remainder = divmod(length, chunk_length)
+    if full_chunks:
+        # Each new reference is a cache miss in a large set. `zip` fills a chunk in a tighter loop than `islice`, so the
+        # processor can overlap more of them.
+        for chunk in islice(zip(*[iterator] * chunk_length), full_chunks):
+            _untrack(chunk)
+            yield chunk
+    if remainder:
+        yield untracked(iterator)
 
 
 def without_collections(steps: Iterator[T]) -> Iterator[T]:
