@@ -256,9 +256,9 @@ class RaftServiceClient:
             return question.read(answer.data)
         return await call_command(self, path, method, args, kwargs, seconds(timeout, _DEFAULT_TIMEOUT_S))
 
-    async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
+    async def _propose_once(self, data: bytes, timeout: Timeout, *, after_abandoned: bool = True) -> bytes:
         """Proposes a command that is applied at most once, however often it is retried."""
-        if self._abandoned:
+        if self._abandoned and after_abandoned:
             timeout = await self._abandoned.wait(seconds(timeout, _DEFAULT_TIMEOUT_S))
         outbox = None
         if not (self._close_was_called or self._connection is None or inside_store()):

@@ -147,13 +147,13 @@ class RaftCommands(RaftBase[S]):
             outbox = node.outbox()
         return await outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
 
-    async def _propose_once(self, data: bytes, timeout: Timeout) -> bytes:
+    async def _propose_once(self, data: bytes, timeout: Timeout, *, after_abandoned: bool = True) -> bytes:
         """Replicates a command like `propose`, but the engine retries it until its outcome is known, and it is applied
         at most once.
         """
         if inside_store():
             refuse_inside_store("call()")
-        if self._abandoned:
+        if self._abandoned and after_abandoned:
             timeout = await self._abandoned.wait(seconds(timeout, self._config.request_timeout))
         node = self._running
         outbox = None if node is None else node.once_outboxes.here()

@@ -270,8 +270,9 @@ class DatabaseFile:
         self.begin()
 
     def read_place(self) -> None:
-        """Reads the applied index after the file's contents were replaced."""
-        self.applied, self.version = self.db.execute(f"SELECT applied, version FROM {PLACE}").fetchone()
+        """Reads the applied index after the file's contents were replaced. A file without any commit has none."""
+        row = self.db.execute(f"SELECT applied, version FROM {PLACE}").fetchone()
+        self.applied, self.version = row or (0, self.version)
 
     def reached(self, index: int) -> None:
         """Records that the store has applied everything up to this index. The last entries may have been rejected

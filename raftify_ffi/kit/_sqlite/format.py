@@ -261,7 +261,7 @@ def read_request(command: bytes) -> Request | None:
     """Decodes a request of an interactive transaction. Returns None for any other bytes."""
     try:
         return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(_REQUEST_PREFIX) else None
-    except msgspec.MsgspecError:
+    except (msgspec.MsgspecError, ValueError, RecursionError):
         return None
 
 

@@ -339,11 +339,14 @@ class Leader:
         if tx is not None and tx.id == request.id:
             if request.number <= tx.number:
                 return tx.verdict
-            if time.monotonic() < tx.idle_deadline:
+            if request.number > tx.number + 1:  # a delayed copy of its BEGIN has opened it again, without its changes
+                self._abort(_LEADER_CHANGED)
+            elif time.monotonic() < tx.idle_deadline:
                 tx.number, tx.idle_deadline = request.number, math.inf
                 tx.verdict = self._step(tx, request, proposal, batch)
                 return tx.verdict
-            self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
+            else:
+                self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
         reason = self._ended.get(request.id, _LEADER_CHANGED)
         return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")
 

@@ -14,6 +14,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from ..._apply.faults import is_of_this_node
+
 #: How long SQL may block the event loop, and the number of SQLite steps between checks of the clock.
 LOOP_TIME_LIMIT_S: Final = 0.01
 _CLOCK_CHECK_STEPS: Final = 500
@@ -40,7 +42,9 @@ def plan_of(db: sqlite3.Connection, sql: str, parameters: Any) -> Plan:
     """Inspects a statement, including its triggers, constraints and defaults."""
     try:
         program = db.execute(f"EXPLAIN {sql}", parameters).fetchall()
-    except sqlite3.Error:
+    except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
+        if is_of_this_node(error):
+            raise  # SQLite may have rolled the transaction back, and later statements would commit on their own
         return Plan(False, None)
     opcodes = {step[1] for step in program}
     functions = {str(step[5]).partition("(")[0] for step in program if step[1] in _FUNCTION_OPCODES}

@@ -6,13 +6,13 @@ import re
 import sqlite3
 import zlib
 from collections import OrderedDict
-from contextlib import suppress
-from itertools import groupby, repeat
+from itertools import groupby, islice, repeat
 from operator import itemgetter
 from typing import Any, Final
 
 from msgspec import msgpack
 
+from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
 from .commit_check import CHECK_SCHEMA
 from .file import DatabaseFile
@@ -35,7 +35,7 @@ MAX_RESULT_BYTES: Final = 16 << 20
 _MAX_KNOWN_STATEMENTS: Final = 200
 #: A row id that SQLite chose at random is almost certainly larger.
 _LARGE_ROW_ID: Final = 1 << 40
-#: Makes a unique prefix that no version of `sqlite3` mistakes for the first word.
+#: Makes a unique prefix that no version of `sqlite3` mistakes for the first word. A tab ends it.
 _BITS_AS_WHITESPACE: Final = str.maketrans("01", " \n")
 _SHADOW_SUFFIXES: Final = frozenset(
     ("config", "content", "data", "docsize", "idx", "node", "parent", "rowid", "segdir", "segments", "stat")
@@ -185,9 +185,11 @@ class Statements:
             return known, True
         if (selects_from(text, PLACE) and classify(text).kind is not Kind.SKIPPED) or CHECK_SCHEMA in text.lower():
             raise Refused(NO_OWN_TABLE, code="sqlite3.NotSupportedError")  # a whole-table copy skips the authorizer
+        if classify(text).verb == "EXPLAIN" and not _is_query_plan(text):
+            raise Refused("EXPLAIN differs between nodes; run it with query()", code="sqlite3.NotSupportedError")
         # SQLite reports effects only when it prepares a statement, so this one must not come from `sqlite3`'s cache.
         self._serial += 1
-        known = self._known[text] = Known(text, f"{self._serial:b}".translate(_BITS_AS_WHITESPACE))
+        known = self._known[text] = Known(text, f"{self._serial:b}".translate(_BITS_AS_WHITESPACE) + "\t")
         if len(self._known) > _MAX_KNOWN_STATEMENTS:
             self._known.popitem(last=False)
         return known, False
@@ -350,13 +352,22 @@ class Statements:
                 taken = {name.lower() for (name,) in db.execute("SELECT name FROM pragma_table_xinfo(?)", (real,))}
                 keys = db.execute("SELECT name FROM pragma_table_info(?) WHERE pk AND type LIKE 'integer'", (real,))
                 names = [*(name for name in _ROW_ID_NAMES if name not in taken), *(_quoted(name) for (name,) in keys)]
-                with suppress(sqlite3.OperationalError, IndexError):  # it has no row ids
+                try:
                     text = f"SELECT max({names[0]}) FROM main.{_quoted(real)}"
                     text += f" WHERE {names[0]} = {MAX_ROW_ID}" if table in self._virtual else ""
                     db.execute(text).fetchall()
                     query = text
+                except (sqlite3.OperationalError, IndexError) as error:  # it has no row ids
+                    if is_of_this_node(error):
+                        raise
             self._max_row_id_queries[table] = query
         return self._max_row_id_queries[table]
+
+
+def _is_query_plan(sql: str) -> bool:
+    """Returns whether an `EXPLAIN` is safe to log. Bytecode has memory addresses, and a pragma takes effect anyway."""
+    words = list(islice(words_of(sql), 4))
+    return "QUERY" in words[1:2] and "PRAGMA" not in words
 
 
 def _quoted(name: str) -> str:

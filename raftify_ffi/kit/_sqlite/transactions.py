@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import time
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ..._errors import InvalidArgument, RaftError, Refused
-from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from ..._errors import InvalidArgument, RaftError, RaftTimeout, Refused
+from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
+from .calls import default_timeout
 from .format import Action, Parameters, Rows, read_answers, write_command, write_request, write_statement
 from .scripts import located_statements, naming_lines
 
@@ -44,6 +46,8 @@ class SqlTransaction:
         self._active = False
         #: Whether the caller has called `commit` or `rollback`.
         self._finished = False
+        #: The outcome so far. None if that of the commit is unknown.
+        self._committed: bool | None = False
         self._one_at_a_time = asyncio.Lock()
 
     @property
@@ -99,7 +103,7 @@ class SqlTransaction:
     async def commit(self, *, timeout: Timeout = DEFAULT) -> None:
         """Commits the transaction. If this raises, the error's `committed` is the outcome."""
         await self._send(Action.COMMIT, b"", self._timeout if timeout is DEFAULT else timeout)
-        self._active, self._finished = False, True
+        self._active, self._finished, self._committed = False, True, True
 
     async def rollback(self) -> None:
         """Rolls the transaction back. Does nothing if it has ended."""
@@ -110,7 +114,22 @@ class SqlTransaction:
     async def _abandon(self) -> None:
         self._active = False
         with contextlib.suppress(RaftError):
-            await self._cluster._propose_once(write_request(self._id, 0, Action.ROLLBACK), _ROLLBACK_TIMEOUT_S)
+            await self._propose(Action.ROLLBACK, write_request(self._id, 0, Action.ROLLBACK), _ROLLBACK_TIMEOUT_S)
+
+    async def _propose(self, action: Action, request: bytes, timeout: Timeout) -> bytes:
+        """Sends a request. Once the transaction has the write lock, it must not queue behind this client's other writes,
+        because those wait for the lock."""
+        cluster = self._cluster
+        if action in (Action.RUN, Action.ROLLBACK):
+            # A waiting write holds back the client session's window. These requests are safe to repeat without one.
+            limit, started = seconds(timeout, default_timeout(cluster)), time.monotonic()
+            try:
+                return await cluster.propose(request, timeout=timeout)
+            except RaftError as error:
+                if error.committed is not None or isinstance(error, RaftTimeout):
+                    raise
+            timeout = None if limit is None else max(0.0, started + limit - time.monotonic())
+        return await cluster._propose_once(request, timeout, after_abandoned=action is Action.BEGIN)
 
     async def _send(self, action: Action, command: bytes, timeout: Timeout) -> list[Rows]:
         milliseconds(timeout)
@@ -119,18 +138,20 @@ class SqlTransaction:
                 raise InvalidArgument("the transaction has not begun; use `async with db.begin() as tx:`")
             if not self._active:
                 ended = "has ended" if self._finished else "was ended by an earlier error"
-                raise Refused(
-                    f"the transaction {ended}; begin a new one", code="sqlite3.OperationalError", committed=False
-                )
+                refused = Refused(f"the transaction {ended}; begin a new one", code="sqlite3.OperationalError")
+                refused.committed = self._committed if action is Action.COMMIT else False
+                raise refused
             self._requests += 1
             request = write_request(self._id, self._requests, action, command, self._foreign_keys)
             try:
-                return read_answers(await self._cluster._propose_once(request, timeout))
+                return read_answers(await self._propose(action, request, timeout))
             except Refused as error:
                 self._active = isinstance(error.data, dict) and bool(error.data.get("in_transaction"))
                 raise
             except (RaftError, asyncio.CancelledError) as error:
-                if isinstance(error, RaftError) and action is not Action.COMMIT:
+                if action is Action.COMMIT:
+                    self._committed = error.committed if isinstance(error, RaftError) else None
+                elif isinstance(error, RaftError):
                     error.committed = False
                 await self._abandon()
                 raise

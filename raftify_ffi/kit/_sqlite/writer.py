@@ -102,7 +102,7 @@ class Writer:
             self.file.begin()
             self.is_dirty = self._is_small = True
             result = work(statements)
-        except (sqlite3.Error, Refused, MemoryError):
+        except (sqlite3.Error, sqlite3.Warning, Refused, MemoryError, ValueError, OverflowError):
             result = None
         finally:
             self.file.db.set_progress_handler(None, 0)
