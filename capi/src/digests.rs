@@ -11,6 +11,7 @@ use raftify_engine::Result;
 
 use crate::client::{self, ClientHandle};
 use crate::error::{raftify_status, ErrorObject};
+use crate::machine::DigestWriter;
 use crate::node::NodeHandle;
 use crate::open_requests::Kind;
 use crate::pointer::{call, invalid, null, slice, words};
@@ -89,11 +90,6 @@ pub(crate) unsafe fn copied(digest: *const MachineDigest) -> Result<SliceDigest>
             failure: Some(words(digest.failure, digest.failure_len, "digest.failure")?).filter(|text| !text.is_empty()),
         })
     }
-}
-
-/// The place for a state machine's digest. It exists only while `digest` runs.
-pub struct DigestWriter {
-    pub(crate) digest: Option<SliceDigest>,
 }
 
 /// Sets the result of the `digest` callback; to be called inside it.

@@ -8,7 +8,6 @@ use raftify_engine::machine_thread::{Results, SnapshotIn, SnapshotOut, StateMach
 use raftify_engine::verification::SliceDigest;
 use raftify_engine::{Error, ErrorCode, Result};
 
-use crate::digests::DigestWriter;
 use crate::error::raftify_status;
 use crate::panic::{catch, CallbackScope};
 use crate::pointer::{finish, invalid, null, place, slice, slice_mut};
@@ -19,6 +18,11 @@ use crate::wake::{DestroyFn, UserData};
 pub struct ResultsHandle {
     results: *mut Results,
     version: u32,
+}
+
+/// The place for a state machine's digest. It exists only while `digest` runs.
+pub struct DigestWriter {
+    pub(crate) digest: Option<raftify_engine::verification::SliceDigest>,
 }
 
 /// The output to which a state machine writes its state. It exists only while `snapshot` runs.

@@ -181,7 +181,7 @@ fn settings_are_checked_by_name_text_and_value() {
     let set = |name: &[u8], value: &[u8], e: *mut *mut ErrorObject| unsafe {
         raftify_config_set(config, name.as_ptr().cast(), name.len(), value.as_ptr().cast(), value.len(), e)
     };
-    refused("name is not UTF-8", |e| set(b"\xff", b"1", e));
+    refused("name is not valid UTF-8", |e| set(b"\xff", b"1", e));
     refused("value is not valid UTF-8 at byte 1", |e| set(b"election_tick", b"1\xff", e));
     refused("name is NULL, but its length is 3", |e| unsafe {
         raftify_config_set(config, null(), 3, c"1".as_ptr(), 1, e)
@@ -310,7 +310,7 @@ fn a_node_that_is_refused_has_destroyed_its_machine_exactly_once() {
     for (says, peers, given) in [
         ("peers contains id 1 twice", &twice[..], 1),
         ("peers_given is 0", &twice[..1], 0),
-        ("a peer's addr is not UTF-8", &[peer(1, bad, bad_len)][..], 1),
+        ("a peer's addr is not valid UTF-8", &[peer(1, bad, bad_len)][..], 1),
         ("a peer's addr is NULL", &[peer(1, null(), 3)][..], 1),
     ] {
         let machine = machine(whole);

@@ -258,7 +258,7 @@ fn wrong_arguments_on_a_live_node_are_refused_without_a_completion() {
         "token is 9223372036854775808" raftify_propose_row((1 << 63) - 1, null(), 0, [0, 0].as_ptr(), 2, -2);
         "data is NULL" raftify_propose_row(1, null(), 1, &1, 1, -2);
         "lens is NULL" raftify_propose_row(1, null(), 0, null(), 1, -2);
-        "the command at 1 extends beyond the end of data" raftify_propose_row(1, good.cast(), 3, [2, 2].as_ptr(), 2, -2);
+        "the command at position 1 extends beyond the end of data" raftify_propose_row(1, good.cast(), 3, [2, 2].as_ptr(), 2, -2);
         "data has 1 bytes left over" raftify_propose_row(1, good.cast(), 3, [2, 0].as_ptr(), 2, -2);
         "timeout_ms" raftify_propose_row(1, null(), 0, null(), 0, i64::MIN);
         "token 0 is reserved" raftify_propose_in_session(0, null(), 0, -2);
@@ -272,13 +272,13 @@ fn wrong_arguments_on_a_live_node_are_refused_without_a_completion() {
         "tokens is NULL" raftify_read_many(null(), 1, -2);
         "timeout_ms" raftify_read_many(null(), 0, i64::MIN);
         "token 0 is reserved" raftify_reserve_id(0, good, 11, -2);
-        "addr is not UTF-8" raftify_reserve_id(1, bad, 1, -2);
+        "addr is not valid UTF-8" raftify_reserve_id(1, bad, 1, -2);
         "ticket_json is not a valid ticket" raftify_join(1, good, 11, -2);
         "ticket_json is NULL" raftify_join(1, null(), 11, -2);
         "changes is empty" raftify_change_members(1, null(), 0, -2);
         "changes is NULL" raftify_change_members(1, null(), 1, -2);
         "a change is of kind 7" raftify_change_members(1, &unknown, 1, -2);
-        "a change's addr is not UTF-8" raftify_change_members(1, &not_text, 1, -2);
+        "a change's addr is not valid UTF-8" raftify_change_members(1, &not_text, 1, -2);
         "token 0 is reserved" raftify_leave(0, -2);
         "token 0 is reserved" raftify_transfer_leader(0, 0, -2);
         "token 0 is reserved" raftify_step_down(0, -2);
@@ -293,8 +293,8 @@ fn wrong_arguments_on_a_live_node_are_refused_without_a_completion() {
         "capacity is 0" raftify_restore_read(1, 0, buffer.as_mut_ptr(), 0, &mut size);
         "reason is NULL" raftify_machine_failed(1, 1, null(), 1);
         "out is NULL" raftify_node_status(null_mut(), &mut size);
-        "level is not UTF-8" raftify_node_set_log_level(bad, 1);
-        "name is not UTF-8" raftify_node_set(bad, 1, bad, 1);
+        "level is not valid UTF-8" raftify_node_set_log_level(bad, 1);
+        "name is not valid UTF-8" raftify_node_set(bad, 1, bad, 1);
     }
     // These answers belong to no open request.
     for status in unsafe {

@@ -246,7 +246,7 @@ mod tests {
             (log(0, None, &[(2, 1)]), "entry 1 is missing"),
             (log(0, None, &[(1, 1), (3, 1)]), "entry 2 is missing"),
             (log(0, None, &[(1, 1), (1, 1)]), "entry 2 is missing"),
-            (log(0, Some((5, 1, "s")), &[(1, 1), (7, 1)]), "from the snapshot at 5"),
+            (log(0, Some((5, 1, "s")), &[(1, 1), (7, 1)]), "after the snapshot at 5"),
             (log(0, Some((u64::MAX, 1, "s")), &[]), "out of range"),
             (unknown, "unknown type 9"),
             (endless, "out of range"),

@@ -128,7 +128,7 @@ NOON = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
         ({"a": 1, "b": 2}, {"b": 2, "a": 1}, False),
         (None, 0, False),
     ],
-    ids=ascii,
+    ids=lambda value: type(value).__name__,
 )
 async def test_only_differences_that_a_restore_cannot_cause_count(one: Any, other: Any, is_equal: bool) -> None:
     for wrap in (lambda value: value, lambda value: [value], lambda value: [User(0, value)]):

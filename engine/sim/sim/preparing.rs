@@ -65,7 +65,13 @@ impl World {
             Ok(Reply::Applied { data, .. }) if data.len() > 8 => String::from_utf8_lossy(data).into_owned(),
             Err(error) if error.code == ErrorCode::QuotaExceeded || error.message.starts_with(SEEN) => {
                 let committed = error.committed_after(self.earlier_attempts(&asked));
-                assert_eq!(committed, Committed::No, "VIOLATION: a rejection is not final: {error:?} (S27)");
+                // A member that installs a snapshot reports its commands in flight as unknown. The oracle still
+                // checks below that the command is never applied.
+                let may_be_unknown = asked.once && asked.customer == 0 && error.index.is_none();
+                assert!(
+                    committed == Committed::No || (may_be_unknown && committed == Committed::Unknown),
+                    "VIOLATION: a rejection is not final: {error:?} (S27)"
+                );
                 self.count(if error.index.is_some() { "rejections logged" } else { "rejections not logged" });
                 error.message.clone()
             }

@@ -40,7 +40,8 @@ impl Held {
 
     fn add_copy(&mut self, copy: Held) {
         if let (Some(place), Some(other)) = (&mut self.place, copy.place) {
-            place.first_open = place.first_open.max(other.first_open);
+            // `first_open` stays as it is: the batch being judged may contain an earlier command of this session,
+            // which the session table would then skip although the leader has run it.
             place.attempt.retry |= other.attempt.retry;
         }
         for waiter in copy.waiters {

@@ -49,6 +49,10 @@ impl Core {
     /// The index at which the state machine has to wait for a pending repair.
     pub(crate) fn repair_barrier(&self) -> Option<u64> {
         let repair = self.pending_repair()?;
+        // A later repair must not move the state machine past a snapshot that it is about to restore.
+        if self.is_recording_repair_snapshot() {
+            return Some(self.pipeline.queued());
+        }
         if !self.keeps_state(repair) {
             return Some(repair.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
         }

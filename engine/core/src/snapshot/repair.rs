@@ -65,6 +65,11 @@ impl Core {
         idle && self.backup_due().is_none() && self.pending_repair().is_some_and(|repair| !self.keeps_state(repair))
     }
 
+    /// Whether a received snapshot will be restored as soon as the log's write is durable.
+    pub(crate) fn is_recording_repair_snapshot(&self) -> bool {
+        self.snapshots.repairing.as_ref().is_some_and(|(index, _)| *index == self.snapshots.naming_index)
+    }
+
     pub(super) fn transfer_purpose(&self, requested: bool) -> Option<TransferPurpose> {
         self.cluster.repair.map(|repair| TransferPurpose { repair_index: repair.index, requested })
     }

@@ -96,6 +96,7 @@ impl Answers for Answered {
             | MachineAnswer::Snapshot { id, .. }
             | MachineAnswer::Restored { id }
             | MachineAnswer::Prepared { id, .. }
+            | MachineAnswer::Digested { id, .. }
             | MachineAnswer::Failed { id, .. } => self.note(id),
             MachineAnswer::Wake | MachineAnswer::StateSize(_) => Ok(()),
         }
