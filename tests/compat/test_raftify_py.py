@@ -152,8 +152,8 @@ def test_a_program_of_0_1_78_moves(tmp_path: Path, running: ExitStack) -> None:
     for one in (first, second):
         one.says("on duty: Bob after 1")
     second.ends()
-    assert "node 8 leads" not in (tmp_path / "logs" / "node-8.log").read_text()
-    assert "node 7 leads" in (tmp_path / "logs" / "node-7.log").read_text()
+    assert "node 8 is the leader" not in (tmp_path / "logs" / "node-8.log").read_text()
+    assert "node 7 is the leader" in (tmp_path / "logs" / "node-7.log").read_text()
 
 
 class Pairs:

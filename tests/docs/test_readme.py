@@ -198,7 +198,7 @@ def local(text: str) -> str:
 @pytest.mark.parametrize("way", ["tls init", "openssl"])
 def test_the_guide_to_certificates_works_as_written(place: Place, way: str) -> None:
     *ways, program, shell, watch = blocks(ROOT / "docs" / "operations" / "tls.md")
-    directives = [*["create certificates"] * 2, "in a node with certificates", *["while it runs"] * 2]
+    directives = [*["make certificates"] * 2, "in a node with certificates", *["while it runs"] * 2]
     assert [block.directive for block in (*ways, program, shell, watch)] == directives
     (made,) = [block for block in ways if way in block.text]
     if way == "openssl" and shutil.which("openssl") is None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 import sys
+import threading
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,7 +22,7 @@ INVALID, CLOSED = lib.RAFTIFY_ERR_INVALID_ARGUMENT, lib.RAFTIFY_ERR_CLOSED
 TOO_LONG = 2**64 - 1
 HANDLES = ("runtime", "queue", "config", "node", "client")
 #: These exist only while a function of the state machine runs.
-BORROWED = ("results", "writer", "reader")
+BORROWED = {"results": "apply", "snapshot_writer": "snapshot", "snapshot_reader": "restore", "digest_writer": "digest"}
 #: Pointers for which NULL has a meaning, wherever they are.
 OPTIONAL = {"seen", "machine", "wake", "destroy", "user_data", "out_len"}
 
@@ -33,6 +34,11 @@ class Parameter(NamedTuple):
     @property
     def is_pointer(self) -> bool:
         return "*" in self.type
+
+    @property
+    def target(self) -> str:
+        """The name of the library's type that this points to, without its prefix."""
+        return self.type.removeprefix("const ").removeprefix("raftify_").removesuffix(" *")
 
     @property
     def is_optional(self) -> bool:
@@ -64,10 +70,8 @@ class Caller:
     def value(self, parameter: Parameter) -> Any:
         """Returns an argument that is right."""
         name, kind = parameter
-        if handle := re.fullmatch(r"(?:const )?raftify_(\w+) \*", kind):
-            what = handle[1].removeprefix("snapshot_")
-            if what in self.live:
-                return self.live[what]
+        if parameter.target in self.live:
+            return self.live[parameter.target]
         if parameter.is_optional:
             return ffi.NULL
         if not parameter.is_pointer:
@@ -100,7 +104,7 @@ class Caller:
     def try_all(self, scope: str | None = None) -> None:
         """Calls the functions that take what exists now: with `scope` those that take this."""
         for function, (_, parameters) in self.functions.items():
-            needs = next((one.name for one in parameters if one.name in BORROWED), None)
+            needs = next((one.target for one in parameters if one.target in BORROWED), None)
             if needs != scope:
                 continue
             for parameter in parameters:
@@ -123,7 +127,7 @@ class Caller:
     def try_freed(self) -> None:
         for function, (_, parameters) in self.functions.items():
             for name, _ in parameters:
-                if name in HANDLES and not any(one.name in BORROWED for one in parameters):
+                if name in HANDLES and not any(one.target in BORROWED for one in parameters):
                     self.expect(CLOSED, function, name, self.live[name], "freed")
 
     def forgotten(self) -> list[str]:
@@ -157,6 +161,7 @@ def answer(queue: Any, token: int) -> None:
 def main(header: str, directory: str, address: str) -> None:
     caller = Caller(Path(header).read_text(encoding="utf-8"))
     seen = []
+    digested = threading.Event()
 
     def within(scope: str) -> Any:
         """Returns a function of the state machine that makes the calls which are possible only in it."""
@@ -167,14 +172,15 @@ def main(header: str, directory: str, address: str) -> None:
                 caller.live[scope] = arguments[-1]
                 caller.try_all(scope)
                 del caller.live[scope]
+            if scope == "digest_writer":
+                digested.set()
             return 0
 
-        kind = {"results": "apply", "writer": "snapshot", "reader": "restore"}[scope]
-        return ffi.callback(f"raftify_{kind}_fn", function)
+        return ffi.callback(f"raftify_{BORROWED[scope]}_fn", function)
 
     machine = ffi.new("raftify_machine *")
     machine.struct_size = ffi.sizeof("raftify_machine")
-    machine.apply, machine.snapshot, machine.restore = functions = [within(one) for one in BORROWED]
+    machine.apply, machine.snapshot, machine.restore, machine.digest = functions = [within(one) for one in BORROWED]
     runtime, queue = ffi.new("raftify_runtime **"), ffi.new("raftify_queue **")
     ok(lib.raftify_runtime_new(runtime, ffi.NULL))
     ok(lib.raftify_queue_new(lib.RAFTIFY_WAKE_FD, ffi.NULL, ffi.NULL, ffi.NULL, queue, ffi.NULL))
@@ -194,6 +200,9 @@ def main(header: str, directory: str, address: str) -> None:
         answer(queue[0], token)
         ok(lib.raftify_snapshot(node[0], token + 10, -2, ffi.NULL))
         answer(queue[0], token + 10)
+        ok(lib.raftify_verify(node[0], token + 20, -2, ffi.NULL))
+        answer(queue[0], token + 20)
+        digested.wait(60)
         if len(seen) < len(functions):
             ok(lib.raftify_node_free(node[0]))
     ok(lib.raftify_client_new(runtime[0], queue[0], addr, len(addr), client, ffi.NULL))
