@@ -12,6 +12,7 @@ from .._model.config import Config
 from .._model.native_config import NativeConfig
 from .._model.paths import expand_path
 from .._model.peers import learners_of
+from .._model.prepare import PREPARE_FORMAT
 from .._model.quota import default_quota
 from .._model.store import StoreMethods
 
@@ -82,7 +83,7 @@ class Opening:
             "language": language(),
             "format": self._format,
             "activate_format": self._activates_format,
-            "prepare": self._prepare,
+            "prepare": self._prepare if self._format >= PREPARE_FORMAT else "never",
             "reserved_prefix": self._reserved_prefix.hex(),
         }
         if self._in_memory and "state_quota" not in settings:

@@ -32,7 +32,7 @@ def parameters(member):
 
 def test_every_handle_has_a_blocking_form():
     handles = "Barrier Counter Database Dict Election Group Job Lease Limiter Queue ReadWriteLock Set Shared Timers"
-    assert set(BLOCKING) == {*handles.split(), "Transaction"}
+    assert set(BLOCKING) == {*handles.split(), "SqlTransaction", "Transaction"}
 
 
 @pytest.mark.parametrize("name", sorted(BLOCKING))
