@@ -12,6 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from skips import need
 from sql_nodes import CLI, drop_all, serve
 from terminals import in_terminal
 
@@ -82,11 +83,11 @@ def contents(db: sqlite3.Connection | dbapi.Connection) -> list[object]:
         return [db.execute(check).fetchall() for check in CHECKS]
 
 
-@pytest.mark.skipif(not shutil.which("sqlite3"), reason="the sqlite3 shell is not installed")
 @pytest.mark.parametrize(("arguments", "chunk_bytes"), [(["-"], 1 << 20), ([], 300)])
 def test_a_dump_of_the_sqlite3_shell_loads_with_bom_and_crlf(
     sql: Sql, addr: str, old: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], chunk_bytes: int
 ) -> None:
+    need("sqlite3")
     monkeypatch.setattr(_sql_dumps, "CHUNK_BYTES", chunk_bytes)
     dump = b"\xef\xbb\xbf" + subprocess.check_output(["sqlite3", old, ".dump"]).replace(b"\n", b"\r\n")
     code, output = sql(*arguments, stdin=dump)

@@ -108,7 +108,7 @@ async def test_members_that_run_different_code_are_unhealthy_and_a_lagging_one_r
         await until(lambda: cluster[1].status.error and cluster[2].status.error)
         assert "Bank.withdraw differs from that on node 2" in str(cluster[1].status.error)
         health = [sys.executable, "-m", "raftify_ffi.cli", "status", cluster.addrs[1]]
-        shown = await asyncio.to_thread(subprocess.run, health, capture_output=True, text=True)
+        shown = await asyncio.to_thread(subprocess.run, health, capture_output=True, text=True, cwd=tmp_path)
         assert "Bank.withdraw differs" in shown.stdout
         await cluster[1].stop()
         await asyncio.gather(cluster[1].start(), cluster[3].start())
