@@ -73,7 +73,8 @@ impl World {
                     "VIOLATION: a rejection is not final: {error:?} (S27)"
                 );
                 self.count(if error.index.is_some() { "rejections logged" } else { "rejections not logged" });
-                error.message.clone()
+                // An unknown outcome is explained after a semicolon.
+                error.message.split(';').next().unwrap_or_default().to_owned()
             }
             _ => return false,
         };
