@@ -85,7 +85,7 @@ bench: $(INSTALLED) ## compare proposals per second with other libraries, which 
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/run.py $(BENCH)
 
 bench-stress: $(INSTALLED) ## measure latency, failover, catch-up, startup and idle cost under stress against their goals (BENCH="--full" for long runs)
-	@PYTHONPATH=benches BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m stress $(BENCH)
+	@cd benches && BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m stress $(BENCH)
 
 bench-scale: $(INSTALLED) ## measure speed by node count, command size and commands in flight
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/scale.py $(BENCH)
