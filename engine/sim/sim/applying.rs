@@ -130,7 +130,7 @@ impl World {
                 }
             }
             MachineRequest::Digest { id: request, index, cursor, .. } => {
-                self.oracle.taints.insert((index, id), life.machine.taint);
+                self.oracle.taints.entry((index, id)).or_default().push(life.machine.taint);
                 answer =
                     Some(MachineAnswer::Digested { id: request, digest: integrity::digest(&life.machine, &cursor) });
             }

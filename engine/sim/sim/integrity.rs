@@ -63,10 +63,10 @@ impl World {
 
     /// Checks that an alarm names nodes whose states really differed at its index.
     pub fn check_alarm(&mut self, Difference { label, index, groups }: &Difference) {
-        let taint = |node: &u64| self.oracle.taints.get(&(*index, *node)).copied();
+        let taint = |node: &u64| self.oracle.taints.get(&(*index, *node));
         let taints: Vec<_> = groups.iter().filter_map(|group| taint(group.nodes.first()?)).collect();
         assert!(
-            label != "commands" && taints.len() > 1 && taints[0] != taints[1],
+            label != "commands" && taints.len() > 1 && taints[0].iter().any(|a| taints[1].iter().any(|b| a != b)),
             "VIOLATION: equal states raise an alarm in {label} at {index}: {groups:?} (S25)"
         );
         self.count("alarms");

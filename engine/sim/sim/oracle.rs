@@ -66,8 +66,8 @@ pub struct Oracle {
     versions: Vec<Option<(u32, u32)>>,
     /// The newest library format that any node has activated.
     pub newest_format: u32,
-    /// (index, node) → the taint of the state that was hashed there.
-    pub taints: HashMap<(u64, u64), u64>,
+    /// (index, node) → the taints of the states that were hashed there. A restarted node may hash an index again.
+    pub taints: HashMap<(u64, u64), Vec<u64>>,
     command_at: HashMap<u64, u64>,
     /// Commands whose callers were told that they are certainly not done.
     never: HashSet<u64>,
