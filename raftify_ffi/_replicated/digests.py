@@ -14,6 +14,7 @@ from typing import Any, Final
 from .._apply.digest_slice import FINER_PREFIX, DigestSlice, short_hash
 from .._model.digests import StateDigest
 from .digest_walk import Pause, StateWalk
+from .formats import NEWEST_FORMAT
 from .replicated import Interface
 
 #: Nodes compare their states only while they all have the same number.
@@ -47,7 +48,8 @@ class ClassDigests:
         # The walk is only put back after a complete slice, so that an exception ends this node's pass.
         walk, self._walk = self._walk, None
         if not cursor:
-            walk, self._chain, self._is_sorting = StateWalk(interface, state), b"", False
+            # In every library format, objects hold the fields of the newest one.
+            walk, self._chain, self._is_sorting = StateWalk(interface.in_format(NEWEST_FORMAT), state), b"", False
         elif walk is None or cursor[1:] != self._chain:
             return StateDigest(None)
         self._last_slice = DigestSlice(cursor)

@@ -3,8 +3,11 @@
 Users' classes embed these parts, so the parts cannot use the class version. They use the cluster-wide
 library format instead, which rises once every member supports the next one. One class serves all formats:
 
-- A field is added with `Annotated[int, Added(2, int)]`. Snapshots in older formats leave it out, and loading
-  one gives the field its default. Commands must not change it in an older format.
+- A field or a part is added with `Annotated[int, Added(2, int)]`. Snapshots in older formats leave it out, and loading
+  one gives it its default. Commands must not change it in an older format, unless it replaces a removed field.
+- A field is replaced by marking it `Removed(2)`. Objects no longer have it: in every format they hold only the new
+  fields, and convert them for older snapshots (`Converting`). Raising the format therefore moves no data.
+- An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed.
 - A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`.
 - A command that changes its behaviour branches on `self.raft._format`.
 
@@ -15,8 +18,8 @@ The hash of a class version always describes format 1, so members on different r
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from .methods import Command
 
@@ -30,10 +33,46 @@ INTERNAL_PREFIX: Final = b"\xc1raftify"
 
 
 class Added(NamedTuple):
-    """Marks a field as new in a library format."""
+    """Marks a field or a part as new in a library format."""
 
     format: int
     default: Callable[[], Any]
+    #: Whether the class saves and loads this field itself (`Converting`).
+    converted: bool = False
+
+
+class Removed(NamedTuple):
+    """Marks a field that exists only in the snapshots of older library formats. Its class is `Converting`."""
+
+    format: int
+
+
+class Derived(NamedTuple):
+    """Marks an attribute that is computed from the fields. Commands must not depend on anything else about it."""
+
+    default: Callable[[], Any]
+
+
+class Converting(Protocol):
+    """The methods of a class with `Removed` or converted fields. Such a class cannot be used in a dict of parts.
+
+    Digests hash the fields in memory, including the order of dicts. So a state that was loaded from an older format
+    must equal the state that applied the log, in that order too.
+    """
+
+    def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
+        """Captures a field in short steps, while commands wait. Each step yields pieces of the field's value: dicts,
+        lists or sets that add up to it, or the whole value for any other type. The pieces are consumed after commands
+        have resumed, so they should be built lazily, from copies.
+        """
+
+    def _load_field(self, name: str, piece: Any) -> None:
+        """Adds a piece of a field to an object that started with its defaults. Fields arrive in the order of their
+        declaration, and may be split differently than they were saved.
+        """
+
+    def _finish_loading(self) -> Iterator[None]:
+        """Completes the object in short steps, after the whole state has been read."""
 
 
 def added_in(format: int) -> Callable[[C], C]:

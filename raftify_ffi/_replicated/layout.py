@@ -37,7 +37,9 @@ class Marked(NamedTuple):
 class Layout:
     """The fields and commands of a class. `at` leaves out what was added after some version."""
 
-    __slots__ = ("added", "attributes", "commands", "fields", "formats", "marked", "marks", "parts", "since")
+    __slots__ = (
+        "added", "attributes", "commands", "derived", "fields", "formats", "marked", "marks", "parts", "removed", "since"
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -49,6 +51,8 @@ class Layout:
         formats: dict[str, range],
         marked: dict[str, Marked],
         marks: dict[int, str],
+        removed: dict[str, int],
+        derived: dict[str, Callable[[], Any]],
     ) -> None:
         #: The fields that hold plain values, and the fields that hold parts.
         self.fields, self.parts = fields, parts
@@ -58,7 +62,9 @@ class Layout:
         self.since = since
         #: The fields and the commands that exist only in some library formats.
         self.added, self.formats = added, formats
-        self.attributes = frozenset((*fields, *parts))
+        #: The format that removed each field that objects no longer have, and the defaults of the derived attributes.
+        self.removed, self.derived = removed, derived
+        self.attributes = frozenset((*fields, *parts, *derived)).difference(removed)
         self.marked = marked
         #: The versions that any marker names, also within types and parts, each with one such place. `since` is not
         #: included.
@@ -94,9 +100,28 @@ class Layout:
             if self.since.get(name, 0) <= version and (format is None or format in self.formats.get(name, (format,)))
         }
 
+    def stores(self, name: str, format: int) -> bool:
+        """Returns whether snapshots in this library format contain a field or a part."""
+        since = self.added[name].format if name in self.added else 1
+        return since <= format < self.removed.get(name, NO_FORMAT)
+
+    def converts(self, name: str) -> bool:
+        """Returns whether the class saves and loads a field itself."""
+        return name in self.removed or (name in self.added and self.added[name].converted)
+
     def defaults(self, format: int) -> dict[str, Any]:
         """Returns the default values of the fields that are newer than this library format."""
         return {name: added.default() for name, added in self.added.items() if added.format > format}
+
+    def before_loading(self, format: int, moment: Moment) -> dict[str, Any]:
+        """Returns the attributes that an object has before a snapshot in this library format is loaded into it."""
+        before, RUNNING.moment = RUNNING.moment, moment
+        try:
+            attributes = {name: default() for name, default in self.derived.items()}
+            attributes |= {name: added.default() for name, added in self.added.items() if added.converted}
+            return attributes | self.defaults(format)
+        finally:
+            RUNNING.moment = before
 
 
 class Part:
@@ -206,8 +231,9 @@ class Part:
             return one
         new = self.blank(moment)
         new.__dict__.update(self.layout.defaults(NO_FORMAT - 1))
-        for name in self.layout.fields:
-            new.__dict__[name] = one.__dict__[name]
+        for name in (*self.layout.fields, *self.layout.derived):
+            if name not in self.layout.removed:
+                new.__dict__[name] = one.__dict__[name]
         for name, part in self.layout.parts.items():
             new.__dict__[name] = part.renewed(one.__dict__[name], moment)
         return new
@@ -226,10 +252,12 @@ class Field:
     value for every part, by key.
     """
 
-    __slots__ = ("above", "attribute", "codec", "depth", "kind", "name", "own", "shape")
+    __slots__ = ("above", "attribute", "codec", "converted", "depth", "kind", "name", "own", "shape")
 
-    def __init__(self, name: str, kind: Kind, above: tuple[Part, ...] = ()) -> None:
+    def __init__(self, name: str, kind: Kind, above: tuple[Part, ...] = (), converted: bool = False) -> None:
         self.name = name
+        #: Whether the field's class saves and loads it (`formats.Converting`).
+        self.converted = converted
         self.attribute = name.rpartition(".")[2]
         #: The parts that lead to the field, and how many of them need a key.
         self.above = above
@@ -250,9 +278,10 @@ def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) 
     """Yields all fields and parts of a state in that library format. `whole` is the log name of the root class."""
     prefix = f"{above[-1].name}." if above else ""
     for name, kind in layout.fields.items():
-        if name not in layout.added or layout.added[name].format <= format:
-            yield Field(f"{prefix}{name}", kind, above)
-    for part in layout.parts.values():
-        placed = part.within(whole, prefix)
-        yield placed
-        yield from rows(whole, part.layout, format, (*above, placed))
+        if layout.stores(name, format):
+            yield Field(f"{prefix}{name}", kind, above, layout.converts(name))
+    for name, part in layout.parts.items():
+        if layout.stores(name, format):
+            placed = part.within(whole, prefix)
+            yield placed
+            yield from rows(whole, part.layout, format, (*above, placed))

@@ -73,10 +73,10 @@ class Machine:
         check_fields(state, self.interface)
         lost: dict[str, str] = {}
         try:
+            #: The paths to the parts that set alarms, by version.
+            self.timed = {version: timed_parts(one) for version, one in self.declared.items()}
             #: The first log entry, in case this node bootstraps the cluster.
             self.first = whole(self.interface, state, lost)
-            #: The paths to the parts that set alarms, by version.
-            self.timed = {version: timed_parts(one) for version, one in self.interfaces.items()}
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
         #: The reasons why this node refuses to bootstrap a new cluster.
@@ -401,7 +401,7 @@ class Machine:
             attributes.update({name: getattr(old, name) for name in new.attributes - inactive.keys()})
             for name in new.attributes & new.parts.keys():
                 attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
-        for name, default in new.layout.defaults(1).items():
+        for name, default in new.layout.before_loading(1, self._moment).items():
             attributes.setdefault(name, getattr(old, name, default))  # `upgrade` cannot know the library's fields
         if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
             what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"

@@ -23,7 +23,7 @@ from .codec.annotations import Kind
 from .codec.generics import filled, home_of, open_parameters, types_given
 from .codec.hints import enclosing_names, field_hints, method_hints
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
-from .formats import NEWEST_FORMAT, Added
+from .formats import NEWEST_FORMAT, Added, Derived, Removed
 from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
 from .signature import Signature, look_at
@@ -152,6 +152,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     added: dict[str, Added] = {}
     marked: dict[str, Marked] = {}
     marks: dict[int, str] = {}
+    removed: dict[str, int] = {}
+    derived: dict[str, Callable[[], Any]] = {}
     for field, annotation in hints.items():
         where = f"{cls.__name__}.{field}"
         if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
@@ -162,13 +164,18 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 f"`{field}: ClassVar[…] = …`"
             )
         annotation, new = additions.split_marker(annotation)
-        annotation, marker = additions.split_marker(annotation, Added)
-        if marker is not None:
+        annotation, marker = additions.split_marker(annotation, (Added, Removed, Derived))
+        if isinstance(marker, Derived):
+            derived[field] = marker.default
+            continue
+        if isinstance(marker, Removed):
+            removed[field] = marker.format
+        elif marker is not None:
             added[field] = marker
         annotation = filled(annotation, given[home_of(cls, field)])
         if (part := _part(where, field, annotation)) is not None:
-            if marker is not None:
-                raise TypeError(f"{where}: a library format can add plain fields, but not parts")
+            if field in removed:
+                raise TypeError(f"{where}: a library format can remove the fields of a part, but not the part")
             parts[field] = part
             marks |= part.layout.marks
         else:
@@ -201,7 +208,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 since[method.name] = method.since
             if method.formats is not None:
                 formats[method.name] = method.formats
-    return Layout(fields, parts, commands, since, added, formats, marked, marks)
+    return Layout(fields, parts, commands, since, added, formats, marked, marks, removed, derived)
 
 
 def _default_of(cls: type[Any], name: str, version: int, kind: Kind) -> Callable[[], Any]:
@@ -386,7 +393,9 @@ class Replicated:
 
 
 def _set_defaults(state: Any) -> None:
-    """Gives a new object the defaults of its `Since` fields, so that `__init__` need not set them."""
+    """Gives a new object the defaults of its `Since`, `Added` and `Derived` fields, so that `__init__` need not set
+    them.
+    """
     declared: Declared = state.__raftify__
     if not declared.layouts:
         with suppress(TypeError):  # reported when the class is used on a node
@@ -394,6 +403,8 @@ def _set_defaults(state: Any) -> None:
     for layout in declared.layouts:
         for name, marked in layout.marked.items():
             state.__dict__[name] = marked.default()
+        if layout.added or layout.derived:
+            state.__dict__.update(layout.defaults(1), **{name: default() for name, default in layout.derived.items()})
         if type(moment := state.__dict__[RESERVED_ATTRIBUTE]) is MomentAlone and moment is not RUNNING.moment:
             moment.version = max([declared.version, *layout.marks])
 

@@ -59,10 +59,35 @@ def row(value: bytes) -> bytes:
 def capture(read_back: ReadBack, field: Field, state: Any) -> Iterator[Job]:
     """Captures a field, in one step for each job. The state must not change until this iterator is exhausted."""
     interface = read_back.interface
-    value = value_of(interface.cls.__name__, field, state.__dict__, field.above)
-    writer = _Writer(read_back, field, _Writer(read_back, field, None))
+    later = _Writer(read_back, field, None)
+    prefix = (b"\x92" + msgpack.encode(field.name),)
     levels = field.depth + (field.own.container is not None)
-    return writer.rows(field.shape, value, (b"\x92" + msgpack.encode(field.name),), levels)
+    if field.converted:
+        return _converted(field, state, lambda piece: later.rows(field.shape, piece, prefix, levels))
+    value = value_of(interface.cls.__name__, field, state.__dict__, field.above)
+    return _Writer(read_back, field, later).rows(field.shape, value, prefix, levels)
+
+
+def _converted(field: Field, state: Any, rows: Callable[[Any], Iterator[Job]]) -> Iterator[Job]:
+    """Captures a field that its class saves itself. A container without items still gets a row."""
+    is_empty = True
+
+    def encoded(pieces: Iterable[Any]) -> Iterator[bytes]:
+        nonlocal is_empty
+        for piece in pieces:
+            if piece or field.own.container is None:
+                is_empty = False
+                yield from chunks_of(rows(piece))
+            yield b""
+
+    def empty_row() -> Iterator[bytes]:
+        if is_empty and field.own.container is not None:
+            yield from chunks_of(rows(field.own.container()))
+
+    for part in field.above:
+        state = part.of(state.__dict__)
+    yield from map(encoded, state._save_field(field.attribute))
+    yield empty_row()
 
 
 def chunks_of(jobs: Iterable[Job]) -> Iterator[bytes]:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from .context import Moment
+from .context import RESERVED_ATTRIBUTE, Moment
+from .formats import Converting
 from .layout import Field, Part
 from .snapshot_sharing import Sharing
 
@@ -17,7 +19,10 @@ class Filling:
     """Collects the attributes of the state that is being loaded."""
 
     def __init__(self, moment: Moment, interface: Interface) -> None:
-        self.attributes = interface.layout.defaults(interface.format)
+        self.attributes = interface.layout.before_loading(interface.format, moment)
+        self._cls = interface.cls
+        #: The objects that load some of their fields themselves, by the name of their part.
+        self._converting: dict[str, Converting] = {}
         self._format = interface.format
         self._moment = moment
         self._sharing = Sharing()
@@ -27,11 +32,28 @@ class Filling:
 
     def put(self, field: Field, value: Any) -> None:
         """Adds a field or a piece of one. Raises `ValueError` if a field that cannot be split appears twice."""
-        self._put(self.attributes, field, field.above, self._sharing.shared(value, field.name))
+        if not field.converted:
+            value = self._sharing.shared(value, field.name)
+        self._put(self.attributes, field, field.above, value)
+
+    def finish(self) -> Iterator[None]:
+        """Lets the objects with converted fields complete themselves, in steps."""
+        for one in self._converting.values():
+            yield from one._finish_loading()
+
+    def _convert(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
+        part = field.name.rpartition(".")[0]
+        if part not in self._converting:
+            # The root object must stay unchanged until the state is complete, so a stand-in shares the new attributes.
+            one = self._converting[part] = object.__new__(field.above[-1].cls if part else self._cls)
+            object.__setattr__(one, "__dict__", attributes)
+            attributes[RESERVED_ATTRIBUTE] = self._moment
+        self._converting[part]._load_field(field.attribute, value)
+        self._set[field.name] = 1
 
     def _put(self, attributes: dict[str, Any], field: Field, above: tuple[Part, ...], value: Any) -> None:
         if not above:
-            self._set_value(attributes, field, value)
+            (self._convert if field.converted else self._set_value)(attributes, field, value)
             return
         part, below = above[0], above[1:]
         if part.attribute not in attributes:
@@ -50,8 +72,8 @@ class Filling:
     def _new(self, part: Part) -> Any:
         self._made[part.name] += 1
         one = part.blank(self._moment)
-        if part.layout.added:
-            one.__dict__.update(part.layout.defaults(self._format))
+        if part.layout.added or part.layout.derived:
+            one.__dict__.update(part.layout.before_loading(self._format, self._moment))
         return one
 
     def _set_value(self, attributes: dict[str, Any], field: Field, value: Any) -> None:

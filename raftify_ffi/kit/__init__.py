@@ -14,7 +14,7 @@ replicated SQLite database, is a separate store.
 from __future__ import annotations
 
 from ._blocking_shared import BlockingShared, connect_blocking
-from ._common.errors import LeaseLost, NotAcquired, QueueEmpty
+from ._common.errors import LeaseLost, NotAcquired, QueueEmpty, WrongType
 from ._connect import Shared, connect
 from ._counters import BlockingCounter, Counter, Counters
 from ._dicts.blocking import BlockingDict, BlockingTransaction
@@ -90,6 +90,7 @@ __all__ = [
     "SqliteStore",
     "Timers",
     "Transaction",
+    "WrongType",
     "connect",
     "connect_blocking",
     "on",

@@ -1,4 +1,4 @@
-"""The kit's exceptions for locks and queues."""
+"""The kit's exceptions for locks, queues and typed values."""
 
 from __future__ import annotations
 
@@ -25,6 +25,10 @@ class NotAcquired(RaftTimeout):
 
 class QueueEmpty(RaftTimeout):
     """The cluster is reachable, but the queue had no job for the caller in time."""
+
+
+class WrongType(RaftError, ValueError):
+    """A stored value does not have the type that its dict or queue was opened with."""
 
 
 def unavailable(what: str, limit: float) -> NoLeader:

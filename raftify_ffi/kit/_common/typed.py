@@ -1,0 +1,104 @@
+"""Typed values, as in `shared.dict("users", User)`.
+
+A typed value is converted to JSON-like data first, and stored like any other value. So the CLI and untyped handles can
+read it, and a type can gain optional fields while older values remain.
+"""
+
+from __future__ import annotations
+
+import functools
+import reprlib
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+import msgspec
+
+from ..._errors import InvalidArgument
+from ..._replicated.codec.compare import field_names, loss
+from .errors import WrongType
+from .values import value_of, written
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    #: The type of a handle's values. The default lets applications annotate with a bare `Dict` or `Queue`.
+    V = typing_extensions.TypeVar("V", default=Any)
+else:
+    V = TypeVar("V")
+
+_BINARY_TYPES: Final = (bytes, bytearray)
+_CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
+
+
+class ValueCodec(Generic[V]):
+    """Encodes and decodes values without a declared type. `where` names the value in errors."""
+
+    def encode(self, where: str, value: V) -> bytes:
+        """Raises `InvalidArgument` for a value that would not be read back as it is."""
+        return written(where, value)
+
+    def decode(self, where: str, data: bytes) -> V:
+        """Raises `WrongType` if the stored value does not have the declared type."""
+        return value_of(data)  # type: ignore[no-any-return]
+
+
+class _TypedCodec(ValueCodec[V]):
+    def __init__(self, annotation: Any) -> None:
+        msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
+        self._annotation = annotation
+        self._name = _name_of(annotation)
+
+    def encode(self, where: str, value: V) -> bytes:
+        try:
+            plain = msgspec.to_builtins(value, builtin_types=_BINARY_TYPES, str_keys=True)
+            data = written(where, bytes(plain) if type(plain) is bytearray else plain)
+            decoded = self._convert(data)
+            if field_names(type(decoded)) is not None and type(decoded) is not type(value):
+                raise TypeError(f"its class is {type(value).__name__}")
+            if lost := loss(value, decoded):
+                raise TypeError(f"it contains {lost}")
+        except InvalidArgument:
+            raise
+        except _CONVERSION_ERRORS as error:
+            raise InvalidArgument(f"{where}: {reprlib.repr(value)} is not a valid {self._name}: {error}") from None
+        return data
+
+    def decode(self, where: str, data: bytes) -> V:
+        try:
+            return self._convert(data)
+        except _CONVERSION_ERRORS as error:
+            raise WrongType(
+                f"{where}: the stored value is not a valid {self._name}: {error}; read it with a handle that has no "
+                "type, then correct or delete it"
+            ) from None
+
+    def _convert(self, data: bytes) -> V:
+        value: V = msgspec.convert(value_of(data), self._annotation, builtin_types=_BINARY_TYPES, str_keys=True)
+        return value
+
+
+_UNTYPED: Final = ValueCodec[Any]()
+
+
+def _name_of(annotation: Any) -> str:
+    is_class = isinstance(annotation, type) and not hasattr(annotation, "__origin__")
+    return annotation.__name__ if is_class else str(annotation)
+
+
+@functools.lru_cache(maxsize=256, typed=True)
+def _typed(annotation: Any) -> ValueCodec[Any]:
+    return _TypedCodec(annotation)
+
+
+def value_codec(where: str, annotation: Any) -> ValueCodec[Any]:
+    """Returns the codec for a type, or for untyped values if it is None. Raises `InvalidArgument` for an unsupported
+    type.
+    """
+    if annotation is None or annotation is Any:
+        return _UNTYPED
+    try:
+        return _typed(annotation)
+    except (TypeError, NameError, AttributeError):
+        raise InvalidArgument(
+            f"{where}: {_name_of(annotation)} is not supported as a value type; use a dataclass, msgspec.Struct, "
+            "NamedTuple, TypedDict or built-in type, whose annotations are such types too and are defined at runtime"
+        ) from None

@@ -1,0 +1,100 @@
+"""Typed values are checked when they are written and read, and stored as JSON-like data."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from typing import Any, NamedTuple, TypedDict
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from raftify_ffi import InvalidArgument, kit
+from raftify_ffi.kit._common.typed import value_codec
+
+
+class Role(enum.Enum):
+    ADMIN = "admin"
+
+
+@dataclass
+class User:
+    name: str
+    tags: set[str] = field(default_factory=set)
+    scores: dict[int, float] = field(default_factory=dict)
+
+
+@dataclass
+class Admin(User):
+    level: int = 0
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+class Row(TypedDict):
+    data: bytes
+
+
+class Letter(msgspec.Struct):
+    to: User
+    role: Role
+
+
+VALUES = [
+    (User, User("ann", {"a", "b"}, {1: 0.5})),
+    (Letter, Letter(User("bob"), Role.ADMIN)),
+    (Point, Point(1, 2)),
+    (Row, {"data": b"\xff"}),
+    (list[User], [User("ann")]),
+    (User | None, None),
+    (datetime, datetime(2024, 2, 29, tzinfo=timezone(timedelta(hours=2)))),
+    (Decimal, Decimal("1.50")),
+    (UUID, UUID(int=7)),
+    (dict[str, Any], {"a": [1, None]}),
+    (float, 1.0),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value"), VALUES, ids=range(len(VALUES)))
+def test_a_value_is_read_back_with_its_type(annotation: Any, value: Any) -> None:
+    codec, untyped = value_codec("dict()", annotation), value_codec("dict()", None)
+    data = codec.encode("key", value)
+    assert codec.decode("key", data) == value and type(codec.decode("key", data)) is type(value)
+    assert untyped.encode("key", untyped.decode("key", data)) == data
+
+
+WRONG = [
+    (User, {"name": "ann"}),
+    (User, User(7)),  # type: ignore[arg-type]
+    (User, Admin("ann", level=2)),
+    (User, None),
+    (int, "7"),
+    (int, True),
+    (int, 1 << 70),
+    (str, b"a"),
+    (float, float("nan")),
+    (list[int], [object()]),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value"), WRONG, ids=range(len(WRONG)))
+def test_a_value_of_another_type_is_rejected(annotation: Any, value: Any) -> None:
+    with pytest.raises(InvalidArgument, match=r"^key: "):
+        value_codec("dict()", annotation).encode("key", value)
+
+
+def test_a_stored_value_of_another_type_names_the_cause() -> None:
+    with pytest.raises(kit.WrongType, match="key: the stored value is not a valid User: Object missing required field"):
+        value_codec("dict()", User).decode("key", msgspec.msgpack.encode({}))
+
+
+@pytest.mark.parametrize("annotation", [type("Plain", (), {}), list[complex], 7, "User", [User]], ids=range(5))
+def test_an_unsupported_type_is_rejected(annotation: Any) -> None:
+    with pytest.raises(InvalidArgument, match="is not supported as a value type"):
+        value_codec("dict()", annotation)
