@@ -31,6 +31,9 @@ sys.path.insert(0, str(TESTS / "support"))
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# A command without an address must fail, instead of contacting whatever runs at the default address.
+os.environ["RAFTIFY_ENDPOINTS"] = "no-address-in-tests"
+
 # In a source tree the package is imported from there. An installed package is imported from where
 # it is installed.
 _header = ROOT / "include" / "raftify.h"

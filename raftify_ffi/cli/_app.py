@@ -22,15 +22,18 @@ from . import (
     _cluster,
     _debug,
     _demo,
+    _dicts,
+    _endpoints,
     _health,
     _import,
-    _kit,
-    _kit_data,
     _leader,
+    _locks,
     _members,
     _propose,
+    _queues,
     _quota,
     _rehearse,
+    _serve,
     _sql,
     _verify,
     _versions,
@@ -38,25 +41,17 @@ from . import (
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
 
 PROGRAM = "raftify_cli"
-_COMMAND_MODULES = (
-    _backups,
-    _calls,
-    _certificates,
-    _debug,
-    _demo,
-    _health,
-    _import,
-    _kit,
-    _kit_data,
-    _leader,
-    _members,
-    _propose,
-    _quota,
-    _rehearse,
-    _sql,
-    _verify,
-    _versions,
-)
+#: The modules that declare commands, under their headings in the help.
+_COMMAND_MODULES = {
+    "Run a cluster": (_serve, _demo, _certificates),
+    "Read and write data": (_dicts, _sql),
+    "Queues, locks and coordination": (_queues, _locks),
+    "Call your own state machine": (_calls, _propose),
+    "Monitor and inspect": (_health, _debug),
+    "Manage the cluster": (_members, _leader, _quota),
+    "Back up and recover": (_backups, _verify),
+    "Upgrade and migrate": (_versions, _rehearse, _import),
+}
 
 
 class ReaderHasEnough(Exception):
@@ -67,6 +62,13 @@ class Tree(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # Shell completion parses incomplete lines, and must not fail on them.
         return super().parse_args(ctx, args if ctx.resilient_parsing else _arguments.checked(ctx, args))
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))
+        for heading, modules in _COMMAND_MODULES.items():
+            commands = [command for module in modules for command in module.COMMANDS]
+            with formatter.section(heading):
+                formatter.write_dl([(f"{one.name:{width}}", one.get_short_help_str(limit=120)) for one in commands])
 
     def invoke(self, ctx: click.Context) -> Any:
         try:
@@ -88,10 +90,11 @@ _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.te
 
 @click.group(
     cls=Tree,
-    commands=[command for module in _COMMAND_MODULES for command in module.COMMANDS],
+    commands=[command for modules in _COMMAND_MODULES.values() for module in modules for command in module.COMMANDS],
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=_EXIT_CODES_HELP,
 )
+@_endpoints.option
 @click.option("--debug", is_flag=True, help="Also show the Python traceback on failure.")
 @click.option(
     "--tls-cert", metavar="FILE", envvar="RAFTIFY_TLS_CERT", help="Client certificate to present to the nodes (PEM)."
@@ -122,6 +125,10 @@ def app(
     tls_server_name: str | None,
 ) -> None:
     """Inspect and manage raftify_ffi clusters.
+
+    ADDR is host:port, several of them separated by commas, or a raftify:// URL. It is optional, and defaults to
+    --endpoints, then RAFTIFY_ENDPOINTS, then 127.0.0.1:7001. A first argument such as user:42 is always taken as the
+    address, so put ADDR before a name of that form.
 
     If the nodes use TLS, this tool needs a certificate too. Pass its files with the --tls options before the
     command, or set RAFTIFY_TLS_CERT, RAFTIFY_TLS_KEY, RAFTIFY_TLS_CA and RAFTIFY_TLS_SERVER_NAME.
@@ -159,7 +166,7 @@ def execute(args: Sequence[str]) -> int:
         if state.get("debug"):
             click.echo(escape_traceback(error), err=True)
         if isinstance(error, CliError):
-            return _fail(error.message, error.code)
+            return _fail(error.message + _endpoints.hint(state, error), error.code)
         text = one_line(error)
         if not hasattr(error, "committed"):  # an error of another origin: its class says more than the text alone
             text = f"{type(error).__name__}: {text}"
@@ -176,6 +183,8 @@ def _usage_hint(error: click.UsageError) -> str:
     text = error.format_message()
     if isinstance(error, click.NoSuchOption) and error.option_name in _cluster.TLS_OPTIONS:
         return f"; put it before the command: {PROGRAM} {error.option_name} FILE {context.info_name} …"
+    if isinstance(error, click.MissingParameter):
+        return _endpoints.hint(context.find_root().obj, error)
     if isinstance(context.command, click.Group):
         known = context.command.commands
         return (

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 import click
 
 from .._model.paths import expand_path
+from . import _endpoints
 from ._exit import CliError, ExitCode
 
 
@@ -24,7 +24,8 @@ class ShowHelp(Exception):
 
 
 def checked(context: click.Context, words: Sequence[str]) -> list[str]:
-    """Returns the words of a command line for click to parse, or raises if click would take an option for data.
+    """Returns the words of a command line for click to parse, with a placeholder for an omitted address. Raises if
+    click would take an option for data.
 
     click takes any word as the value of an option. Commands that accept values such as `-5` also stop parsing
     options at their first argument. In both places, `--help` would be written to the cluster or to disk.
@@ -38,14 +39,17 @@ def checked(context: click.Context, words: Sequence[str]) -> list[str]:
     }
     if isinstance(command, click.Group) and command.no_args_is_help and not words:
         raise ShowHelp(context)
-    at = 0
+    words, at = list(words), 0
+    lacks_address = any(isinstance(one, _endpoints.Address) for one in command.params)
     while at < len(words) and words[at] != "--":
         word = words[at]
         if word in context.help_option_names:
-            break
+            return words
         if word in options and not options[word].is_flag:
             at += 1
-            if at < len(words) and words[at] in context.help_option_names:
+            if at == len(words):
+                return words  # click reports the missing value
+            if words[at] in context.help_option_names:
                 literal = f"{max(options[word].opts, key=len)}={words[at]}"
                 raise ShowHelp(context, f"nothing was done; to pass {words[at]} as a value, write {literal}")
         elif not word.startswith("-") or word == "-":
@@ -55,19 +59,28 @@ def checked(context: click.Context, words: Sequence[str]) -> list[str]:
                     break
                 inner_context = click.Context(inner, context, info_name=word, **inner.context_settings)
                 return [*words[: at + 1], *checked(inner_context, words[at + 1 :])]
+            if lacks_address:
+                words[at:], lacks_address = _endpoints.with_address(command, words[at:]), False
             if not context.allow_interspersed_args:
                 return [*words[:at], *_checked_values(context, words[at:], set(options))]
         at += 1
-    return list(words)
+    if lacks_address:
+        words[at + 1 :] = _endpoints.with_address(command, words[at + 1 :])
+    return words
 
 
 def _checked_values(context: click.Context, words: Sequence[str], options: set[str]) -> list[str]:
     """Returns the arguments of a command whose options must come first."""
 
     def is_option(word: str) -> bool:
+        if word in ("--file", "--endpoints") and words[0] != _endpoints.OMITTED:
+            return False  # scripts that pass an address may rely on these being values
         return (word.partition("=")[0] if word.startswith("--") else word) in options
 
     arguments = [one for one in context.command.params if isinstance(one, click.Argument)]
+    # `--file PATH` may take the place of VALUE. It has one word more, so no value can be mistaken for it.
+    if arguments[-1].name == "value" and len(words) == len(arguments) + 1 and words[-2] == "--file":
+        return [*words[-2:], *_checked_values(context, words[:-2], options)]
     # The words after the name of a program are that program's own.
     own = words[: len(arguments)] if arguments[-1].name == "program" else words
     separator = own.index("--") if "--" in own else len(own)
@@ -77,7 +90,9 @@ def _checked_values(context: click.Context, words: Sequence[str], options: set[s
             raise ShowHelp(context, f"nothing was done; to pass {word} as a value, put -- before it")
     if misplaced:
         raise click.UsageError(
-            f"{misplaced[0]}: options must come before ADDR; to pass it as a value, put -- before it", context
+            f"{misplaced[0]}: options must come before ADDR and the other arguments; to pass it as a value, put -- "
+            "before it",
+            context,
         )
     # `--` is a valid value too, so it is a separator only where the line would otherwise be rejected.
     too_many = arguments[-1].nargs == 1 and len(words) > len(arguments)
@@ -106,11 +121,14 @@ def path(context: click.Context, parameter: click.Parameter, value: Any) -> Any:
     return path_or_stream(context, parameter, not_a_stream(context, parameter, value))
 
 
-def read_bytes(path: str) -> bytes:
-    """Returns the contents of a file, or of stdin for `-`."""
+def read_bytes(path: str, limit: int = -1) -> bytes:
+    """Returns up to `limit` bytes of a file, or of stdin for `-`."""
     if path == "-":
-        return sys.stdin.buffer.read()
+        if sys.stdin is None:
+            raise CliError("stdin is closed; pass a readable file", ExitCode.USAGE)
+        return sys.stdin.buffer.read(limit)
     try:
-        return Path(path).read_bytes()
+        with open(path, "rb") as file:
+            return file.read(limit)
     except OSError as error:
         raise CliError(f"{path}: {error.strerror}; pass a readable file", ExitCode.USAGE) from error

@@ -63,7 +63,7 @@ def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
 
 
 @snapshot.command("save", short_help="Write a backup of a running cluster to a file.")
-@click.argument("addr", metavar="ADDR[,ADDR...]")
+@_options.any_node
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @click.option(
     "--timeout",

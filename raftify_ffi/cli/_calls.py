@@ -22,7 +22,7 @@ from .._errors import ApplyError, InvalidArgument, Refused
 from .._replicated.codec.type_text import type_of
 from .._replicated.description import Description, MethodDescription, ParameterDescription
 from .._util.escape import escape_json
-from . import _cluster, _decode, _options, _render
+from . import _cluster, _decode, _options, _render, _values
 from ._exit import CliError, ExitCode, one_line
 
 if TYPE_CHECKING:
@@ -67,20 +67,31 @@ query_parameters = _options.combined(
 @click.command("call", short_help="Call a command or a query of the cluster's class.", **_options.OPTIONS_FIRST)
 @at_option
 @named_option
+@_values.file_option
 @_options.timeout_option
 @_options.json_option
 @_options.any_node
 @click.argument("method")
 @arguments_argument
-def call(addr: str, method: str, arguments: tuple[str, ...], at: str | None, named: str | None, timeout: float) -> None:
+def call(
+    addr: str,
+    method: str,
+    arguments: tuple[str, ...],
+    at: str | None,
+    named: str | None,
+    file: str | None,
+    timeout: float,
+) -> None:
     """Call a command or query of the cluster's Replicated class, and show its result as JSON:
 
-        raftify_cli call 127.0.0.1:7001 withdraw ann 10
+        raftify_cli call withdraw ann 10
 
-    Options go before ADDR. Each argument is parsed according to its parameter's type: as a string, as JSON, or as a
-    value such as a date or a Decimal. If arguments may look like options, put -- before ADDR. A command is applied
+    Options go first. Each argument is parsed according to its parameter's type: as a string, as JSON, or as a
+    value such as a date or a Decimal. If arguments may look like options, put -- before them all. A command is applied
     at most once, even if it is retried.
     """
+    if file is not None:
+        arguments += (os.fsdecode(_values.read(file)),)
     call_method(_cluster.split_addrs([addr]), Typed(method, arguments, named, at), timeout)
 
 
@@ -135,9 +146,7 @@ def _data(query: str | None, data: str) -> bytes:
 
 def _typed_query(query: str | None, arguments: tuple[str, ...], named: str | None, at: str | None) -> Typed:
     if query is None:
-        raise CliError(
-            "the query is missing; pass its name after ADDR, or use --data for a byte-level store", ExitCode.USAGE
-        )
+        raise CliError("the query is missing; pass its name, or use --data for a byte-level store", ExitCode.USAGE)
     return Typed(query, arguments, named, at)
 
 

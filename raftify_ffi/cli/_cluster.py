@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from .._util.cancel_scope import within_seconds
-from ._exit import CliError, ExitCode, one_line
+from ._exit import CliError, ExitCode, InvalidAddress, one_line
 
 if TYPE_CHECKING:
     from raftify_ffi import RaftServiceClient, TlsConfig
@@ -29,7 +29,7 @@ def parse_addr(text: str) -> tuple[str, int]:
     # the resolver would only say that they are "not known".
     wrong = not host or not port.isascii() or not port.isdigit() or any(c in "/,@" or c.isspace() for c in host)
     if not colon or wrong or not 0 < int(port) < 65536:
-        raise CliError(f"{text!r}: not an address; use host:port, for example 127.0.0.1:7001", ExitCode.USAGE)
+        raise InvalidAddress(f"{text!r}: not an address; use host:port, for example 127.0.0.1:7001", text)
     return host.strip("[]"), int(port)
 
 
@@ -37,7 +37,7 @@ def split_addrs(values: Sequence[str]) -> list[str]:
     """Returns repeated and comma-separated addresses as a list, each once, in order."""
     addrs = list(dict.fromkeys(part.strip() for value in values for part in value.split(",") if part.strip()))
     if not addrs:
-        raise CliError("no address was given; pass the host:port of at least one node", ExitCode.USAGE)
+        raise InvalidAddress("no address was given; pass the host:port of at least one node", "")
     for addr in addrs:
         parse_addr(addr)
     return addrs

@@ -22,7 +22,7 @@ def describe() -> None:
 
 
 @debug.command("node")
-@_options.node_argument
+@_options.any_node
 @_options.online
 def debug_node(addr: str, timeout: float, output: str | None) -> None:
     """Show the status of the node at ADDR."""
@@ -30,7 +30,7 @@ def debug_node(addr: str, timeout: float, output: str | None) -> None:
 
 
 @describe.command("node")
-@_options.node_argument
+@_options.any_node
 @_options.online
 def describe_node(addr: str, timeout: float, output: str | None) -> None:
     """Show the status of the node at ADDR."""
@@ -38,12 +38,12 @@ def describe_node(addr: str, timeout: float, output: str | None) -> None:
 
 
 def _one(addr: str) -> str:
-    if "," in addr:
+    first, *others = _cluster.split_addrs([addr])
+    if others:
         raise CliError(
             f"{addr}: expected the address of one node; for several nodes, use: raftify_cli status", ExitCode.USAGE
         )
-    _cluster.parse_addr(addr)
-    return addr
+    return first
 
 
 def show_node(addr: str, timeout: float, output: str | None) -> None:

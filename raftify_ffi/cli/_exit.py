@@ -39,6 +39,14 @@ class CliError(Exception):
         self.code = code
 
 
+class InvalidAddress(CliError):
+    """Raised when `text` is neither a `host:port` address nor a valid URL."""
+
+    def __init__(self, message: str, text: str) -> None:
+        super().__init__(message, ExitCode.USAGE)
+        self.text = text
+
+
 #: The exit codes of the library's errors, the most special class first. The classes are given by
 #: name, because the library may be imported later than this table.
 _EXIT_CODE_BY_ERROR: tuple[tuple[str, ExitCode], ...] = (

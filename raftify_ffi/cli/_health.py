@@ -15,7 +15,7 @@ _STATUS_CATCH_UP_S: Final = 2.0
 
 
 @click.command(short_help="Show the status of every member.")
-@click.argument("addrs", metavar="ADDR...", nargs=-1, required=True)
+@_options.nodes
 @click.option(
     "--watch",
     is_flag=True,
@@ -44,7 +44,7 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
 
 
 @click.command(short_help="Check that there is a leader and all members are up to date.")
-@click.argument("addrs", metavar="ADDR...", nargs=-1, required=True)
+@_options.nodes
 @_options.online
 def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's

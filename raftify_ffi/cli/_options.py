@@ -8,6 +8,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from . import _endpoints
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -73,10 +75,10 @@ timeout_option = click.option(
 changes = combined(timeout_option, sentence_option)
 node_id_type = NodeId(min=1, max=2**64 - 1)
 online = combined(timeout_option, output_option)
-node_argument = click.argument("addr")
-#: The address of any member; the leader is found from there. Several may be given, separated by
-#: commas, in case one is down.
-any_node = click.argument("addr", metavar="ADDR[,ADDR...]")
+#: The address of any member; the leader is found from there. Several may be given, separated by commas, in case one
+#: is down. It must be the command's first argument. The user may omit it, but the command always receives one.
+any_node = combined(_endpoints.option, click.argument("addr", cls=_endpoints.Address, metavar="[ADDR]"))
+nodes = combined(_endpoints.option, click.argument("addrs", cls=_endpoints.Address, metavar="[ADDR]...", nargs=-1))
 
 
 #: Command settings that put options before ADDR, so that values such as `-5` need no quoting.

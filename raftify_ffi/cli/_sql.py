@@ -135,17 +135,17 @@ def sql(
 ) -> None:
     """Run a statement on a cluster of SqliteStores, and show its rows:
 
-        raftify_cli sql 127.0.0.1:7001 "SELECT * FROM stock WHERE item = ?" chair
+        raftify_cli sql "SELECT * FROM stock WHERE item = ?" chair
 
-    Options go before ADDR. The parameters are text. A query sees every acknowledged write.
+    Options go first. The parameters are text. A query sees every acknowledged write.
 
     Several statements are one transaction. They may come from stdin:
 
-        raftify_cli sql 127.0.0.1:7001 - < schema.sql
+        raftify_cli sql - < schema.sql
 
     Without a statement, it starts a shell. Enter .help for its commands, which also work as the statement:
 
-        raftify_cli sql 127.0.0.1:7001 .dump > dump.sql
+        raftify_cli sql .dump > dump.sql
 
     In the shell and in imports, a statement may take 60 seconds unless you pass --timeout.
     """

@@ -136,7 +136,7 @@ def test_a_dead_address_is_said_at_once(tmp_path: Path, command: tuple[str, ...]
 @pytest.mark.parametrize(
     ("command", "part"),
     [
-        (("status",), "Missing argument"),
+        (("member", "remove"), "Missing argument"),
         (("staus", "a:1"), "No such command"),
         (("debug", "node", "no-port"), "not an address"),
         (("debug", "node", "host:0"), "not an address"),

@@ -14,7 +14,7 @@ import pytest
 from processes import Process, free_ports, run_command
 
 from raftify_ffi import connect_blocking
-from raftify_ffi.cli import _kit
+from raftify_ffi.cli import _serve
 from raftify_ffi.kit import Leases
 from raftify_ffi.kit._leases.state import ANY
 
@@ -182,5 +182,5 @@ def test_serve_without_peers_does_not_start_on_the_data_of_a_member(
     assert (done.returncode, f"add --id {node_id} --peers {peers};" in done.stderr) == (2, True), done.stderr
     assert os.listdir(tmp_path / "logs") == [f"node-{node_id}"]
     # A node that already has the default address passes. Tests cannot rely on the real default port being free.
-    monkeypatch.setattr(_kit, "_DEFAULT_PEERS", peers)
-    _kit._check_default_peers(str(tmp_path / "logs"), node_id)
+    monkeypatch.setattr(_serve, "_DEFAULT_PEERS", peers)
+    _serve._check_default_peers(str(tmp_path / "logs"), node_id)

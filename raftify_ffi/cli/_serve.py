@@ -1,35 +1,23 @@
-"""The commands for the kit (`raftify_ffi.kit`). `serve` runs a node with all of its primitives. `lock` and `elect`
-run a program while holding a lock or leadership."""
+"""The command `serve`, which runs a node with the kit or an SQLite database."""
 
 from __future__ import annotations
 
-import asyncio
-import signal
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from .._errors import StorageError
 from .._model.paths import expand_path
 from .._model.quota import default_quota
-from . import _arguments, _cluster, _render
+from . import _arguments, _cluster
+from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
 from ._import import parse_peers
-from ._program_signals import ProgramSignals
-from ._programs import typed_program
 from ._quota import Size
 
-if TYPE_CHECKING:
-    from ..kit import Shared
-
-#: The name of the token in the program's environment.
-_TOKEN_VARIABLE: Final = "RAFTIFY_TOKEN"
-#: The seconds within which a node has to accept the first connection.
-_CONNECT_TIMEOUT_S: Final = 5.0
-#: The address of a node that is started without any.
-_DEFAULT_PEERS: Final = "1=127.0.0.1:7001"
+_DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
 
 
 @click.command("serve", short_help="Run a node of a coordination service, or of an SQL database.")
@@ -148,124 +136,4 @@ def _check_default_peers(log_dir: str, node_id: int) -> None:
             )
 
 
-# ---- a program that has something for a while ----------------------------------------------------------------------------------------
-
-
-def _runs_a_program(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the arguments of a command that runs another program."""
-    for add in (
-        click.argument("program", metavar="PROGRAM [ARGUMENT]...", nargs=-1, required=True, type=click.UNPROCESSED),
-        click.argument("name"),
-        click.argument("addr", metavar="ADDR[,ADDR...]"),
-        click.option(
-            "--ttl",
-            default="10s",
-            show_default=True,
-            metavar="TIME",
-            help="Lease TTL: how long after the last renewal another client may take over. Examples: 90, 15m, 1h.",
-        ),
-    ):
-        function = add(function)
-    return function
-
-
-@click.command(
-    "lock",
-    short_help="Run a program while holding a distributed lock.",
-    context_settings={"allow_interspersed_args": False},
-)
-@click.option(
-    "--timeout",
-    type=click.FloatRange(min=0),
-    metavar="SECONDS",
-    help="Give up if the lock is not acquired within this time; 0 does not wait. Default: wait indefinitely.",
-)
-@_runs_a_program
-def _lock(addr: str, name: str, program: tuple[str, ...], ttl: str, timeout: float | None) -> int:
-    """Acquire the lock NAME, and run a program while holding it:
-
-        raftify_cli lock 10.0.0.1:7001 report -- ./report.sh --all
-
-    The program gets its fencing token in RAFTIFY_TOKEN. If the lock is lost, the program and its child processes are
-    killed. The exit code is the program's, or 7 if the lock was not acquired, or 1 if it was lost.
-
-    Options go before ADDR. ADDR is a node of `raftify_cli serve`.
-    """
-
-    async def work(shared: Shared, run: Callable[[int], Awaitable[int]]) -> int:
-        async with shared.lock(name, ttl=ttl, timeout=timeout) as token:
-            return await run(token)
-
-    return _with_program(addr, program, work)
-
-
-@click.command(
-    "elect",
-    short_help="Run a program while this process is the elected leader.",
-    context_settings={"allow_interspersed_args": False},
-)
-@click.option(
-    "--value",
-    metavar="TEXT",
-    help="Value that other clients see for the leader, such as an address.  [default: host:pid]",
-)
-@_runs_a_program
-def _elect(addr: str, name: str, program: tuple[str, ...], ttl: str, value: str | None) -> int:
-    """Run a program on one machine at a time, using leader election:
-
-        raftify_cli elect 10.0.0.1:7001 mailer -- python mailer.py
-
-    On other machines, the same command waits until this one exits or loses leadership. The program gets its fencing
-    token in RAFTIFY_TOKEN. If leadership is lost, the program is killed, and restarted when this process is elected
-    again. The exit code is the program's.
-
-    Options go before ADDR. ADDR is a node of `raftify_cli serve`.
-    """
-
-    async def work(shared: Shared, run: Callable[[int], Awaitable[int]]) -> int:
-        return await shared.election(name, value, ttl=ttl).run(run)
-
-    return _with_program(addr, program, work)
-
-
-def _with_program(
-    addr: str,
-    program: Sequence[str],
-    work: Callable[[Shared, Callable[[int], Awaitable[int]]], Awaitable[int]],
-) -> int:
-    """Returns the exit code of the program, which `work` runs."""
-    addrs = _cluster.split_addrs([addr])
-    program = typed_program(program)
-
-    async def connected() -> int:
-        task = asyncio.current_task()
-        assert task is not None
-        # While the program runs, it decides what a signal means. Otherwise the signal ends the wait.
-        signals = ProgramSignals(lambda: signals.is_running or task.cancel())
-
-        async def run(token: int) -> int:
-            try:
-                return await signals.run(program, {_TOKEN_VARIABLE: str(token)})
-            except asyncio.CancelledError:
-                _render.line(f"{program[0]} was killed, because it may already be running elsewhere", err=True)
-                if {signal.SIGINT, signal.SIGTERM} & {*signals.received}:
-                    task.cancel()  # `elect` must not restart a program that was shutting down
-                raise
-
-        with signals:
-            try:
-                await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
-                from .. import kit
-
-                async with kit.connect(*addrs, tls=_cluster.chosen_tls()) as shared:
-                    return await work(shared, run)
-            except asyncio.CancelledError:
-                if not signals.received:
-                    raise
-                return 128 + signals.received[-1]
-
-    with _cluster.on_service():
-        return _cluster.run(connected())
-
-
-COMMANDS = (_serve, _lock, _elect)
+COMMANDS = (_serve,)

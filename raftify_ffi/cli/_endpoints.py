@@ -1,0 +1,110 @@
+"""The optional address of a command: its first argument, --endpoints, RAFTIFY_ENDPOINTS, or the default of `serve`.
+
+Only the shape of the first argument decides whether it is the address. The number of arguments never does, so a
+forgotten argument cannot send a command to another cluster.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import click
+
+from ._exit import CliError, ExitCode, InvalidAddress
+
+#: The address of `raftify_cli serve` without --peers.
+DEFAULT_ADDR: Final = "127.0.0.1:7001"
+VARIABLE: Final = "RAFTIFY_ENDPOINTS"
+
+#: The placeholder for an omitted address. No real command line can contain it.
+OMITTED: Final = "\0"
+_URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+_HOST_AND_PORT: Final = re.compile(r"[^\s/]+:[0-9]+")
+
+
+class _Choice(NamedTuple):
+    """The address of the running command, and where it came from."""
+
+    addr: str
+    #: `--endpoints`, `RAFTIFY_ENDPOINTS`, `default` or `argument`.
+    source: str
+    #: Whether the command's next argument is a name, which the user may have meant instead.
+    precedes_name: bool
+
+
+class Address(click.Argument):
+    """The argument ADDR. If it was omitted, the command receives the address from the next source."""
+
+    def __init__(self, param_decls: Sequence[str], **settings: Any) -> None:
+        super().__init__(param_decls, **{**settings, "required": True, "callback": _resolve})
+
+
+def _remember(context: click.Context, _parameter: click.Parameter, value: str | None) -> None:
+    if value is not None:
+        context.ensure_object(dict)["endpoints"] = value
+
+
+#: Accepted both before and after the name of a command.
+option = click.option(
+    "--endpoints",
+    metavar="ADDR",
+    is_eager=True,
+    expose_value=False,
+    callback=_remember,
+    help=f"Nodes to contact if ADDR is omitted: host:port,... or a URL.  [default: ${VARIABLE}, or {DEFAULT_ADDR}]",
+)
+
+
+def _looks_like_address(word: str) -> bool:
+    """Also accepts near misses, such as a port above 65535 or an empty shell variable, so that they are reported."""
+    parts = [part.strip() for part in word.split(",") if part.strip()]
+    if not parts or _URL.match(parts[0]):
+        return True
+    return all(len(part.split()) == 1 for part in parts) and any(map(_HOST_AND_PORT.fullmatch, parts))
+
+
+def _arguments_of(command: click.Command) -> list[click.Parameter]:
+    return [one for one in command.params if isinstance(one, click.Argument)]
+
+
+def with_address(command: click.Command, words: Sequence[str]) -> list[str]:
+    """Returns the words from the command's first argument on, with a placeholder if they start with no address."""
+    if words and (len(_arguments_of(command)) == 1 or _looks_like_address(words[0])):
+        return list(words)
+    return [OMITTED, *words]
+
+
+def _resolve(context: click.Context, parameter: click.Parameter, value: Any) -> Any:
+    state = context.ensure_object(dict)
+    if value not in (OMITTED, (OMITTED,)):
+        addr, source = value, "argument"
+    elif "endpoints" in state:
+        addr, source = state["endpoints"], "--endpoints"
+    elif os.environ.get(VARIABLE):
+        addr, source = os.environ[VARIABLE], VARIABLE
+    else:
+        addr, source = DEFAULT_ADDR, "default"
+    state["address"] = _Choice(addr, source, any(one.name == "name" for one in _arguments_of(context.command)))
+    return (addr,) if parameter.nargs == -1 and source != "argument" else addr
+
+
+def hint(state: Mapping[str, Any], error: Exception) -> str:
+    """Returns a suffix for an error that may be caused by the choice of address, and otherwise an empty string."""
+    choice: _Choice | None = state.get("address")
+    if choice is None:
+        return ""
+    if choice.source == "argument":
+        is_suspect = isinstance(error, click.MissingParameter) or isinstance(error.__cause__, socket.gaierror)
+        if choice.precedes_name and is_suspect:
+            return f"; {choice.addr} was taken as the address, so if it is a name, put ADDR before it"
+    elif (isinstance(error, InvalidAddress) and error.text in choice.addr) or (
+        isinstance(error, CliError) and error.code is ExitCode.NO_CONNECTION
+    ):
+        if choice.source == "default":
+            return f" (this is the default address; pass another as the first argument, or set {VARIABLE})"
+        return f" (the address is from {choice.source})"
+    return ""

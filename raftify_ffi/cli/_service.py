@@ -1,0 +1,39 @@
+"""Connects commands to the kit of a cluster that `raftify_cli serve` runs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from . import _cluster
+
+if TYPE_CHECKING:
+    from ..kit import Shared
+
+T = TypeVar("T")
+
+#: The seconds within which a node has to accept the first connection.
+_CONNECT_TIMEOUT_S: Final = 5.0
+
+
+@asynccontextmanager
+async def connected(addr: str) -> AsyncIterator[Shared]:
+    """Connects to the kit. Nodes that are down stay in the list, because they may return while a command runs."""
+    addrs = _cluster.split_addrs([addr])
+    alive = await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
+    from .. import kit
+
+    async with kit.connect(*dict.fromkeys([*alive, *addrs]), tls=_cluster.chosen_tls()) as shared:
+        yield shared
+
+
+def ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
+    """Runs `work` on the kit, and returns its result."""
+
+    async def run() -> T:
+        async with connected(addr) as shared:
+            return await work(shared)
+
+    with _cluster.on_service():
+        return _cluster.run(run())
