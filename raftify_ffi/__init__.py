@@ -38,6 +38,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from ._client.blocking import BlockingClient, connect_blocking
+from ._client.blocking_watch import BlockingWatch
 from ._client.client import RaftServiceClient
 from ._errors import (
     ApplyError,
@@ -174,6 +175,7 @@ __all__ = [
     "ApplyError",
     "BackupSaved",
     "BlockingClient",
+    "BlockingWatch",
     "CheckProgress",
     "CheckResult",
     "Closed",

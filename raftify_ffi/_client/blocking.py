@@ -11,25 +11,27 @@ import asyncio
 import builtins
 import os
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Protocol, TypeVar, overload
 
 from .._errors import InvalidArgument
+from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2
 from .._model.digests import CheckProgress, RepairStatus, Verification
 from .._model.members import MemberChanges
+from .._model.native_config import checked
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._model.watch import Watch
 from .._replicated.calls import Path
-from .._replicated.methods import Method, P, Query, R, R_co, S
+from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
+from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
 from .loop_thread import LoopThread, closed
 
@@ -51,9 +53,14 @@ class BlockingClient:
     A forked child can keep using the same object, and gets its own connection and session.
     """
 
-    def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
+    def __init__(
+        self, *addrs: str, tls: TlsConfig | None = None, session: bool = False, allow_in_event_loop: bool = False
+    ) -> None:
+        self._allow_in_event_loop: bool = checked("allow_in_event_loop", "flag", allow_in_event_loop)
         self._new = partial(RaftServiceClient, *addrs, tls=tls, session=session)
-        self._remake = partial(BlockingClient, *addrs, tls=tls, session=session)
+        self._remake = partial(
+            BlockingClient, *addrs, tls=tls, session=session, allow_in_event_loop=allow_in_event_loop
+        )
         self._shown = repr(self._new())  # also validates the arguments
         #: The client and its thread, by process id.
         self._threads: dict[int, LoopThread[RaftServiceClient]] = {}
@@ -62,7 +69,8 @@ class BlockingClient:
 
     def _run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
         refuse_inside_store(what)
-        _refuse_inside_loop(what)
+        if not self._allow_in_event_loop:
+            _refuse_inside_loop(what)
         if self._close_was_called:
             raise closed(False)
         thread = self._threads.get(os.getpid())
@@ -102,7 +110,7 @@ class BlockingClient:
         """
         return self._run("call()", lambda client: client.call(method, *args, **kwargs))
 
-    def within(self, timeout: float | None) -> BlockingWithin:
+    def within(self, timeout: Duration | None) -> BlockingWithin:
         """Sets the deadline for a call, in seconds or None for no limit: `client.within(2.0).call(…)`."""
         milliseconds(timeout)
         return BlockingWithin(self._run, timeout)
@@ -142,10 +150,10 @@ class BlockingClient:
         return self._run("query()", lambda client: client.query(data, timeout=timeout))
 
     @overload
-    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]: ...
+    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]: ...
     @overload
-    def watch(self, what: Buffer, /) -> Iterator[bytes]: ...
-    def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Iterator[Any]:
+    def watch(self, what: Buffer, /) -> BlockingWatch[bytes]: ...
+    def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> BlockingWatch[Any]:
         """Returns an iterator that yields a query's current result, and a new one whenever it changes.
 
         Example:
@@ -162,13 +170,17 @@ class BlockingClient:
         self._run("set_state_quota()", lambda client: client.set_state_quota(quota, timeout=timeout))
 
     def verify(
-        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: float | None = None
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
     ) -> Verification:
         """Compares the members' states now, like `Raft.verify`. `on_progress` runs on the client's thread."""
         return self._run("verify()", lambda client: client.verify(on_progress=on_progress, timeout=timeout))
 
     def repair(
-        self, source: int, *, on_progress: Callable[[RepairStatus], object] | None = None, timeout: float | None = None
+        self,
+        source: int,
+        *,
+        on_progress: Callable[[RepairStatus], object] | None = None,
+        timeout: Duration | None = None,
     ) -> RepairStatus:
         """Replaces the other members' states with that of `source`, like `Raft.repair`."""
         return self._run("repair()", lambda client: client.repair(source, on_progress=on_progress, timeout=timeout))
@@ -194,7 +206,7 @@ class BlockingClient:
         """Takes a snapshot on the node that replies, and returns its details. The default deadline is 600 seconds."""
         return self._run("snapshot()", lambda client: client.snapshot(timeout=timeout))
 
-    def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
+    def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
         """Writes a backup to a new file, with every write acknowledged before this call. The file appears only once it
         is complete and verified.
         """
@@ -230,7 +242,7 @@ class BlockingWithin:
 
     __slots__ = ("_run", "_timeout")
 
-    def __init__(self, run: Run, timeout: float | None) -> None:
+    def __init__(self, run: Run, timeout: Duration | None) -> None:
         self._run = run
         self._timeout = timeout
 
@@ -255,36 +267,15 @@ class BlockingAt:
         """Calls a command or query of the part, like `BlockingClient.call`."""
         return self._run_there("call()", lambda part: part.call(method, *args, **kwargs))  # type: ignore[no-any-return]
 
-    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
+    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]:
         """Watches a query of the part, like `BlockingClient.watch`."""
         question_of(what, args, kwargs, path=Path(self._path))  # validates the arguments
         return BlockingWatch(self._run, lambda client: client.at(*self._path).watch(what, *args, **kwargs))
 
-    def within(self, timeout: float | None) -> BlockingWithin:
+    def within(self, timeout: Duration | None) -> BlockingWithin:
         """Sets the deadline for a call, like `BlockingClient.within`."""
         milliseconds(timeout)
         return BlockingWithin(self._run_there, timeout)
-
-
-class BlockingWatch(Iterator[R_co]):
-    """Yields the results of a query. After an exception or Ctrl-C, it resumes after the last result."""
-
-    __slots__ = ("_begin", "_client", "_run", "_watch")
-
-    def __init__(self, run: Run, begin: Callable[[RaftServiceClient], Watch[R_co]]) -> None:
-        self._run = run
-        self._begin = begin
-        self._client: RaftServiceClient | None = None
-        self._watch: Watch[R_co]
-
-    def __next__(self) -> R_co:
-        return self._run("watch()", self._step)
-
-    async def _step(self, client: RaftServiceClient) -> R_co:
-        if self._client is not client:
-            # This is the first step, or the first one in a forked child, which has a client of its own.
-            self._watch, self._client = self._begin(client), client
-        return await anext(self._watch)
 
 
 class BlockingMembers:
@@ -325,11 +316,16 @@ class BlockingMembers:
         self._change(lambda members: members.update_address(node_id, addr, timeout=timeout))
 
 
-def connect_blocking(*addrs: str, tls: TlsConfig | None = None, session: bool = False) -> BlockingClient:
+def connect_blocking(
+    *addrs: str, tls: TlsConfig | None = None, session: bool = False, allow_in_event_loop: bool = False
+) -> BlockingClient:
     """Creates a synchronous client, for threads, web workers, scripts and notebooks.
 
     The client connects on demand, so you can create it at module level. It is closed at the end of a `with` block,
     by `close()`, or when the process exits. The arguments are those of `RaftServiceClient`.
+
+    Calls from a thread that runs an event loop are rejected, because they block that loop. `allow_in_event_loop=True`
+    permits them, for frameworks that call synchronous code from async code.
 
     Example:
         ```python
@@ -337,7 +333,7 @@ def connect_blocking(*addrs: str, tls: TlsConfig | None = None, session: bool = 
             client.call(Accounts.withdraw, "ann", 10)
         ```
     """
-    return BlockingClient(*addrs, tls=tls, session=session)
+    return BlockingClient(*addrs, tls=tls, session=session, allow_in_event_loop=allow_in_event_loop)
 
 
 def _end(threads: dict[int, LoopThread[Any]]) -> None:
@@ -359,7 +355,8 @@ def _refuse_inside_loop(what: str) -> None:
     if not hasattr(builtins, "get_ipython"):
         raise InvalidArgument(
             f"{what} would block the event loop that is running on this thread; in async code, use "
-            "`async with RaftServiceClient.connect(…) as client:` and await its calls"
+            "`async with RaftServiceClient.connect(…) as client:` and await its calls, or "
+            "pass allow_in_event_loop=True to connect_blocking() to block the loop anyway"
         )
 
 

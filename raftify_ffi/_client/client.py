@@ -17,7 +17,8 @@ from types import TracebackType
 from typing import Any, Final, Literal, cast, overload
 
 from .._bridge.proposals import Outbox, outcomes_of
-from .._errors import Closed, ConnectionFailed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout
+from .._errors import Closed, ConnectionFailed, InvalidArgument, RaftError, RaftTimeout
+from .._ffi.durations import Duration
 from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds, span
@@ -35,7 +36,8 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket
-from .._model.tls import TlsConfig, checked_tls
+from .._model.tls import TlsConfig
+from .._model.url import cluster_of
 from .._model.watch import Question, Watch, answer_to
 from .._replicated.calls import ClientAt, ClientWithin, Path
 from .._replicated.methods import Method, P, Query, R, S
@@ -66,7 +68,7 @@ class RaftServiceClient:
     session.
 
     Args:
-        *addrs: The `host:port` of one or more members.
+        *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001?node=b:7001`.
         tls: The client's certificates, if the cluster uses TLS.
         session: Whether `propose` and `propose_many` use a session. `call` always uses one for commands.
 
@@ -78,17 +80,10 @@ class RaftServiceClient:
     """
 
     def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
-        if not addrs:
-            raise InvalidArgument("no address was given; pass the host:port of at least one node")
-        for addr in addrs:
-            if not isinstance(addr, str):  # such as a list of addresses, or a node id
-                text = (
-                    f'addr: {addr!r} must be a string; pass each "host:port" as a separate argument, as in '
-                    "connect(*NODES.values())"
-                )
-                raise InvalidConfig(text, field="addr", value=addr)
-        self._addrs = [checked_address(addr, "addr") for addr in addrs]
-        self._tls = checked_tls(tls)
+        url = cluster_of(addrs, tls)
+        self._addrs, self._tls, self._prefix = url.addrs, url.tls, url.prefix
+        #: The default deadline of a call, in seconds.
+        self._timeout = url.timeout or _DEFAULT_TIMEOUT_S
         self._session: bool = checked("session", "flag", session)
         self._connection: Connection | None = None
         self._close_was_called = False
@@ -119,7 +114,9 @@ class RaftServiceClient:
             raise Closed("the client is closed")
         if self._connection is None:
             tls = {} if self._tls is None else self._tls.settings()
-            self._connection = Connection(",".join(self._addrs), {**tls, "session": self._session})
+            self._connection = Connection(
+                ",".join(self._addrs), {**tls, "session": self._session, "request_timeout": self._timeout}
+            )
             weakref.finalize(self, self._connection.free).atexit = False
         return self._connection
 
@@ -137,7 +134,7 @@ class RaftServiceClient:
         return self._open()
 
     async def _outbox(self, what: str, *, once: bool = False) -> Outbox:
-        return (await self._checked_connection(what)).outbox(_DEFAULT_TIMEOUT_S, once=once)
+        return (await self._checked_connection(what)).outbox(self._timeout, once=once)
 
     async def _request(self, what: str, function: Any, *arguments: Any) -> Any:
         """Sends one request to the engine and returns its reply. The last of `arguments` is the deadline in
@@ -154,7 +151,7 @@ class RaftServiceClient:
             with contextlib.suppress(RaftError):  # the client was closed, which also ends the call
                 pointer.call(lib.raftify_client_withdraw, token)
 
-        return await connection.bridge.request(submit, span(arguments[-1], _DEFAULT_TIMEOUT_S), withdraw)
+        return await connection.bridge.request(submit, span(arguments[-1], self._timeout), withdraw)
 
     # ---- shutdown
     # --------------------------------------------------------------------------------------------------------
@@ -187,7 +184,7 @@ class RaftServiceClient:
         """
         return await self._call(method, args, kwargs, DEFAULT)  # type: ignore[no-any-return]
 
-    def within(self, timeout: float | None) -> ClientWithin:
+    def within(self, timeout: Duration | None) -> ClientWithin:
         """Sets the deadline for a call, in seconds or None for no limit: `await client.within(2.0).call(…)`."""
         milliseconds(timeout)
         return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))
@@ -212,7 +209,7 @@ class RaftServiceClient:
         await self._request("set_state_quota()", lib.raftify_client_set_state_quota, size, milliseconds(timeout))
 
     async def verify(
-        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: float | None = None
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
     ) -> Verification:
         """Compares the whole state of all available members now, like `Raft.verify`."""
         return await integrity.verify(
@@ -223,7 +220,11 @@ class RaftServiceClient:
         )
 
     async def repair(
-        self, source: int, *, on_progress: Callable[[RepairStatus], object] | None = None, timeout: float | None = None
+        self,
+        source: int,
+        *,
+        on_progress: Callable[[RepairStatus], object] | None = None,
+        timeout: Duration | None = None,
     ) -> RepairStatus:
         """Replaces the state of every other member with that of member `source`, like `Raft.repair`."""
         node_id = checked("source", "count", source)
@@ -250,16 +251,16 @@ class RaftServiceClient:
         if isinstance(method, Query):
             question = question_of(method, args, kwargs, self._versions, path)
             try:
-                answer = await answer_to(self._ask, question, None, seconds(timeout, _DEFAULT_TIMEOUT_S))
+                answer = await answer_to(self._ask, question, None, seconds(timeout, self._timeout))
             except RaftTimeout as error:
                 raise late_query(error, method) from None
             return question.read(answer.data)
-        return await call_command(self, path, method, args, kwargs, seconds(timeout, _DEFAULT_TIMEOUT_S))
+        return await call_command(self, path, method, args, kwargs, seconds(timeout, self._timeout))
 
     async def _propose_once(self, data: bytes, timeout: Timeout, *, after_abandoned: bool = True) -> bytes:
         """Proposes a command that is applied at most once, however often it is retried."""
         if self._abandoned and after_abandoned:
-            timeout = await self._abandoned.wait(seconds(timeout, _DEFAULT_TIMEOUT_S))
+            timeout = await self._abandoned.wait(seconds(timeout, self._timeout))
         outbox = None
         if not (self._close_was_called or self._connection is None or inside_store()):
             outbox = self._connection.once_outboxes.here()
@@ -350,7 +351,7 @@ class RaftServiceClient:
         return self._watch(question_of(what, args, kwargs, self._versions))
 
     def _watch(self, question: Question[Any]) -> Watch[Any]:
-        return Watch(self._ask, question, _DEFAULT_TIMEOUT_S)
+        return Watch(self._ask, question, self._timeout)
 
     @property
     def members(self) -> MemberChanges:
@@ -396,7 +397,7 @@ class RaftServiceClient:
         limit = 600_000 if timeout is DEFAULT else milliseconds(timeout)
         return SnapshotInfo.from_json(await self._request("snapshot()", lib.raftify_client_snapshot, limit))
 
-    async def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
+    async def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
         """Writes a backup of the cluster to a new file, and returns its details.
 
         The backup comes from the first member that replies, and contains every write acknowledged before this call.

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
 from .._errors import ConnectionFailed, MembershipError, RaftTimeout
+from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.digests import CheckProgress, RepairStatus, Verification
 from .._model.status import Status
@@ -23,7 +24,7 @@ Start = Callable[[Timeout], Awaitable[bytes]]
 Poll = Callable[[Timeout], Awaitable[Status]]
 
 
-async def _statuses(what: str, start: Start, poll: Poll, timeout: float | None) -> AsyncIterator[tuple[int, Status]]:
+async def _statuses(what: str, start: Start, poll: Poll, timeout: Duration | None) -> AsyncIterator[tuple[int, Status]]:
     """Starts the request, and then yields the index of its entry with each status, until the timeout."""
     limit, began = seconds(timeout, None), time.monotonic()
     index = json.loads(await start(DEFAULT if limit is None else limit))["index"]
@@ -42,7 +43,7 @@ async def _statuses(what: str, start: Start, poll: Poll, timeout: float | None) 
 
 
 async def verify(
-    start: Start, poll: Poll, on_progress: Callable[[CheckProgress], object] | None, timeout: float | None
+    start: Start, poll: Poll, on_progress: Callable[[CheckProgress], object] | None, timeout: Duration | None
 ) -> Verification:
     reported = None
     async for index, status in _statuses("comparison", start, poll, timeout):
@@ -64,7 +65,7 @@ async def verify(
 
 
 async def repair(
-    start: Start, poll: Poll, on_progress: Callable[[RepairStatus], object] | None, timeout: float | None
+    start: Start, poll: Poll, on_progress: Callable[[RepairStatus], object] | None, timeout: Duration | None
 ) -> RepairStatus:
     reported = None
     async for index, status in _statuses("repair", start, poll, timeout):

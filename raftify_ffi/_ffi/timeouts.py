@@ -1,6 +1,6 @@
 """Converts the `timeout=` argument that every call accepts. The library enforces the deadlines.
 
-A timeout is a number of seconds, or None for no limit. If omitted, the default for that kind of call applies.
+A timeout is a duration, or None for no limit. If omitted, the default for that kind of call applies.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import math
 from typing import Final
 
 from .._errors import InvalidArgument
+from .durations import DURATION_FORMS, Duration, to_seconds
 
 
 class Default(enum.Enum):
@@ -24,7 +25,7 @@ class Default(enum.Enum):
 #: Selects the configured timeout for this kind of call.
 DEFAULT: Final = Default.DEFAULT
 
-Timeout = float | None | Default
+Timeout = Duration | None | Default
 
 _NONE_MS: Final = -1
 #: The value of `DEFAULT` in the C ABI.
@@ -40,11 +41,13 @@ def milliseconds(timeout: Timeout) -> int:
         return DEFAULT_MS
     if timeout is None:
         return _NONE_MS
-    if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not timeout >= 0:
+    limit = timeout if type(timeout) is float else to_seconds(timeout)
+    if not limit >= 0:
         raise InvalidArgument(
-            f"timeout={timeout!r}: timeout must be a non-negative number of seconds, or None to wait indefinitely"
+            f"timeout={timeout!r}: timeout must be a non-negative duration, or None to wait indefinitely; use "
+            f"{DURATION_FORMS}"
         )
-    return math.ceil(min(timeout * 1000, 2**62)) if timeout < math.inf else _NONE_MS
+    return _NONE_MS if limit == math.inf and type(timeout) is not int else math.ceil(min(limit * 1000, 2**62))
 
 
 def seconds(timeout: Timeout, default: float | None) -> float | None:

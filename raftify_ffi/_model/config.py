@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from .._errors import InvalidConfig
+from .._ffi.durations import Duration
 from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import RaftConfig
@@ -54,8 +55,8 @@ APPLY_ERROR_POLICIES: Final = ("reply", "stop")
 class Config:
     """The settings of a node.
 
-    Times are in seconds and sizes in bytes. `None` selects the default. An unknown name or an invalid value raises
-    `InvalidConfig`, which names the setting and says how to fix it.
+    Times are seconds, `timedelta`s or strings such as `"500ms"`, and sizes are bytes. `None` selects the default. An
+    unknown name or an invalid value raises `InvalidConfig`, which names the setting and says how to fix it.
 
     Args:
         log_dir: The parent of the node's directory, which is `<log_dir>/node-<id>`. A leading `~` is expanded.
@@ -120,19 +121,19 @@ class Config:
         save_compacted_logs: bool = False,
         compacted_log_dir: str | os.PathLike[str] | None = None,
         compacted_log_size_threshold: int | None = None,
-        snapshot_interval: float | None = None,
-        tick_interval: float = 0.1,
+        snapshot_interval: Duration | None = None,
+        tick_interval: Duration = 0.1,
         lmdb_map_size: int | None = None,
         cluster_id: str | int = "default",
         terminate_on_remove: bool = False,
-        conf_change_request_timeout: float = 30.0,
+        conf_change_request_timeout: Duration = 30.0,
         *,
         initial_peers: Peers | Mapping[int, str] | None = None,
         restore_wal_from: object = None,
         restore_wal_snapshot_from: object = None,
         bootstrap_from_snapshot: object = None,
         listen_addr: str | None = None,
-        request_timeout: float = 5.0,
+        request_timeout: Duration = 5.0,
         max_proposal_size: int = 16 << 20,
         max_pending_proposals: int | None = None,
         max_pending_bytes: int | None = None,
@@ -145,15 +146,15 @@ class Config:
         disk_quota: int | None = None,
         state_quota: int | None = None,
         enforce_state_quota: bool = True,
-        hung_write: float | None = None,
+        hung_write: Duration | None = None,
         on_apply_error: str = "reply",
         verify_results: bool = False,
         accept_older_copy: bool = False,
         tls: TlsConfig | None = None,
-        hung_program: float | None = None,
-        replace_lost_voters: float | None = None,
-        shutdown_snapshot_timeout: float = 20.0,
-        verify_interval: float = 1.0,
+        hung_program: Duration | None = None,
+        replace_lost_voters: Duration | None = None,
+        shutdown_snapshot_timeout: Duration = 20.0,
+        verify_interval: Duration = 1.0,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -163,7 +164,7 @@ class Config:
         self.save_compacted_logs = save_compacted_logs
         self.compacted_log_dir = compacted_log_dir
         self.compacted_log_size_threshold = compacted_log_size_threshold
-        self.snapshot_interval = snapshot_interval
+        self.snapshot_interval: float | None = _or_default("snapshot_interval", snapshot_interval)
         self.tick_interval: float = _or_default("tick_interval", tick_interval)
         self.lmdb_map_size = lmdb_map_size
         self.cluster_id = str(_or_default("cluster_id", cluster_id))
@@ -186,13 +187,13 @@ class Config:
         self.disk_quota = disk_quota
         self.state_quota = state_quota
         self.enforce_state_quota = enforce_state_quota
-        self.hung_write = hung_write
-        self.hung_program = hung_program
-        self.replace_lost_voters = replace_lost_voters
-        self.shutdown_snapshot_timeout = shutdown_snapshot_timeout
+        self.hung_write: float | None = _or_default("hung_write", hung_write)
+        self.hung_program: float | None = _or_default("hung_program", hung_program)
+        self.replace_lost_voters: float | None = _or_default("replace_lost_voters", replace_lost_voters)
+        self.shutdown_snapshot_timeout: float = _or_default("shutdown_snapshot_timeout", shutdown_snapshot_timeout)
         self.on_apply_error: str = _or_default("on_apply_error", on_apply_error)
         self.verify_results = verify_results
-        self.verify_interval = verify_interval
+        self.verify_interval: float = _or_default("verify_interval", verify_interval)
         self.accept_older_copy = accept_older_copy
         if bootstrap_from_snapshot is not None:
             raise invalid(
@@ -211,10 +212,11 @@ class Config:
         """Validates the current settings, and raises `InvalidConfig` if one is invalid."""
         if self.on_apply_error not in APPLY_ERROR_POLICIES:
             raise invalid("on_apply_error", self.on_apply_error, f"must be one of {', '.join(APPLY_ERROR_POLICIES)}")
+        for name in _DURATIONS:
+            if (value := _or_default(name, getattr(self, name))) is not None:
+                setattr(self, name, checked(name, "seconds", value))
         self.to_native()
-        checked("shutdown_snapshot_timeout", "seconds", self.shutdown_snapshot_timeout)
         if self.replace_lost_voters is not None:
-            checked("replace_lost_voters", "seconds", self.replace_lost_voters)
             ticks = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
             least = _MIN_SILENT_ELECTIONS * ticks * self.tick_interval
             if self.replace_lost_voters < least:
@@ -326,12 +328,17 @@ class Config:
 #: The settings that are passed to the engine unchanged, with the kind of value that each takes. A setting that is None
 #: is not passed, so the engine's default applies.
 _SETTINGS: Final = kinds_of(Config, without=(*_NESTED_SETTINGS, *_LEGACY_SETTINGS, *_PYTHON_ONLY_SETTINGS))
+_PARAMETERS: Final = inspect.signature(Config).parameters
+#: The settings that take a duration. `Config.validate` converts them to seconds.
+_DURATIONS: Final = [
+    name for name, kind in kinds_of(Config, without=(*_NESTED_SETTINGS, *_LEGACY_SETTINGS)).items() if kind == "seconds"
+]
 
 
 def _or_default(name: str, value: Any) -> Any:
     """Returns the value, or the default of the parameter if the value is None. For settings whose
     default is None, the library knows the default."""
-    return inspect.signature(Config.__init__).parameters[name].default if value is None else value
+    return _PARAMETERS[name].default if value is None else value
 
 
 def _known(table: str, settings: Mapping[str, Any], taken_by: type) -> dict[str, Any]:

@@ -11,19 +11,19 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from .._errors import InvalidConfig
+from .._ffi.durations import DURATION_FORMS, to_seconds
 from .._ffi.library import call, ffi, lib
 
 #: For each kind of value: its name in an error, and the Python types that it may have.
 _KINDS: Final[Mapping[str, tuple[str, tuple[type, ...]]]] = {
     "count": ("a non-negative integer", (int,)),
     "integer": ("an integer", (int,)),
-    "seconds": ("a non-negative number of seconds", (int, float)),
     "flag": ("True or False", (bool,)),
     "text": ("text", (str,)),
     "path": ("a path", (str, os.PathLike)),
 }
 #: The kind of value that a setting takes, by the first type in its annotation.
-_KIND_BY_TYPE: Final = {"int": "count", "float": "seconds", "bool": "flag", "str": "text"}
+_KIND_BY_TYPE: Final = {"int": "count", "Duration": "seconds", "bool": "flag", "str": "text"}
 
 
 def kinds_of(settings: Callable[..., object], *, without: Collection[str]) -> dict[str, str]:
@@ -41,12 +41,16 @@ def invalid(field: str, value: object, reason: str) -> InvalidConfig:
 
 def checked(field: str, kind: str, value: object) -> Any:
     """Returns the value if it is of the given kind, and otherwise raises `InvalidConfig`. `True` does not count as a
-    number, nor 1 as `True`.
+    number, nor 1 as `True`. A duration is returned in seconds.
     """
+    if kind == "seconds":
+        if not 0 <= (seconds := to_seconds(value)) < math.inf:
+            raise invalid(field, value, f"must be a non-negative duration; use {DURATION_FORMS}")
+        return value if isinstance(value, (int, float)) else seconds
     says, types = _KINDS[kind]
     if not isinstance(value, types) or (isinstance(value, bool) and kind != "flag"):
         raise invalid(field, value, f"must be {says}")
-    if kind in ("count", "seconds") and not 0 <= value < math.inf:  # type: ignore[operator]
+    if kind == "count" and value < 0:  # type: ignore[operator]
         raise invalid(field, value, f"must be {says}")
     plain = os.fspath(value) if isinstance(value, os.PathLike) else value
     if isinstance(plain, str):

@@ -7,6 +7,7 @@ import math
 from dataclasses import dataclass
 from typing import Any, Final
 
+from .._ffi.durations import Duration, to_seconds
 from .native_config import NativeConfig, checked, invalid, kinds_of
 
 
@@ -39,8 +40,8 @@ _PYTHON_ONLY_OPTIONS: Final = (
 class RaftConfig:
     """Raft protocol options, for `Config(raft_config=…)`. None selects the default.
 
-    Times are in ticks of `Config.tick_interval`, except that `election_timeout` and `heartbeat_interval` are in
-    seconds.
+    Times are in ticks of `Config.tick_interval`, except that `election_timeout` and `heartbeat_interval` are
+    durations, such as `1.5` or `"500ms"`.
 
     The raftify-py options `id`, `applied`, `skip_bcast_commit`, `batch_append` and `omit_heartbeat_log` are accepted
     but have no effect.
@@ -74,10 +75,10 @@ class RaftConfig:
     #: The maximum size of one batch of entries passed to the store, in bytes.
     max_committed_size_per_ready: int | None = None
     omit_heartbeat_log: bool = True
-    #: An alternative to `election_tick`, in seconds.
-    election_timeout: float | None = None
-    #: An alternative to `heartbeat_tick`, in seconds.
-    heartbeat_interval: float | None = None
+    #: An alternative to `election_tick`, as a duration.
+    election_timeout: Duration | None = None
+    #: An alternative to `heartbeat_tick`, as a duration.
+    heartbeat_interval: Duration | None = None
 
     def __post_init__(self) -> None:
         for name, kind in _OPTIONS.items():
@@ -87,7 +88,7 @@ class RaftConfig:
             value = getattr(self, in_seconds)
             if value is None:
                 continue
-            checked(in_seconds, "seconds", value)
+            object.__setattr__(self, in_seconds, checked(in_seconds, "seconds", value))
             if getattr(self, ticks) is not None:
                 raise invalid(
                     in_seconds, value, f"conflicts with {ticks} ({getattr(self, ticks)}); set only one of them"
@@ -103,7 +104,7 @@ class RaftConfig:
         given = {name: getattr(self, name) for name in _OPTIONS if getattr(self, name) is not None}
         for name, in_seconds in (("election_tick", self.election_timeout), ("heartbeat_tick", self.heartbeat_interval)):
             if in_seconds is not None:
-                given[name] = max(1, math.ceil(round(in_seconds / tick_interval, 6)))
+                given[name] = max(1, math.ceil(round(to_seconds(in_seconds) / tick_interval, 6)))
         return given
 
     def validate(self) -> None:

@@ -18,6 +18,7 @@ from .._errors import (
     RaftTimeout,
     plain_copy,
 )
+from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._legacy.aliases import also
 from .._model.config import Config
@@ -44,7 +45,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
     event loop that starts it becomes its home loop, where your store's methods are called. Coroutines on other event
     loops can call the node too. A call from a thread with no running event loop raises `RuntimeError`.
 
-    Most methods that wait take `timeout=` in seconds, where `None` means no limit. The default is usually
+    Most methods that wait take `timeout=` as a duration, where `None` means no limit. The default is usually
     `Config.request_timeout`. `call` passes all its arguments to your method, so set its deadline with `within`.
     Cancelling a call is always safe for the node, but leaves the outcome of the command unknown.
 
@@ -113,7 +114,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         raft._logger = logger
         return raft
 
-    async def run(self, *, timeout: float | None = None) -> None:
+    async def run(self, *, timeout: Duration | None = None) -> None:
         """Starts the node on the running event loop.
 
         Returns once the node has restored its snapshot and accepts connections. At that point it may not know a
@@ -137,14 +138,14 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         else:
             await self._start(timeout)
 
-    def _begin(self, timeout: float | None = None) -> None:
+    def _begin(self, timeout: Duration | None = None) -> None:
         """Starts a node whose `run()` lasts until it stops, unless it is already starting. Startup runs in its own
         task, because both `join()` and `run()` wait for it.
         """
         if self._running is None and (self._starting is None or self._starting.done()):
             self._starting = asyncio.get_running_loop().create_task(self._start(timeout))
 
-    async def _start(self, timeout: float | None = None) -> None:
+    async def _start(self, timeout: Duration | None = None) -> None:
         refuse_inside_store("run()")
         if self._closed:
             raise Closed(f"node {self._node_id} was closed; build a new one")
@@ -170,7 +171,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
                 self._running = None
             if not isinstance(error, asyncio.TimeoutError) or error is node.failure or isinstance(error, RaftError):
                 raise
-            raise RaftTimeout(f"node {self._node_id} did not start within {timeout} s; it was closed") from None
+            raise RaftTimeout(f"node {self._node_id} did not start within {limit:g} s; it was closed") from None
         if self._machine is not None:
             self._tending = asyncio.get_running_loop().create_task(tend(self, node, self._machine))
             node.bridge.keep(self._tending)
@@ -179,7 +180,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             self._replacing = asyncio.get_running_loop().create_task(work)
             node.bridge.keep(self._replacing)
 
-    async def wait(self, *, timeout: float | None = None) -> None:
+    async def wait(self, *, timeout: Duration | None = None) -> None:
         """Waits until the node stops. Returns normally if `close()` stopped it.
 
         Raises:
@@ -196,11 +197,11 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         try:
             error = await self._running.ended.wait(seconds(timeout, None))
         except asyncio.TimeoutError:
-            raise RaftTimeout(f"node {self._node_id} is still running after {timeout} s") from None
+            raise RaftTimeout(f"node {self._node_id} is still running after {seconds(timeout, None):g} s") from None
         if error is not None:
             raise plain_copy(error)
 
-    async def serve_forever(self, *, timeout: float | None = None) -> None:
+    async def serve_forever(self, *, timeout: Duration | None = None) -> None:
         """Starts the node if necessary, and waits until it stops.
 
         Returns normally if `close()` stopped the node. Cancelling this call closes the node.
@@ -253,6 +254,6 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         await self.close()
 
 
-async def wait_for_termination(raft: Raft[Any], *, timeout: float | None = None) -> None:
+async def wait_for_termination(raft: Raft[Any], *, timeout: Duration | None = None) -> None:
     """Waits until the node stops, like `Raft.wait`. Raises the error that stopped it, unless `close()` did."""
     await raft.wait(timeout=timeout)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from .._client import integrity
+from .._ffi.durations import Duration
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.digests import CheckProgress, RepairStatus, Verification
@@ -33,7 +34,7 @@ class RaftMaintenance(RaftBase[S]):
         return SnapshotInfo.from_json(await self._request(lib.raftify_snapshot, timeout=timeout, default=600.0))
 
     async def verify(
-        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: float | None = None
+        self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
     ) -> Verification:
         """Compares the whole state of all available members now, at full speed.
 
@@ -52,7 +53,11 @@ class RaftMaintenance(RaftBase[S]):
         )
 
     async def repair(
-        self, source: int, *, on_progress: Callable[[RepairStatus], object] | None = None, timeout: float | None = None
+        self,
+        source: int,
+        *,
+        on_progress: Callable[[RepairStatus], object] | None = None,
+        timeout: Duration | None = None,
     ) -> RepairStatus:
         """Replaces the state of every other member with that of member `source`.
 
@@ -77,7 +82,7 @@ class RaftMaintenance(RaftBase[S]):
         await self._opened(timeout)
         return self.status
 
-    async def backup(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> SnapshotInfo:
+    async def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
         """Writes a backup of the cluster to a new file, and returns its details.
 
         The backup contains every write acknowledged before this call. It is a snapshot of this node, or of another

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from .._errors import (
     InvalidArgument,
 )
+from .._ffi.durations import Duration
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._legacy.eraftpb import checked_message, encode_message
@@ -34,10 +35,10 @@ class RaftMembership(RaftBase[S]):
 
     if TYPE_CHECKING:
 
-        def _begin(self, timeout: float | None = None) -> None:
+        def _begin(self, timeout: Duration | None = None) -> None:
             """Implemented by `Raft`."""
 
-    def leadership(self, *, timeout: float | None = None) -> Leadership:
+    def leadership(self, *, timeout: Duration | None = None) -> Leadership:
         """Returns a context manager that waits up to `timeout` seconds for this node to become the leader.
 
         The block is cancelled if the node loses leadership; see `Leadership`.

@@ -13,6 +13,7 @@ from .._errors import (
     RaftError,
     RaftTimeout,
 )
+from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.events import EventStream
 from .._model.reentrancy import refuse_inside_store
@@ -43,7 +44,7 @@ class RaftMonitoring(RaftCommands[S]):
             return 503, f"{status.role}: {status.error}" if status.error else str(status.role)
         return 200, "ok"
 
-    async def readyz(self, *, timeout: float = 1.0) -> tuple[int, str]:
+    async def readyz(self, *, timeout: Duration = 1.0) -> tuple[int, str]:
         """Returns the HTTP status and body for a readiness probe such as `/readyz`.
 
         The status is 200 if the node knows a leader and has applied everything that was committed before it started.
@@ -55,7 +56,7 @@ class RaftMonitoring(RaftCommands[S]):
             return 503, str(error)
         return 200, "ok"
 
-    def events(self, *, timeout: float | None = None) -> EventStream:
+    def events(self, *, timeout: Duration | None = None) -> EventStream:
         """Returns an async iterator over this node's events. The first is a `PresentState` with the current status.
 
         `timeout` limits the wait for each event. You can keep using the iterator after a `RaftTimeout`.

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument
+from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .description import query_at
 from .methods import Command, Method, P, Query, R, S
@@ -187,7 +188,7 @@ class ClientAt:
         """Calls a command or query of the part, like `client.call`."""
         return await self._call(method, args, kwargs, DEFAULT)  # type: ignore[no-any-return]
 
-    def within(self, timeout: float | None) -> ClientWithin:
+    def within(self, timeout: Duration | None) -> ClientWithin:
         """Sets the deadline for a call in seconds, like `client.within`. None means no deadline."""
         milliseconds(timeout)
         return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))

@@ -7,12 +7,15 @@ monotonic clock. So a clock that is set ahead never fires an alarm early, and ti
 
 from __future__ import annotations
 
+import math
+from datetime import timedelta
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from msgspec import Meta
 
 from .._apply.faults import is_of_this_node
+from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
 from .formats import internal_from
 from .methods import command
 from .replicated import Interface, Replicated
@@ -46,16 +49,23 @@ class Alarms(Replicated):
         self.fresh, self.shortest = {}, 0.0
         self.times, self.heap = {}, []
 
-    def set(self, name: str, seconds: float) -> None:
+    def set(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""
         self.cancel(name)
-        seconds, fresh, moment = float(seconds), self.fresh, self.raft
+        seconds, fresh, moment = seconds if type(seconds) is float else self._seconds(seconds), self.fresh, self.raft
         if not fresh or seconds < self.shortest:
             self.shortest = seconds
         fresh[name] = moment.index, seconds
         moment._alarmed.set()
 
-    def set_early(self, name: str, seconds: float) -> None:
+    def _seconds(self, duration: Duration) -> float:
+        if self.raft._format < 2 or not isinstance(duration, (str, timedelta)):
+            return float(duration)  # type: ignore[arg-type]  # format 1 takes only numbers
+        if math.isnan(seconds := to_seconds(duration)):
+            raise ValueError(f"{duration!r} is not a valid duration for an alarm; use {DURATION_FORMS}")
+        return seconds
+
+    def set_early(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once, after `seconds` at the latest.
 
         The delay starts at the leader's last time report, which may be long ago, so the alarm can fire early. Use this
@@ -63,7 +73,7 @@ class Alarms(Replicated):
         interval.
         """
         self.cancel(name)
-        self.times[name] = self.passed + max(0.0, float(seconds))
+        self.times[name] = self.passed + max(0.0, self._seconds(seconds))
         heappush(self.heap, (self.times[name], name))
         self.raft._alarmed.set()
 

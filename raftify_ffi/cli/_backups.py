@@ -67,9 +67,9 @@ def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
+    type=_options.Seconds(min=0, min_open=True),
     default=None,
-    metavar="SECONDS",
+    metavar="TIME",
     help="Timeout for the entire backup. Default: none, as long as data keeps arriving.",
 )
 @_output

@@ -45,8 +45,8 @@ def _runs_a_program(function: Callable[..., Any]) -> Callable[..., Any]:
 )
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0),
-    metavar="SECONDS",
+    type=_options.Seconds(min=0),
+    metavar="TIME",
     help="Give up if the lock is not acquired within this time; 0 does not wait. Default: wait indefinitely.",
 )
 @_runs_a_program

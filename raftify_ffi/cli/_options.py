@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from .._ffi.durations import to_seconds
 from . import _endpoints
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -44,16 +45,14 @@ sentence_option = click.option(
 
 
 class Seconds(click.FloatRange):
-    """A number of seconds above 0. NaN is refused here, because it is neither below nor above any
-    range."""
+    """A duration such as `5`, `500ms` or `1h30m`, converted to seconds."""
 
-    name = "seconds"
+    name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        seconds = super().convert(value, param, ctx)
-        if math.isnan(seconds):
-            self.fail(f"{value!r} is not a number of seconds", param, ctx)
-        return seconds
+        if math.isnan(seconds := to_seconds(value)):
+            self.fail(f"{value!r} is not a number of seconds, or a duration such as 500ms or 1h30m", param, ctx)
+        return super().convert(seconds, param, ctx)
 
 
 class NodeId(click.IntRange):
@@ -69,7 +68,7 @@ timeout_option = click.option(
     type=Seconds(min=0, min_open=True),
     default=5.0,
     show_default=True,
-    metavar="SECONDS",
+    metavar="TIME",
     help="Timeout for the call.",
 )
 changes = combined(timeout_option, sentence_option)

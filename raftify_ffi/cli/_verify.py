@@ -24,7 +24,7 @@ _timeout_option = click.option(
     type=_options.Seconds(min=0, min_open=True),
     default=5.0,
     show_default=True,
-    metavar="SECONDS",
+    metavar="TIME",
     help="How long to wait for the nodes to answer. The work itself has no time limit.",
 )
 

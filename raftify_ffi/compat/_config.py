@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final
 
+from .._ffi.durations import Duration
 from .._model import config as _config
 from .._model import raft_config as _raft_config
 from .._model.peers import Peers
@@ -123,12 +124,12 @@ class Config(_config.Config):
         save_compacted_logs: bool | None = None,
         compacted_log_dir: str | os.PathLike[str] | None = None,
         compacted_log_size_threshold: int | None = None,
-        tick_interval: float | None = None,
+        tick_interval: Duration | None = None,
         lmdb_map_size: int | None = None,
         cluster_id: str | int | None = None,
-        conf_change_request_timeout: float | None = None,
+        conf_change_request_timeout: Duration | None = None,
         initial_peers: Peers | Mapping[int, str] | None = None,
-        snapshot_interval: float | None = None,
+        snapshot_interval: Duration | None = None,
         restore_wal_from: int | None = None,
         restore_wal_snapshot_from: int | None = None,
         *,

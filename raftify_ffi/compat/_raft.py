@@ -8,6 +8,7 @@ import os
 from collections.abc import Generator, Mapping
 from typing import Any, TypeVar, cast
 
+from .._ffi.durations import Duration
 from .._ffi.logs import loggers_of
 from .._ffi.timeouts import DEFAULT, Timeout
 from .._legacy.aliases import also
@@ -139,7 +140,7 @@ class Raft(_node.Raft[S]):
         """Creates a node, like `build`. Versions 0.1.37 to 0.1.42 use this name for all other nodes."""
         return cls.build(node_id, raft_addr, fsm, config, initial_peers, logger=logger)
 
-    def run(self, *, timeout: float | None = None) -> Call[None]:
+    def run(self, *, timeout: Duration | None = None) -> Call[None]:
         """Starts the node immediately, and returns an awaitable that waits until it stops. `timeout` limits only
         startup.
         """

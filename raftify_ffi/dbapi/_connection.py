@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Any, Final, NoReturn, TypeVar
 
 from .._errors import InvalidArgument, InvalidConfig, RaftError, Refused
+from .._ffi.durations import Duration
 from ..kit._sqlite.format import Parameters, Rows
 from ..kit._sqlite.scripts import statements_of
 from ..kit._sqlite.sessions import BlockingSession, Session
@@ -46,7 +47,7 @@ def sqlite_errors() -> Iterator[None]:
 
 
 def connect(
-    url: str, timeout: float | None = None, *, isolation_level: str | None = "", check_same_thread: bool = False
+    url: str, timeout: Duration | None = None, *, isolation_level: str | None = "", check_same_thread: bool = False
 ) -> Connection:
     """Connects to a cluster of `SqliteStore`s.
 

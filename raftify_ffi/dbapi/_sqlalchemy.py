@@ -12,6 +12,7 @@ from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.util import await_only
 
 from .. import dbapi
+from .._ffi.durations import Duration
 from ..kit._sqlite.rules import PLACE
 from ..kit._sqlite.sessions import BlockingSession, Session
 from ._connection import Connection, Cursor, sqlite_errors
@@ -93,7 +94,11 @@ class AsyncRaftifyDialect(RaftifyDialect):
     execution_ctx_cls = _AsyncContext
 
     def connect(
-        self, url: str, timeout: float | None = None, isolation_level: str | None = "", check_same_thread: bool = False
+        self,
+        url: str,
+        timeout: Duration | None = None,
+        isolation_level: str | None = "",
+        check_same_thread: bool = False,
     ) -> Any:
         with sqlite_errors():
             return _AsyncConnection(_GreenletSession(parse_url(url, timeout)), isolation_level)

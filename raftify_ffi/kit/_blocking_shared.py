@@ -8,9 +8,9 @@ from types import TracebackType
 
 from .._client.blocking import BlockingClient
 from .._client.blocking import connect_blocking as connect_client
+from .._ffi.durations import Duration
 from .._model.tls import TlsConfig
 from ._common.runner import Runner
-from ._common.values import Span
 from ._connect import Paths, Shared
 from ._counters import BlockingCounter
 from ._dicts.blocking import BlockingDict
@@ -40,7 +40,7 @@ class BlockingShared:
         self._client = client
         self._runner = Runner(client, partial(Shared, parts=parts))
 
-    def within(self, timeout: float | None) -> BlockingShared:
+    def within(self, timeout: Duration | None) -> BlockingShared:
         """Returns a copy whose calls have a deadline, like `Shared.within`."""
         same = copy(self)
         same._runner = self._runner.within(timeout)
@@ -48,7 +48,9 @@ class BlockingShared:
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
-    def lock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> BlockingLease[Lease]:
+    def lock(
+        self, name: str, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None
+    ) -> BlockingLease[Lease]:
         """Returns a distributed lock. One thread in the whole cluster holds it at a time, in FIFO order.
 
         A thread cannot be cancelled, so check `held.lost`, which is true once another client may hold the lock.
@@ -62,27 +64,29 @@ class BlockingShared:
         """
         return BlockingLease(self._runner, lambda shared: shared.lock(name, ttl=ttl, timeout=timeout))
 
-    def rwlock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> BlockingReadWriteLock:
+    def rwlock(
+        self, name: str, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None
+    ) -> BlockingReadWriteLock:
         """Returns a read-write lock, which admits any number of readers or one writer."""
         return BlockingReadWriteLock(self._runner, lambda shared: shared.rwlock(name, ttl=ttl, timeout=timeout))
 
     def semaphore(
-        self, name: str, places: int, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None
+        self, name: str, places: int, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None
     ) -> BlockingLease[Lease]:
         """Returns a semaphore that up to `places` threads can hold at a time."""
         return BlockingLease(self._runner, lambda shared: shared.semaphore(name, places, ttl=ttl, timeout=timeout))
 
     def election(
-        self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None
+        self, name: str, value: str | None = None, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None
     ) -> BlockingElection:
         """Returns a leader election. `with shared.election("mailer") as held:` waits until this process is elected."""
         return BlockingElection(self._runner, lambda shared: shared.election(name, value, ttl=ttl, timeout=timeout))
 
-    def group(self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S) -> BlockingGroup:
+    def group(self, name: str, value: str | None = None, *, ttl: Duration = DEFAULT_TTL_S) -> BlockingGroup:
         """Returns a group. This process is a member while the `with` block runs."""
         return BlockingGroup(self._runner, lambda shared: shared.group(name, value, ttl=ttl))
 
-    def barrier(self, name: str, parties: int, *, ttl: Span = DEFAULT_TTL_S) -> BlockingBarrier:
+    def barrier(self, name: str, parties: int, *, ttl: Duration = DEFAULT_TTL_S) -> BlockingBarrier:
         """Returns a barrier. `shared.barrier("start", 3).wait()` returns once three callers are waiting."""
         return BlockingBarrier(self._runner, lambda shared: shared.barrier(name, parties, ttl=ttl))
 
@@ -133,10 +137,11 @@ class BlockingShared:
         self.close()
 
 
-def connect_blocking(*addrs: str, tls: TlsConfig | None = None) -> BlockingShared:
+def connect_blocking(*addrs: str, tls: TlsConfig | None = None, allow_in_event_loop: bool = False) -> BlockingShared:
     """Connects to the kit like `connect`, for threads, web workers, scripts and notebooks.
 
-    It connects on demand, so you can call it at module level.
+    It connects on demand, so you can call it at module level. With `allow_in_event_loop=True`, you can also make calls
+    from a thread that runs an event loop, which they block.
 
     Example:
         ```python
@@ -144,4 +149,4 @@ def connect_blocking(*addrs: str, tls: TlsConfig | None = None) -> BlockingShare
             shared.counter("visits").add(1)
         ```
     """
-    return BlockingShared(connect_client(*addrs, tls=tls), {})
+    return BlockingShared(connect_client(*addrs, tls=tls, allow_in_event_loop=allow_in_event_loop), {})

@@ -9,13 +9,15 @@ from typing import Any, TypeVar
 
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument
+from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.tls import TlsConfig
 from .._node.raft import Raft
 from .._replicated.replicated import layout_of
+from ._common.namespace import Namespace
 from ._common.part import Place, bounded
 from ._common.releases import Releases
-from ._common.values import Span, text_of
+from ._common.values import text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
 from ._dicts.handles import Dict
@@ -40,7 +42,7 @@ class Shared:
     """The entry point to the kit. Get one from `connect` or `on`.
 
     Its methods return a handle for a named lock, queue, dict and so on. Handles are cheap to create, and cache no
-    data. Durations such as `ttl` are seconds, or strings such as `"90s"` and `"1h 30m"`.
+    data. Durations such as `ttl` are seconds, `timedelta`s, or strings such as `"500ms"` and `"1h30m"`.
     """
 
     def __init__(self, cluster: Raft[Any] | RaftServiceClient, parts: Paths) -> None:
@@ -50,6 +52,7 @@ class Shared:
                 f"{unknown[0]}={parts[unknown[0]]!r}: unknown part; the kit's parts are {', '.join(known)}"
             )
         self._cluster = cluster
+        self._names = Namespace(cluster._prefix if isinstance(cluster, RaftServiceClient) else "")
         #: The deadline set by `within`.
         self._limit: Timeout = DEFAULT
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
@@ -62,7 +65,7 @@ class Shared:
         """Returns the part that corresponds to this field of `SharedState`."""
         return bounded(self._cluster.at(*self._paths.get(name, (name,))), self._limit)
 
-    def within(self: S, timeout: float | None) -> S:
+    def within(self: S, timeout: Duration | None) -> S:
         """Returns a copy whose calls have a deadline, in seconds or None for no limit.
 
         The deadline also limits the wait for a lock, a job and so on, unless that has its own `timeout`. It does not
@@ -80,7 +83,7 @@ class Shared:
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
-    def lock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> Lease:
+    def lock(self, name: str, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None) -> Lease:
         """Returns a distributed lock. One task in the whole cluster holds it at a time, in FIFO order.
 
         The lock is renewed while the block runs. Pass its fencing token to the resource that you protect, and have
@@ -89,7 +92,7 @@ class Shared:
         Args:
             name: The lock's name.
             ttl: How long the lock lasts without renewal, for example after this process dies.
-            timeout: How many seconds to wait for the lock before `NotAcquired` is raised. 0 does not wait.
+            timeout: How long to wait for the lock before `NotAcquired` is raised. 0 does not wait.
 
         Example:
             ```python
@@ -97,23 +100,27 @@ class Shared:
                 await write_report(token)
             ```
         """
-        return Lease(self._keeper, terms("lock", name, ttl, self._limit), timeout)
+        return Lease(self._keeper, terms("lock", self._names.stored(name), ttl, self._limit), timeout)
 
-    def rwlock(self, name: str, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> ReadWriteLock:
+    def rwlock(self, name: str, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None) -> ReadWriteLock:
         """Returns a read-write lock: `async with shared.rwlock("prices").read():`, or `.write()`.
 
         `ttl` and `timeout` work as in `lock`.
         """
-        return ReadWriteLock(self._keeper, terms("rwlock", name, ttl, self._limit), timeout)
+        return ReadWriteLock(self._keeper, terms("rwlock", self._names.stored(name), ttl, self._limit), timeout)
 
-    def semaphore(self, name: str, places: int, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None) -> Lease:
+    def semaphore(
+        self, name: str, places: int, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None
+    ) -> Lease:
         """Returns a semaphore that up to `places` tasks can hold at a time. `ttl` and `timeout` work as in `lock`."""
         return Lease(
-            self._keeper, terms("semaphore", name, ttl, self._limit, room=count("semaphore", name, places)), timeout
+            self._keeper,
+            terms("semaphore", self._names.stored(name), ttl, self._limit, room=count("semaphore", name, places)),
+            timeout,
         )
 
     def election(
-        self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S, timeout: float | None = None
+        self, name: str, value: str | None = None, *, ttl: Duration = DEFAULT_TTL_S, timeout: Duration | None = None
     ) -> Election:
         """Returns a leader election. `async with shared.election("mailer") as term:` waits until this process is
         elected.
@@ -121,22 +128,32 @@ class Shared:
         `value` identifies the candidate to others, for example by its address, and defaults to `host:pid`. `ttl` and
         `timeout` work as in `lock`.
         """
-        return Election(self._keeper, terms("election", name, ttl, self._limit, value=value), timeout)
+        return Election(
+            self._keeper, terms("election", self._names.stored(name), ttl, self._limit, value=value), timeout
+        )
 
-    def group(self, name: str, value: str | None = None, *, ttl: Span = DEFAULT_TTL_S) -> Group:
+    def group(self, name: str, value: str | None = None, *, ttl: Duration = DEFAULT_TTL_S) -> Group:
         """Returns a group. This process is a member while the `async with` block runs.
 
         `value` identifies the member to others, for example by its address, and defaults to `host:pid`.
         """
-        return Group(self._keeper, terms("group", name, ttl, self._limit, room=ANY, value=value))
+        return Group(self._keeper, terms("group", self._names.stored(name), ttl, self._limit, room=ANY, value=value))
 
-    def barrier(self, name: str, parties: int, *, ttl: Span = DEFAULT_TTL_S) -> Barrier:
+    def barrier(self, name: str, parties: int, *, ttl: Duration = DEFAULT_TTL_S) -> Barrier:
         """Returns a barrier. `await shared.barrier("start", 3).wait()` returns once three callers are waiting."""
         return Barrier(
-            self._keeper, terms("barrier", name, ttl, self._limit, room=ANY, together=count("barrier", name, parties))
+            self._keeper,
+            terms(
+                "barrier",
+                self._names.stored(name),
+                ttl,
+                self._limit,
+                room=ANY,
+                together=count("barrier", name, parties),
+            ),
         )
 
-    def partition(self, name: str, items: Iterable[str], *, ttl: Span = DEFAULT_TTL_S) -> Partition:
+    def partition(self, name: str, items: Iterable[str], *, ttl: Duration = DEFAULT_TTL_S) -> Partition:
         """Returns a `Partition`, which assigns each item to one of the processes that run it.
 
         Every process must list the same items.
@@ -146,41 +163,44 @@ class Shared:
             await shared.partition("shards", ["a", "b", "c"]).run(serve)
             ```
         """
-        return Partition(self._keeper, terms("partition", name, ttl, DEFAULT), items)
+        return Partition(self._keeper, terms("partition", self._names.stored(name), ttl, DEFAULT), items)
 
     async def locks(self, name: str = "") -> list[Claimant]:
         """Returns the current holders and waiters of locks, elections and other leases, in order of arrival.
 
         The list has at most 10,000 entries. To see only one lease, pass its name: `"lock/report"` or `"report"`.
         """
-        return await claimants(self._part("leases"), text_of("locks()", name))
+        kind, slash, rest = text_of("locks()", name).partition("/")
+        stored = f"{kind}/{self._names.stored(rest)}" if slash else name and self._names.stored(name)
+        found = await claimants(self._part("leases"), stored)
+        return [one for one in found if self._names.has(one.name.partition("/")[2])]
 
     # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
     def queue(self, name: str) -> Queue:
         """Returns a job queue: `await queue.put("a letter")`, then `job = await queue.take()`."""
-        return Queue(self._queues, name, self._limit)
+        return Queue(self._queues, self._names.stored(name), self._limit)
 
     @property
     def timers(self) -> Timers:
         """Timers that enqueue jobs on a schedule: `await shared.timers.every("cleanup", "1h", queue="jobs")`."""
-        return Timers(self._part("queues"))
+        return Timers(self._part("queues"), self._names)
 
     def dict(self, name: str) -> Dict:
         """Returns a dict: `await shared.dict("config").set("colour", "blue")`."""
-        return Dict(self._dicts, name, self._limit)
+        return Dict(self._dicts, self._names.stored(name), self._limit)
 
     def counter(self, name: str) -> Counter:
         """Returns a counter: `await shared.counter("visits").add(1)`."""
-        return Counter(self._part("counters"), name)
+        return Counter(self._part("counters"), self._names.stored(name))
 
     def set(self, name: str) -> Set:
         """Returns a set: `await shared.set("seen").add("ann")`."""
-        return Set(self._part("sets"), name)
+        return Set(self._part("sets"), self._names.stored(name))
 
     def limiter(self, name: str, rate: float, burst: int = 1) -> Limiter:
         """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
-        return Limiter(self._part("limits"), name, rate, burst, self._limit)
+        return Limiter(self._part("limits"), self._names.stored(name), rate, burst, self._limit)
 
     # ---- closing -----------------------------------------------------------------------------------------------------
 
@@ -215,7 +235,7 @@ def connect(*addrs: str, tls: TlsConfig | None = None) -> Shared:
     """Connects to the kit of a cluster that runs `SharedState`, as `raftify_cli serve` does.
 
     Args:
-        *addrs: The `host:port` of one or more members.
+        *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001/prefix?node=b:7001`.
         tls: The client's certificates, if the cluster uses TLS.
 
     Example:

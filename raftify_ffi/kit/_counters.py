@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import ClassVar
 
 from .. import Replicated, command, query
+from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.part import Place
-from ._common.runner import BlockingHandle, BlockingValues
+from ._common.runner import BlockingHandle
 from ._common.values import text_of
 
 
@@ -91,6 +91,6 @@ class BlockingCounter(BlockingHandle[Counter]):
         """Returns the counter's value."""
         return self._run("value()", lambda counter: counter.value())
 
-    def watch(self) -> Iterator[int]:
+    def watch(self) -> BlockingWatch[int]:
         """Returns an iterator that yields the current value, and then each change."""
-        return BlockingValues(self, lambda counter: counter.watch())
+        return BlockingWatch(self._run, lambda counter: counter.watch())

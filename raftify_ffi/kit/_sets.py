@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, ClassVar, Final
 
 from .. import Replicated, command, query
+from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
 from ._common.lengths import MAX_KEY_CHARS, check_length
 from ._common.part import Place, Values
 from ._common.rows import Rows
-from ._common.runner import BlockingHandle, BlockingValues
+from ._common.runner import BlockingHandle
 from ._common.values import text_of, value_of, written
 
 #: The longest key in UTF-8, with its MessagePack header.
@@ -143,6 +143,6 @@ class BlockingSet(BlockingHandle[Set]):
         """Returns all members."""
         return self._run("contents()", lambda one: one.contents())
 
-    def watch(self) -> Iterator[set[Any]]:
+    def watch(self) -> BlockingWatch[set[Any]]:
         """Returns an iterator that yields the current members, and then the whole set after each change."""
-        return BlockingValues(self, lambda one: one.watch())
+        return BlockingWatch(self._run, lambda one: one.watch())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
@@ -19,7 +20,8 @@ from .._errors import (
     RaftError,
     RaftTimeout,
 )
-from .._ffi.timeouts import DEFAULT, Timeout
+from .._ffi.durations import Duration
+from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._legacy.messages import Message, MessageType
 from .._model.config import Config
 from .._model.raft_config import RaftConfig
@@ -305,9 +307,10 @@ class Cluster(Generic[S]):
         leader = self.leader
         return [node for node in self.nodes if node.is_running and node is not leader]
 
-    async def wait_for_leader(self, *, timeout: float = WAIT_TIMEOUT_S) -> Node[S]:
+    async def wait_for_leader(self, *, timeout: Duration = WAIT_TIMEOUT_S) -> Node[S]:
         """Waits until a majority has a leader, and returns it."""
-        deadline = time.monotonic() + timeout
+        limit = seconds(timeout, None)
+        deadline = time.monotonic() + (math.inf if limit is None else limit)
         while (leader := self._leader()) is None:
             able = self._majority()
             if not able:
@@ -316,7 +319,7 @@ class Cluster(Generic[S]):
                     f"connected to each other, but the nodes are {self.nodes}"
                 )
             if time.monotonic() > deadline:
-                raise NoLeader(f"no leader within {timeout:g} s: {[node.status for node in able]}")
+                raise NoLeader(f"no leader within {limit:g} s: {[node.status for node in able]}")
             await asyncio.sleep(_POLL_INTERVAL_S)
         return leader
 

@@ -187,10 +187,9 @@ def test_the_names_and_arguments_are_those_of_the_async_client() -> None:
 
     assert public(RaftServiceClient) - other == public(BlockingClient)
     assert public(MemberChanges) == public(BlockingMembers) | {"close", "send", "throw"} & public(MemberChanges)
-    assert (
-        str(inspect.signature(connect_blocking)).partition(" ->")[0]
-        == str(inspect.signature(RaftServiceClient.connect)).partition(" ->")[0]
-    )
+    *shared, only_blocking = inspect.signature(connect_blocking).parameters.values()
+    assert shared == [*inspect.signature(RaftServiceClient.connect).parameters.values()]
+    assert only_blocking.name == "allow_in_event_loop"
     assert public(ClientAt) == public(BlockingAt)
     assert public(ClientWithin) == public(BlockingWithin)
     pairs = ((BlockingClient, RaftServiceClient), (BlockingMembers, MemberChanges), (BlockingAt, ClientAt))

@@ -56,7 +56,7 @@ async def test_a_write_stops_at_its_deadline(db: Alone) -> None:
     assert "deadline" in str(verdict)
 
 
-@pytest.mark.parametrize("value", [0, -1, "1", None, True, float("nan")])
+@pytest.mark.parametrize("value", [0, -1, "soon", None, True, float("nan")])
 def test_limits_must_be_positive_numbers(value: Any) -> None:
     with pytest.raises(InvalidConfig, match="idle_timeout"):
         SqliteStore("data.db", idle_timeout=value)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import atexit
 import inspect
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -18,6 +18,7 @@ from weakref import WeakSet
 from ..._client.blocking import BlockingClient
 from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError
+from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ class Runner:
 
         return self._client._run(what, there)
 
-    def within(self, timeout: float | None) -> Runner:
+    def within(self, timeout: Duration | None) -> Runner:
         """Returns a runner for the same client that gives each call a deadline."""
         milliseconds(timeout)
         same = copy(self)
@@ -147,22 +148,3 @@ class BlockingHandle(Generic[H]):
             with suppress(RaftError):
                 self._run(what, give_up)
             raise
-
-
-class BlockingValues(Iterator[T], Generic[H, T]):
-    """A blocking wrapper for a handle's async iterator. Iteration can continue after an exception, and restarts in a
-    forked child."""
-
-    def __init__(self, handle: BlockingHandle[H], begin: Callable[[H], AsyncIterator[T]]) -> None:
-        self._handle = handle
-        self._begin = begin
-        self._values: AsyncIterator[T]
-        self._pid = 0
-
-    def __next__(self) -> T:
-        return self._handle._run("watch()", self._step)
-
-    async def _step(self, handle: H) -> T:
-        if self._pid != os.getpid():
-            self._values, self._pid = self._begin(handle), os.getpid()
-        return await anext(self._values)

@@ -6,7 +6,7 @@ import dataclasses
 import inspect
 import math
 from collections.abc import Awaitable
-from datetime import date, time, timedelta
+from datetime import date, time
 from decimal import Decimal
 from typing import Annotated, Any, Final, TypeVar
 from uuid import UUID
@@ -15,12 +15,13 @@ import msgspec
 from msgspec import Meta, msgpack
 
 from ..._errors import InvalidArgument
+from ..._ffi.durations import DURATION_FORMS, Duration, to_seconds
 from ..._replicated.codec.validation import contents
 
 T = TypeVar("T")
 
 #: The accepted forms of a duration.
-Span = float | str | timedelta
+Span = Duration
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9
 Seconds = Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
@@ -29,7 +30,6 @@ _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder().decode
 _PLAIN_TYPES: Final = frozenset((str, int, bytes, bool, type(None)))
 _ALLOWED_TYPES: Final = _PLAIN_TYPES | {float, list, tuple, dict}
-_SECONDS_PER_UNIT: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def written(where: str, value: object) -> bytes:
@@ -100,27 +100,10 @@ def time_of(where: str, span: object, *, may_be_0: bool = False) -> float:
 
 
 def seconds_of(where: str, span: object) -> float:
-    """Converts a number, a `timedelta` or a string such as `90`, `1.5h` or `1h 30m` to seconds."""
-    if isinstance(span, timedelta):
-        return span.total_seconds()
-    if isinstance(span, (int, float)) and not isinstance(span, bool):
-        try:
-            return float(span)
-        except OverflowError:
-            raise InvalidArgument(
-                f"{where}: the duration must be between 0 and {MAX_DURATION_S:,.0f} seconds"
-            ) from None
-    try:
-        if not isinstance(span, str) or not span.split():
-            raise ValueError
-        return sum(_seconds(part) for part in span.split())
-    except ValueError:
-        raise InvalidArgument(
-            f"{where}: {span!r} is not a valid duration; use a number of seconds, a timedelta, or a string such as "
-            "'90s', '15m', '1h 30m' or '1d'"
-        ) from None
-
-
-def _seconds(part: str) -> float:
-    unit = _SECONDS_PER_UNIT.get(part[-1])
-    return float(part) if unit is None else float(part[:-1]) * unit
+    """Converts a duration to seconds. Raises `InvalidArgument` if it is not a duration, or is infinite."""
+    length = to_seconds(span)
+    if math.isnan(length):
+        raise InvalidArgument(f"{where}: {span!r} is not a valid duration; use {DURATION_FORMS}")
+    if math.isinf(length):
+        raise InvalidArgument(f"{where}: the duration must be between 0 and {MAX_DURATION_S:,.0f} seconds")
+    return length

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from .._common.runner import BlockingHandle, BlockingValues, plain, refuse_async
+from ..._client.blocking_watch import BlockingWatch
+from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.values import Span
 from .handles import Change, Contents, Dict, Entry, Transaction
 
@@ -64,16 +65,16 @@ class BlockingDict(BlockingHandle[Dict]):
     def _ends(self, transaction: Transaction, failure: Exception | None, tries: int) -> bool:
         return self._run("transaction()", lambda _: transaction._ends(failure, tries))
 
-    def watch(self, key: str | None = None, default: Any = None) -> Iterator[Any]:
+    def watch(self, key: str | None = None, default: Any = None) -> BlockingWatch[Any]:
         """Returns an iterator that yields a key's current value, and a new one whenever it changes.
 
         Without a key, it yields the whole dict.
         """
-        return BlockingValues(self, lambda one: one.watch() if key is None else one.watch(key, default))
+        return BlockingWatch(self._run, lambda one: one.watch() if key is None else one.watch(key, default))
 
-    def changes(self, *, since: int | None = None) -> Iterator[Change]:
+    def changes(self, *, since: int | None = None) -> BlockingWatch[Change]:
         """Returns an iterator over every change, as `Dict.changes` does."""
-        return BlockingValues(self, lambda one: one.changes(since=since))
+        return BlockingWatch(self._run, lambda one: one.changes(since=since))
 
 
 class BlockingTransaction:

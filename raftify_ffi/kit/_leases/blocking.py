@@ -5,15 +5,17 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from types import FrameType, TracebackType
 from typing import NamedTuple, TypeVar
 
+from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument, RaftError
+from ..._ffi.durations import Duration
 from .._common.errors import LeaseLost
-from .._common.runner import BlockingHandle, BlockingValues, Runner, plain, refuse_async
+from .._common.runner import BlockingHandle, Runner, plain, refuse_async
 from .._connect import Shared
 from .handles import Barrier, Election, Group, Lease, ReadWriteLock
 from .keeper import Claimed
@@ -163,9 +165,9 @@ class BlockingElection(BlockingLease[Election]):
         """Returns the current leader's value, or None if there is no leader."""
         return self._run("leader()", lambda election: election.leader())
 
-    def watch(self) -> Iterator[str | None]:
+    def watch(self) -> BlockingWatch[str | None]:
         """Returns an iterator over the leader's value: the current one, and then each change."""
-        return BlockingValues(self, lambda election: election.watch())
+        return BlockingWatch(self._run, lambda election: election.watch())
 
     def run(self, work: Callable[[Term], T]) -> T:
         """Calls `work(term)` once this client is elected, and returns its result.
@@ -214,14 +216,14 @@ class BlockingGroup(BlockingHandle[Group]):
         """Returns the values of the current members, in the order in which they joined."""
         return self._run("members()", lambda group: group.members())
 
-    def watch(self) -> Iterator[list[str]]:
+    def watch(self) -> BlockingWatch[list[str]]:
         """Returns an iterator over the members' values: the current ones, and then each change."""
-        return BlockingValues(self, lambda group: group.watch())
+        return BlockingWatch(self._run, lambda group: group.watch())
 
 
 class BlockingBarrier(BlockingHandle[Barrier]):
     """Blocks callers until a given number of them are waiting."""
 
-    def wait(self, *, timeout: float | None = None) -> int:
+    def wait(self, *, timeout: Duration | None = None) -> int:
         """Waits for the other parties, like `Barrier.wait`."""
         return self._run("wait()", lambda barrier: barrier.wait(timeout=timeout))

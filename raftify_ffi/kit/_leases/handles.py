@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Final, TypeVar
 
 from ..._errors import InvalidArgument, RaftError, Refused
+from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._model.watch import Watch
 from ..._util.cancel_scope import CancelScope
@@ -19,7 +20,7 @@ from .._common.errors import LeaseLost
 from .._common.part import Place, bounded
 from .._common.renewal import MIN_TTL_S
 from .._common.retry import log_failure
-from .._common.values import MAX_DURATION_S, Span, result_of, seconds_of
+from .._common.values import MAX_DURATION_S, result_of, seconds_of
 from .keeper import Claimed, Keeper, Terms
 from .state import ANY, Claimant, Holder, Leases
 
@@ -32,7 +33,7 @@ DEFAULT_TTL_S: Final = 10.0
 def terms(
     kind: str,
     name: str,
-    ttl: Span,
+    ttl: Duration,
     limit: Timeout,
     *,
     room: int = 1,
@@ -83,7 +84,9 @@ class Lease:
     If the lease is lost, the block is cancelled and `LeaseLost` is raised. Several tasks can use the same object.
     """
 
-    def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None, *, outlasts_outages: bool = False) -> None:
+    def __init__(
+        self, keeper: Keeper, terms: Terms, timeout: Duration | None, *, outlasts_outages: bool = False
+    ) -> None:
         self._keeper = keeper
         self._terms = terms
         self._timeout = seconds(timeout, None)
@@ -130,7 +133,7 @@ class Lease:
 class ReadWriteLock:
     """A lock that admits any number of readers, or one writer."""
 
-    def __init__(self, keeper: Keeper, terms: Terms, timeout: float | None) -> None:
+    def __init__(self, keeper: Keeper, terms: Terms, timeout: Duration | None) -> None:
         self._keeper = keeper
         self._terms = terms
         self._timeout = timeout
@@ -225,7 +228,7 @@ class Barrier:
         self._keeper = keeper
         self._terms = terms
 
-    async def wait(self, *, timeout: float | None = None) -> int:
+    async def wait(self, *, timeout: Duration | None = None) -> int:
         """Waits for the other parties. Returns a number that is the same for all callers that pass together.
 
         Raises:

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from ..._errors import InvalidArgument, RaftError
-from ..._ffi.timeouts import DEFAULT, Timeout
+from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._util.cancel_scope import CancelScope, finishes
 from .._common.errors import LeaseLost, NotAcquired, unavailable
 from .._common.part import Place, bounded
@@ -128,7 +128,7 @@ class Keeper:
                 )
         waits, scope, timer = timeout != 0, CancelScope(), None
         if terms.limit is not DEFAULT and not outlasts_outages:
-            timeout, outlasts_outages = timeout or terms.limit, True
+            timeout, outlasts_outages = timeout or seconds(terms.limit, None), True
         if timeout:
             timer = asyncio.get_running_loop().call_later(timeout, scope.cancel, "timeout")
         claimed, retries = Claimed(terms, whose, self._renew_due), outlasts_outages

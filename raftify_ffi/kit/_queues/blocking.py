@@ -8,6 +8,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any
 
+from ..._ffi.durations import Duration
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.values import Span
@@ -77,7 +78,7 @@ class BlockingQueue(BlockingHandle[Queue]):
         """Adds a job to the queue like `Queue.put`, and returns its number."""
         return self._run("put()", lambda queue: queue.put(value, priority=priority, delay=delay, attempts=attempts))
 
-    def take(self, *, lease: Span = DEFAULT_LEASE_S, timeout: float | None = None) -> BlockingJob:
+    def take(self, *, lease: Span = DEFAULT_LEASE_S, timeout: Duration | None = None) -> BlockingJob:
         """Waits for a job and takes it, as `Queue.take` does."""
         job = self._begin(
             "take()", lambda queue: queue.take(lease=lease, timeout=timeout), lambda _, job: job.release()

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
 
 from ..._errors import InvalidArgument
+from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._util.cancel_scope import CancelScope, finishes
@@ -84,7 +85,7 @@ class Queue:
         job = New(data, priority, time_of("delay", delay, may_be_0=True), attempts)
         return await self._calls.put(self.name, job, self._limit)
 
-    async def take(self, *, lease: Span = DEFAULT_LEASE_S, timeout: float | None = None) -> Job:
+    async def take(self, *, lease: Span = DEFAULT_LEASE_S, timeout: Duration | None = None) -> Job:
         """Waits for a job and takes it. Workers are served in the order in which they arrived.
 
         Args:

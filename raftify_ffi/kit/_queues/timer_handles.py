@@ -8,6 +8,7 @@ from typing import Any
 
 from ..._errors import InvalidArgument
 from ..._ffi.logs import raft_log
+from .._common.namespace import Namespace
 from .._common.part import Place
 from .._common.values import Span, text_of, time_of, written
 from .cron import times_of
@@ -22,7 +23,8 @@ class Timers:
     is idempotent, so every process can do it at startup. Each call returns whether it changed anything.
     """
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: Place, names: Namespace) -> None:
+        self._names = names
         self._place = place
 
     async def every(
@@ -32,7 +34,15 @@ class Timers:
         interval = time_of("every(): span", span)
         if interval < MIN_INTERVAL_S:
             raise InvalidArgument(f"every({name!r}, {span!r}): the interval must be at least {MIN_INTERVAL_S} seconds")
-        return await self._place.call(Queues.every, name, interval, queue, _data(name, value), priority, attempts)
+        return await self._place.call(
+            Queues.every,
+            self._names.stored(name),
+            interval,
+            self._names.stored(queue),
+            _data(name, value),
+            priority,
+            attempts,
+        )
 
     async def at(
         self, name: str, date: datetime, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
@@ -47,7 +57,15 @@ class Timers:
                 f"at({name!r}, {date!r}): the date must be a datetime with a time zone, such as datetime(…, "
                 "tzinfo=timezone.utc)"
             )
-        if await self._place.call(Queues.at, name, date.timestamp(), queue, _data(name, value), priority, attempts):
+        if await self._place.call(
+            Queues.at,
+            self._names.stored(name),
+            date.timestamp(),
+            self._names.stored(queue),
+            _data(name, value),
+            priority,
+            attempts,
+        ):
             return True
         if date.timestamp() >= time.time() - DAY_S:
             return False
@@ -59,16 +77,28 @@ class Timers:
         self, name: str, text: str, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
     ) -> bool:
         """Fires on a cron schedule, in UTC: `"30 3 * * mon"` is every Monday at 03:30."""
-        return await self._place.call(Queues.cron, name, times_of(text), queue, _data(name, value), priority, attempts)
+        return await self._place.call(
+            Queues.cron,
+            self._names.stored(name),
+            times_of(text),
+            self._names.stored(queue),
+            _data(name, value),
+            priority,
+            attempts,
+        )
 
     async def cancel(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
-        return await self._place.call(Queues.cancel_timer, name)
+        return await self._place.call(Queues.cancel_timer, self._names.stored(name))
 
     async def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""
         timers = await self._place.call(Queues.all_timers)
-        return {name: _shown(timer) for name, timer in timers.items() if timer.seconds or timer.times or not timer.job}
+        return {
+            self._names.local(name): _shown(timer)
+            for name, timer in timers.items()
+            if self._names.has(name) and (timer.seconds or timer.times or not timer.job)
+        }
 
 
 def _data(name: object, value: Any) -> bytes:

@@ -119,7 +119,7 @@ def calls_of(cluster: Cluster) -> SqlCalls:
 
 def default_timeout(cluster: Cluster) -> float:
     """Returns the default deadline of a call, in seconds."""
-    return 5.0 if isinstance(cluster, RaftServiceClient) else cluster.config.request_timeout
+    return cluster._timeout if isinstance(cluster, RaftServiceClient) else cluster.config.request_timeout
 
 
 @lru_cache(maxsize=1024)

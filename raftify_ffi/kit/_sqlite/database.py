@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import inspect
 import random
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from ..._client.blocking import BlockingClient, BlockingWatch
+from ..._client.blocking import BlockingClient
+from ..._client.blocking_watch import BlockingWatch
 from ..._client.client import RaftServiceClient
-from ..._errors import InvalidArgument, Refused
+from ..._errors import InvalidArgument, InvalidConfig, Refused
 from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._model.watch import Plain
@@ -38,6 +39,8 @@ class Database:
     """
 
     def __init__(self, cluster: Raft[Any] | RaftServiceClient) -> None:
+        if isinstance(cluster, RaftServiceClient):
+            refuse_prefix(cluster._prefix)
         self._cluster = cluster
         self._calls = calls_of(cluster)
 
@@ -125,6 +128,14 @@ class Database:
         return self._cluster._watch(RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S)))
 
 
+def refuse_prefix(prefix: str) -> None:
+    """Raises `InvalidConfig` for a URL with a prefix, which would suggest a separate database."""
+    if prefix:
+        raise InvalidConfig(
+            f"the URL has the path /{prefix}, but an SQL cluster has only one database; remove the path", field="addr"
+        )
+
+
 class RowsOf(Plain):
     """A watched query whose results are decoded as `Rows`."""
 
@@ -184,7 +195,7 @@ class BlockingDatabase:
         """Runs a read-only statement, and returns its rows."""
         return self._run("query()", lambda db: db.query(sql, parameters, level=level, timeout=timeout))  # type: ignore[no-any-return]
 
-    def watch(self, sql: str, parameters: Parameters = ()) -> Iterator[Rows]:
+    def watch(self, sql: str, parameters: Parameters = ()) -> BlockingWatch[Rows]:
         """Returns an iterator that yields a query's current rows, and new ones whenever they change."""
         question = RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S))
         return BlockingWatch(self._client._run, lambda client: client._watch(question))

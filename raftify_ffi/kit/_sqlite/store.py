@@ -14,6 +14,8 @@ from typing import Any, Final, overload
 from ..._client.blocking import BlockingClient
 from ..._client.client import RaftServiceClient
 from ..._errors import Closed, InvalidArgument, InvalidConfig
+from ..._ffi.durations import Duration
+from ..._model.native_config import checked
 from ..._model.paths import expand_path
 from ..._model.store import Applied, StoreMethods
 from ..._node.raft import Raft
@@ -47,8 +49,8 @@ class SqliteStore:
         path: This node's database file.
         versions: For upgrading SQLite: every version that has applied the cluster's commands, oldest first, followed
             by the new one, as in `["3.40.1", "3.46.1"]`. The new version is activated once every member has it.
-        write_timeout: How many seconds the statements of one transaction may run.
-        idle_timeout: How many seconds an interactive transaction may wait for its next statement.
+        write_timeout: How long the statements of one transaction may run.
+        idle_timeout: How long an interactive transaction may wait for its next statement.
         max_write_memory: How many bytes the leader's memory may grow during a write. A value or row may have a quarter
             of that.
         max_write_bytes: How many bytes one transaction may write to disk.
@@ -69,13 +71,19 @@ class SqliteStore:
         path: str | os.PathLike[str],
         *,
         versions: Sequence[str] | None = None,
-        write_timeout: float = 60.0,
-        idle_timeout: float = 10.0,
+        write_timeout: Duration = 60.0,
+        idle_timeout: Duration = 10.0,
         max_write_memory: int = 256 << 20,
         max_write_bytes: int = 1 << 30,
         max_transaction_size: int = 15 << 20,
     ) -> None:
-        self._limits = WriteLimits(write_timeout, idle_timeout, max_write_memory, max_write_bytes, max_transaction_size)
+        self._limits = WriteLimits(
+            checked("write_timeout", "seconds", write_timeout),
+            checked("idle_timeout", "seconds", idle_timeout),
+            max_write_memory,
+            max_write_bytes,
+            max_transaction_size,
+        )
         sqlite = sqlite3.sqlite_version
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
             raise InvalidConfig(

@@ -59,6 +59,8 @@ def _class(before: str, now: str) -> Iterator[str]:
 def _option(before: str, now: str) -> Iterator[str]:
     """Choices may be added, and variables to take the value from."""
     had, has = set(_words(before, "option ")), set(_words(now, "option "))
+    if "duration" in has:
+        has |= {"seconds", "float range"}  # a duration may be a plain number
     for word in sorted(had - has - {"required"}):
         yield f"no longer: {word}"
     for word in sorted(has - had):

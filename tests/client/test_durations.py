@@ -1,0 +1,130 @@
+"""Every public argument, setting and option that takes a time accepts all forms of a duration."""
+
+import inspect
+import math
+import re
+from datetime import timedelta
+
+import click
+import pytest
+from interface import python as interface
+from kit_clock import later
+
+from raftify_ffi import Config, InvalidArgument, InvalidConfig, RaftConfig, RaftServiceClient, RaftTimeout, Timed, kit
+from raftify_ffi._ffi.durations import to_seconds
+from raftify_ffi.cli import _app
+
+TIME_NAME = re.compile(r"(.*_)?(timeout|ttl|lease|delay|span|interval|seconds|retry_in|expires)|hung_.*")
+#: Parameters that are annotated as floats or named like times, but do not take a duration from the application.
+NOT_DURATIONS = re.compile(
+    r".*\.(rate|progress|time|last_seen|uptime|left)|.*\.(LeaseLost|Leadership|Election)\.__init__\..*"
+    r"|.*\.RaftConfig\.settings\..*|.*\.(Timed|Leases|Queues|Dicts|Limits|Channels)\..*"
+)
+
+
+def public_parameters():
+    for name in interface.facts():
+        member = interface.look_up(name)
+        member = getattr(member, "__func__", member)
+        if inspect.isfunction(member) and member.__code__.co_filename != "<string>":  # not a generated __init__
+            for parameter in inspect.signature(member).parameters.values():
+                yield f"{name}.{parameter.name}", parameter
+
+
+def test_every_public_time_parameter_is_annotated_as_a_duration():
+    """mypy then rejects any code that uses such a parameter as a number without converting it."""
+    times = {
+        name: str(parameter.annotation)
+        for name, parameter in public_parameters()
+        if TIME_NAME.fullmatch(parameter.name) or re.match(r"float\b", str(parameter.annotation))
+    }
+    assert len(times) > 100
+    numbers = [name for name, annotation in times.items() if not re.match(r"(Duration|Timeout|Span)\b", annotation)]
+    assert [name for name in numbers if not NOT_DURATIONS.fullmatch(name)] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        ("500ms", 0.5),
+        ("1h30m", 5400),
+        (" 1h 30m ", 5400),
+        ("1m1ms", 60.001),
+        ("1.5d", 129_600),
+        ("90", 90),
+        ("-1m90s", -150),
+    ],
+)
+def test_a_string_is_the_sum_of_its_parts(text, seconds):
+    assert to_seconds(text) == seconds
+
+
+@pytest.mark.parametrize("value", ["", "ms", "1h30", "1.2.3s", "1M", "5 m", "1hh", "1h-5m", "-s", b"5", True, None])
+def test_other_values_are_not_durations(value):
+    assert math.isnan(to_seconds(value))
+
+
+@pytest.mark.parametrize("settings", [Config, RaftConfig])
+def test_every_time_setting_takes_every_form(settings):
+    names = [name for name, one in inspect.signature(settings).parameters.items() if "Duration" in one.annotation]
+    assert len(names) >= 2
+    for name in names:
+        text, seconds = ("50ms", 0.05) if name == "tick_interval" else ("1m30s", 90)
+        assert settings(**{name: text}) == settings(**{name: timedelta(seconds=seconds)}) == settings(**{name: seconds})
+        with pytest.raises(InvalidConfig, match=f"{name}: 'soon' must be a non-negative duration"):
+            settings(**{name: "soon"})
+
+
+def test_no_option_of_the_command_line_takes_only_a_number_of_seconds():
+    def options(command, context):
+        yield from command.params
+        for name in command.list_commands(context) if isinstance(command, click.Group) else ():
+            yield from options(command.get_command(context, name), context)
+
+    (root,) = {one for one in vars(_app).values() if isinstance(one, click.Group)}
+    times = [one for one in options(root, click.Context(root)) if TIME_NAME.fullmatch(one.name)]
+    assert len(times) > 20
+    for option in times:
+        assert to_seconds(option.type.convert("1m500ms", option, None)) == 60.5, option.name
+
+
+async def test_calls_take_every_form_of_a_timeout(raft_cluster):
+    cluster = await raft_cluster(kit.SharedState, nodes=1)
+    raft = cluster.nodes[0].raft
+    async with RaftServiceClient.connect(raft.addr) as client:
+        for call in (raft.read, raft.snapshot, client.status, client.get_peers, client.snapshot):
+            await call(timeout="1m30s")
+            await call(timeout=timedelta(minutes=1))
+            with pytest.raises(InvalidArgument, match=r"timeout='soon'.*'1h30m'"):
+                await call(timeout="soon")
+        assert await raft.readyz(timeout="1m") == (200, "ok")
+        with pytest.raises(RaftTimeout, match=r"after 0\.001 s"):
+            await raft.wait(timeout="1ms")
+        shared = kit.on(client).within("1m")
+        async with shared.lock("a", ttl="1h30m"):
+            with pytest.raises(kit.NotAcquired):
+                await shared.lock("a", timeout="0ms").__aenter__()
+        with pytest.raises(kit.QueueEmpty):
+            await shared.queue("a").take(timeout=timedelta())
+
+
+def test_an_alarm_takes_a_duration():
+    class Bell(Timed):
+        rung: list[str]
+
+        def __init__(self):
+            super().__init__()
+            self.rung = []
+
+        def on_alarm(self, name):
+            self.rung.append(name)
+
+    bell = Bell()
+    bell.alarms.set("text", "1m30s")
+    bell.alarms.set("timedelta", timedelta(seconds=100))
+    later(bell, 89)
+    assert bell.rung == []
+    later(bell, 2)
+    assert bell.rung == ["text"]
+    later(bell, 10)
+    assert bell.rung == ["text", "timedelta"]
