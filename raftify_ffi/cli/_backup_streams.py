@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from . import _progress, _render
 from ._exit import CliError, ExitCode
 
 
@@ -18,11 +19,16 @@ def write_to_stdout(save: Callable[[str], object]) -> None:
         raise CliError("a backup is binary data; redirect stdout to a file or pipe, or name a file", ExitCode.USAGE)
     with _temporary_path() as path:
         save(path)
+        size = os.path.getsize(path)
         # The file is deleted while it is open, so a process killed during the copy leaves no data behind.
         backup = open(path, "rb")  # noqa: SIM115
     try:
         # A separate buffer keeps Python from retrying a failed write at exit.
-        with backup, open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
+        with (
+            backup,
+            open(sys.stdout.fileno(), "wb", closefd=False) as stdout,
+            _progress.polled(lambda: f"writing to stdout: {backup.tell() / size:.0%} of {_render.size_text(size)}"),
+        ):
             shutil.copyfileobj(backup, stdout)
     except OSError as error:
         # A closed pipe is harmless for other commands, but here it truncates the backup.
@@ -39,7 +45,7 @@ def as_file(file: str) -> Iterator[str]:
         raise CliError("- reads the backup from stdin; pipe it in, or write ./- for a file named -", ExitCode.USAGE)
     with _temporary_path() as path:
         try:
-            with open(path, "wb") as copy:
+            with open(path, "wb") as copy, _progress.polled(lambda: f"reading stdin: {_render.size_text(copy.tell())}"):
                 shutil.copyfileobj(sys.stdin.buffer, copy)
         except OSError as error:
             raise CliError(f"cannot copy stdin to {path}: {error.strerror}; set TMPDIR, or name a file") from error

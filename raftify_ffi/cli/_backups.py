@@ -16,12 +16,14 @@ import click
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._model.status import SnapshotInfo
 from .._replicated.snapshot import head_of
-from . import _arguments, _backup_streams, _cluster, _decode, _options, _persisted, _render
+from . import _arguments, _backup_streams, _cluster, _decode, _options, _persisted, _progress, _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._import import parse_peers
 
 #: The seconds within which a node has to accept the connection, if no deadline is given.
 _CONNECT_TIMEOUT_S = 5.0
+#: The suffix of a file or directory while the library is writing it.
+_UNFINISHED = ".part"
 
 
 _output = click.option(
@@ -72,6 +74,7 @@ def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
     metavar="TIME",
     help="Timeout for the entire backup. Default: none, as long as data keeps arriving.",
 )
+@_progress.option
 @_output
 def _save(addr: str, file: str, timeout: float | None, output: str | None) -> None:
     """Write a backup of the running cluster to FILE. It contains the state, the client sessions, the versions and
@@ -85,9 +88,14 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
     addrs = _cluster.split_addrs([addr])
 
     def save(path: str) -> SnapshotInfo:
-        return _cluster.change(
-            addrs, timeout or _CONNECT_TIMEOUT_S, lambda client: client.backup(path, timeout=timeout)
-        )
+        def received() -> str:
+            size = _progress.bytes_in(path + _UNFINISHED) or _progress.bytes_in(path)
+            return f"saving: {_render.size_text(size)} received" if size else "saving: waiting for a snapshot"
+
+        with _progress.polled(received):
+            return _cluster.change(
+                addrs, timeout or _CONNECT_TIMEOUT_S, lambda client: client.backup(path, timeout=timeout)
+            )
 
     if file == "-":
         _backup_streams.write_to_stdout(save)
@@ -97,12 +105,13 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
         _render.print_json({"index": info.index, "term": info.term, "size": info.size, "path": info.path})
     else:
         _render.paragraph(
-            f"{file}: a verified backup, with everything up to index {info.index} ({size_text(info.size)})"
+            f"{file}: a verified backup, with everything up to index {info.index} ({_render.size_text(info.size)})"
         )
 
 
 @snapshot.command("inspect", short_help="Describe a backup and verify its integrity.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
+@_progress.option
 @_output
 def _inspect(file: str, output: str | None) -> None:
     """Describe the backup FILE, and read all of it to verify its integrity.
@@ -124,7 +133,7 @@ def _inspect(file: str, output: str | None) -> None:
             "whole": "yes" if found["whole"] else "no",
             "index": str(found["index"]),
             "written": time_text(found["time_us"]),
-            "size": size_text(found["size"]),
+            "size": _render.size_text(found["size"]),
             "members": members_text(found["members"]),
         }
         if found["cluster_id"]:
@@ -160,6 +169,7 @@ def _damaged(found: Mapping[str, Any]) -> str:
     metavar="TEXT",
     help="With --id: the token that was printed when the first node was restored.",
 )
+@_progress.option
 @_output
 def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, token: str, output: str | None) -> None:
     """Create the directories of a new cluster from the backup FILE, one for each of the --peers.
@@ -199,6 +209,7 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
 
 @click.command("check", short_help="Verify the integrity of a node's directory.")
 @click.argument("directory", metavar="DIR", callback=_arguments.path)
+@_progress.option
 @_output
 def _check(directory: str, output: str | None) -> None:
     """Read all of DIR, a node's directory or a backup, and report any damage.
@@ -243,6 +254,7 @@ def _check(directory: str, output: str | None) -> None:
     help="Skip the command at this index, which stops every node.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_progress.option
 @_output
 def _recover(
     directories: tuple[str, ...], peers: tuple[str, ...], into: str, skip: int | None, yes: bool, output: str | None
@@ -354,7 +366,8 @@ def look(path: str) -> dict[str, Any]:
         raise CliError(f"{path}: no such file or directory; check the path", ExitCode.USAGE)
     from .._ffi.offline import check
 
-    return check(path)
+    with _progress.polled(lambda: f"verifying {_render.size_text(_progress.bytes_in(path))}"):
+        return check(path)
 
 
 def rebuilt(
@@ -366,8 +379,18 @@ def rebuilt(
         raise CliError("--token requires --id, because it applies to one node's directory", ExitCode.USAGE)
     from .._ffi.offline import rebuild
 
+    def written() -> str:
+        size = _progress.bytes_in(f"{Path(into)}{_UNFINISHED}") or _progress.bytes_in(into)
+        if Path(source).is_dir():  # each new node gets a copy of the log, so the total is unknown
+            return f"recovering: {_render.size_text(size)} written"
+        total = _progress.bytes_in(source)
+        if size >= total:
+            return f"restoring: verifying {_render.size_text(total)}"
+        return f"restoring: {size / total:.0%} of {_render.size_text(total)}"
+
     try:
-        report = rebuild(source, into, members, node_id=node_id or 0, token=token, skip=skip)
+        with _progress.polled(written):
+            report = rebuild(source, into, members, node_id=node_id or 0, token=token, skip=skip)
     except InvalidConfig as error:
         known = look(source).get("members") if error.message.startswith("peers:") else None
         if not known:
@@ -419,15 +442,6 @@ def time_text(time_us: int) -> str:
         return datetime.fromtimestamp(time_us / 1e6, timezone.utc).strftime("%Y-%m-%d %H:%M:%S UTC")
     except (ValueError, OverflowError, OSError):
         return "at an unknown time"
-
-
-def size_text(size: float) -> str:
-    """Returns a size for people: 1.2 MB."""
-    units = ("bytes", "kB", "MB", "GB", "TB")
-    step = 0
-    while size >= 1000 and step + 1 < len(units):
-        size, step = size / 1000, step + 1
-    return f"{size:.{min(step, 1)}f} {units[step]}"
 
 
 COMMANDS = (snapshot, _check, _recover)

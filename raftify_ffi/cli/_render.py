@@ -104,6 +104,15 @@ def short(value: object, width: int = TABLE_WIDTH) -> str:
     return text if len(text) <= width else text[: width - 1] + "…"
 
 
+def size_text(size: float) -> str:
+    """Returns a size for people: 1.2 MB."""
+    units = ("bytes", "kB", "MB", "GB", "TB")
+    step = 0
+    while size >= 1000 and step + 1 < len(units):
+        size, step = size / 1000, step + 1
+    return f"{size:.{min(step, 1)}f} {units[step]}"
+
+
 def cell(value: object) -> Text:
     """Returns a cell of a table. Its text is never parsed as markup, because it may come from a
     node or a disk."""

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-import time
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from . import _cluster, _differences, _options, _render, _status
 from ._exit import CliError, ExitCode
+from ._progress import Progress
 
 if TYPE_CHECKING:
     from raftify_ffi import CheckProgress, RepairStatus, Verification
 
-#: The minimum time between progress lines when stderr is not a terminal.
-_PROGRESS_LINE_INTERVAL_S: Final = 5.0
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 
 _timeout_option = click.option(
@@ -27,30 +25,6 @@ _timeout_option = click.option(
     metavar="TIME",
     help="How long to wait for the nodes to answer. The work itself has no time limit.",
 )
-
-
-class _Progress:
-    """Shows progress on stderr: in place on a terminal, and otherwise as occasional lines."""
-
-    def __init__(self) -> None:
-        self._width = 0
-        self._next_line = 0.0
-
-    def show(self, text: str) -> None:
-        text = _render.printable(text)
-        if sys.stderr.isatty():
-            click.echo(f"\r{text:{self._width}}", nl=False, err=True)
-            self._width = len(text)
-        elif time.monotonic() >= self._next_line:
-            click.echo(text, err=True)
-            self._next_line = time.monotonic() + _PROGRESS_LINE_INTERVAL_S
-
-    def __enter__(self) -> _Progress:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self._width:
-            click.echo(f"\r{'':{self._width}}\r", nl=False, err=True)
 
 
 def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, dict[str, Any]]:
@@ -77,7 +51,7 @@ def verify(addr: str, timeout: float, output: str) -> None:
     if len(newest["voters"]) + len(newest["learners"]) == 1:
         _render.say(output, "the cluster has one member, so there is nothing to compare", {"equal": True})
         return
-    with _Progress() as progress:
+    with Progress() as progress:
 
         def show(running: CheckProgress) -> None:
             progress.show(f"comparing states: {running.progress:.0%}, {running.slices} slices")
@@ -138,7 +112,7 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
         _confirm(view, source, others)
     # A source that cannot take a snapshot would pause the whole cluster, so find that out first.
     _cluster.change([source_addr], timeout, lambda client: client.snapshot(timeout=None))
-    with _Progress() as progress:
+    with Progress() as progress:
 
         def show(status: RepairStatus) -> None:
             waiting = f"waiting for {_differences.nodes(status.waiting_for)}" if status.waiting_for else "finishing"
