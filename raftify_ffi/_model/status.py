@@ -44,6 +44,8 @@ class PeerStatus:
     #: Why the two nodes reject each other, and how to fix it. None if they are connected, or merely cannot reach each
     #: other.
     refused: str | None = None
+    #: The release of this package that the member runs. None if it has not connected yet, or is too old to report it.
+    release: str | None = None
 
 
 @dataclass(frozen=True)
@@ -130,15 +132,32 @@ class Status:
     repair: RepairStatus | None = None
     #: The size of the state and its quota. None if the store reports no size.
     quota: QuotaStatus | None = None
+    #: The release of this package that the node runs. None if it is not running, or is too old to report it.
+    release: str | None = None
+    #: When the node's certificate chain expires, as a Unix time. None without TLS.
+    certificate_expires: int | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
         facts = dataclasses.asdict(self)
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in ("versions", "languages", "code_notice", "format", "verification", "repair", "quota"):
+        for name in (
+            "versions",
+            "languages",
+            "code_notice",
+            "format",
+            "verification",
+            "repair",
+            "quota",
+            "release",
+            "certificate_expires",
+        ):
             if facts[name] is None:
                 del facts[name]
+        for peer in facts["peers"].values():
+            if peer["release"] is None:
+                del peer["release"]
         return facts
 
     @classmethod
@@ -171,6 +190,8 @@ class Status:
             verification=Verification.from_json(facts["verification"]) if "verification" in facts else None,
             repair=RepairStatus.from_json(facts["repair"]) if "repair" in facts else None,
             quota=_quota(facts.get("quota")),
+            release=facts.get("release"),
+            certificate_expires=facts.get("certificate_expires"),
         )
 
 

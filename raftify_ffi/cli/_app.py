@@ -20,6 +20,7 @@ from . import (
     _calls,
     _certificates,
     _cluster,
+    _counters,
     _debug,
     _demo,
     _dicts,
@@ -34,6 +35,7 @@ from . import (
     _quota,
     _rehearse,
     _serve,
+    _sets,
     _sql,
     _verify,
     _versions,
@@ -44,7 +46,7 @@ PROGRAM = "raftify_cli"
 #: The modules that declare commands, under their headings in the help.
 _COMMAND_MODULES = {
     "Run a cluster": (_serve, _demo, _certificates),
-    "Read and write data": (_dicts, _sql),
+    "Read and write data": (_dicts, _counters, _sets, _sql),
     "Queues, locks and coordination": (_queues, _locks),
     "Call your own state machine": (_calls, _propose),
     "Monitor and inspect": (_health, _debug),

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from .._model.url import is_url
 from .._util.cancel_scope import within_seconds
+from . import _endpoints
 from ._exit import CliError, ExitCode, InvalidAddress, one_line
 
 if TYPE_CHECKING:
@@ -34,7 +36,9 @@ def parse_addr(text: str) -> tuple[str, int]:
 
 
 def split_addrs(values: Sequence[str]) -> list[str]:
-    """Returns repeated and comma-separated addresses as a list, each once, in order."""
+    """Returns repeated and comma-separated addresses as a list, each once, in order. A URL stands for its nodes."""
+    if len(values) == 1 and is_url(values[0]):
+        return list(_endpoints.parsed_url(values[0]).addrs)
     addrs = list(dict.fromkeys(part.strip() for value in values for part in value.split(",") if part.strip()))
     if not addrs:
         raise InvalidAddress("no address was given; pass the host:port of at least one node", "")
@@ -48,7 +52,9 @@ TLS_OPTIONS = {"--tls-cert": "cert", "--tls-key": "key", "--tls-ca": "ca", "--tl
 
 
 def chosen_tls() -> TlsConfig | None:
-    """Returns the certificates that the command line or the environment names, or None."""
+    """Returns the certificates that the URL, the --tls options or the environment name, in that order, or None."""
+    if (url := _endpoints.chosen_url()) is not None and url.tls is not None:
+        return url.tls
     context = click.get_current_context(silent=True)
     named: dict[str, str | None] = (context.find_root().obj or {}).get("tls", {}) if context else {}
     given = {name: named[name] for name in TLS_OPTIONS.values() if named.get(name)}
@@ -116,11 +122,13 @@ def on_service() -> Iterator[None]:
     except Refused as error:
         if error.code != "raftify.wrong_call":
             raise
-        raise CliError(
-            f"{one_line(error).partition(';')[0]}: this command is for nodes of `raftify_cli serve`; for other "
-            "clusters, use raftify_cli call, query or sql",
-            ExitCode.REJECTED,
-        ) from error
+        reason = one_line(error).partition(";")[0]
+        cure = (
+            "this command is for nodes of `raftify_cli serve`; for other clusters, use raftify_cli call, query or sql"
+        )
+        if " has no query " in reason or " has no command " in reason:
+            cure = "this command needs a newer release; upgrade every member"
+        raise CliError(f"{reason}: {cure}", ExitCode.REJECTED) from error
 
 
 def run(work: Awaitable[T]) -> T:

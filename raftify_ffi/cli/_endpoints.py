@@ -14,6 +14,8 @@ from typing import Any, Final, NamedTuple
 
 import click
 
+from .._errors import InvalidConfig
+from .._model.url import ClusterUrl, is_url, parse_url
 from ._exit import CliError, ExitCode, InvalidAddress
 
 #: The address of `raftify_cli serve` without --peers.
@@ -79,9 +81,11 @@ def with_address(command: click.Command, words: Sequence[str]) -> list[str]:
 
 
 def _resolve(context: click.Context, parameter: click.Parameter, value: Any) -> Any:
+    if context.resilient_parsing:  # shell completion
+        return value
     state = context.ensure_object(dict)
     if value not in (OMITTED, (OMITTED,)):
-        addr, source = value, "argument"
+        addr, source = value[0] if parameter.nargs == -1 else value, "argument"
     elif "endpoints" in state:
         addr, source = state["endpoints"], "--endpoints"
     elif os.environ.get(VARIABLE):
@@ -89,7 +93,31 @@ def _resolve(context: click.Context, parameter: click.Parameter, value: Any) -> 
     else:
         addr, source = DEFAULT_ADDR, "default"
     state["address"] = _Choice(addr, source, any(one.name == "name" for one in _arguments_of(context.command)))
-    return (addr,) if parameter.nargs == -1 and source != "argument" else addr
+    if is_url(addr):
+        state["url"] = url = parsed_url(addr)
+        # The --timeout of some commands limits a wait or a whole transfer. Those have no default.
+        has_call_timeout = any(
+            one.name == "timeout" and isinstance(one.default, float) for one in context.command.params
+        )
+        if url.timeout and has_call_timeout:
+            context.default_map = {"timeout": url.timeout}
+    if source == "argument":
+        return value
+    return (addr,) if parameter.nargs == -1 else addr
+
+
+def parsed_url(text: str) -> ClusterUrl:
+    """Parses a URL. It may have the options of the SQL drivers, so that an application's URL works for any command."""
+    try:
+        return parse_url(text, ("statement_timeout", "foreign_keys"))
+    except InvalidConfig as error:
+        raise InvalidAddress(f"not an address or a valid URL: {error}", text) from None
+
+
+def chosen_url() -> ClusterUrl | None:
+    """Returns the URL of the running command, or None if it has plain addresses."""
+    context = click.get_current_context(silent=True)
+    return (context.obj or {}).get("url") if context else None
 
 
 def hint(state: Mapping[str, Any], error: Exception) -> str:
@@ -99,7 +127,7 @@ def hint(state: Mapping[str, Any], error: Exception) -> str:
         return ""
     if choice.source == "argument":
         is_suspect = isinstance(error, click.MissingParameter) or isinstance(error.__cause__, socket.gaierror)
-        if choice.precedes_name and is_suspect:
+        if choice.precedes_name and is_suspect and not is_url(choice.addr):
             return f"; {choice.addr} was taken as the address, so if it is a name, put ADDR before it"
     elif (isinstance(error, InvalidAddress) and error.text in choice.addr) or (
         isinstance(error, CliError) and error.code is ExitCode.NO_CONNECTION

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from .._model.url import is_url
 from . import _cluster
 
 if TYPE_CHECKING:
@@ -24,7 +25,8 @@ async def connected(addr: str) -> AsyncIterator[Shared]:
     alive = await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
     from .. import kit
 
-    async with kit.connect(*dict.fromkeys([*alive, *addrs]), tls=_cluster.chosen_tls()) as shared:
+    targets = [addr] if is_url(addr) else dict.fromkeys([*alive, *addrs])
+    async with kit.connect(*targets, tls=_cluster.chosen_tls()) as shared:
         yield shared
 
 
@@ -37,3 +39,13 @@ def ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
 
     with _cluster.on_service():
         return _cluster.run(run())
+
+
+async def numbers_by_name(shared: Shared, part: str, query: Any, prefix: str) -> dict[str, int]:
+    """Collects all pages of a query that takes a prefix and the last name of the previous page."""
+    found: dict[str, int] = {}
+    after = None
+    while page := await shared._part(part).call(query, shared._names.stored(prefix), after):
+        found |= {shared._names.local(name): number for name, number in page.items()}
+        after = max(page)
+    return found

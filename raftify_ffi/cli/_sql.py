@@ -12,7 +12,8 @@ from click.core import ParameterSource
 from rich.measure import Measurement
 
 from .._errors import Refused
-from . import _arguments, _calls, _cluster, _options, _render
+from .._model.url import duration_option
+from . import _arguments, _calls, _cluster, _endpoints, _options, _render
 from ._exit import CliError, ExitCode
 
 if TYPE_CHECKING:
@@ -78,6 +79,8 @@ def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
 
     _cluster.run(_cluster.first_alive(addrs, timeout))
     settings = Settings(addrs, _cluster.chosen_tls(), timeout, flags={"foreign_keys"})
+    if (url := _endpoints.chosen_url()) is not None and "statement_timeout" in url.options:
+        settings.statement_timeout = duration_option("statement_timeout", url.options["statement_timeout"])
     if click.get_current_context().get_parameter_source("timeout") is not ParameterSource.DEFAULT:
         settings.statement_timeout = timeout
     with _on_database(), contextlib.closing(BlockingSession(settings)) as session:
@@ -154,6 +157,10 @@ def sql(
     from ._sql_shell import Shell
 
     addrs = _cluster.split_addrs([addr])
+    if (url := _endpoints.chosen_url()) is not None and url.prefix:
+        raise CliError(
+            f"the URL has the prefix {url.prefix}, but a cluster has one database; remove it", ExitCode.USAGE
+        )
     if file is not None and statement is not None:
         raise click.UsageError("--import cannot be combined with a statement")
     if file is not None or statement == "-":

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from rich.text import Text
 
+from .._model.certificate_expiry import certificate_warning
 from .._model.quota import quota_usage, quota_warning
 from . import _differences, _render
 from ._cluster import node_status
@@ -114,6 +115,22 @@ class View:
         newest = self.newest() or {}
         quota = newest.get("quota")
         return quota_warning(quota["size"], quota["limit"], quota["enforced"], newest["addr"]) if quota else ""
+
+    def release_of(self, node: int | None) -> str | None:
+        """Returns the release that the other members last saw on a node."""
+        peers = ((status.get("peers") or {}).get(str(node), {}) for status in self.statuses)
+        return next((peer["release"] for peer in peers if peer.get("release")), None)
+
+    def certificates(self) -> tuple[list[str], list[str]]:
+        """Returns a description of each certificate that has expired, and of each that is about to."""
+        expired: list[str] = []
+        expiring: list[str] = []
+        now = time.time()
+        for status in self.statuses:
+            expires = status.get("certificate_expires")
+            if expires is not None and (text := certificate_warning(status["node_id"], expires, now)):
+                (expired if expires <= now else expiring).append(text)
+        return expired, expiring
 
     def is_full(self) -> bool:
         """Returns whether the cluster rejects writes because of the quota."""
@@ -230,13 +247,15 @@ class View:
             counted += f", tolerates {spare} {'failure' if spare == 1 else 'failures'}"
         if self.is_full():
             wrong.append(self.quota_warning())
+        expired, expiring = self.certificates()
+        wrong += expired
         if wrong or len(up) < len(voters):
-            return Verdict(False, counted, wrong)
+            return Verdict(False, counted, [*wrong, *expiring])
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
         changes = [f"node {one['node_id']}: {one['code_notice']}" for one in self.statuses if one.get("code_notice")]
         notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest), *changes[:1])
-        warning = self.quota_warning()
-        return Verdict(True, "; ".join(filter(None, (*notes, warning and f"warning: {warning}"))), [])
+        warnings = (f"warning: {text}" for text in (self.quota_warning(), *expiring) if text)
+        return Verdict(True, "; ".join(filter(None, (*notes, *warnings))), [])
 
     def judge(self) -> tuple[bool, str]:
         """Returns whether the cluster is healthy, and the sentence that says why."""
@@ -391,22 +410,26 @@ def status_table(view: View) -> _render.Fitted:
     it."""
     keys = ("term", "last_index", "commit_index", "applied_index")
     rows = rows_of(view, lambda status, lag: [*(status[key] for key in keys), lag])
-    columns = ("id", "addr", "role", "term", "last", "commit", "applied", "lag")
-    return _render.Fitted(columns, rows, spare=("last", "commit", "term"))
+    columns = ("id", "addr", "role", "term", "last", "commit", "applied", "lag", "release")
+    return _render.Fitted(columns, rows, spare=("last", "commit", "term", "applied"))
 
 
 def rows_of(view: View, facts: Callable[[dict[str, Any], int], list[object]]) -> list[list[object]]:
-    """Returns a row for each node: id, address and role, and behind them the five `facts`, which get the
-    node's status and the number of entries that it is behind."""
+    """Returns a row for each node: id, address, role, the five `facts`, and the release. `facts` gets the node's
+    status and the number of entries that it is behind."""
     newest, ids = view.newest(), view.ids()
     commit = newest["commit_index"] if newest else 0
     rows: list[list[Any]] = []
     for addr, answer in view.answers.items():
         if isinstance(answer, CliError):
-            rows.append([ids.get(addr), addr, Text("unreachable", style="red"), *[None] * 5])
+            rows.append(
+                [ids.get(addr), addr, Text("unreachable", style="red"), *[None] * 5, view.release_of(ids.get(addr))]
+            )
             continue
         role = Text("leader *", style="green bold") if answer["role"] == "leader" else answer["role"]
-        rows.append([answer["node_id"], addr, role, *facts(answer, max(0, commit - answer["applied_index"]))])
+        lag = max(0, commit - answer["applied_index"])
+        # Only releases that predate this field omit it from their own status.
+        rows.append([answer["node_id"], addr, role, *facts(answer, lag), answer.get("release", "older")])
     return sorted(rows, key=lambda row: (row[0] is None, row[0] or 0))
 
 

@@ -80,11 +80,11 @@ def frame(view: View, history: History, clock: str) -> Group:
         shown = None if rate is None else f"{rate:,.0f}"
         return [status["term"], status["applied_index"], shown, lag, status["snapshot_index"]]
 
-    columns = ("id", "addr", "role", "term", "applied", "/s", "lag", "snapshot")
+    columns = ("id", "addr", "role", "term", "applied", "/s", "lag", "snapshot", "release")
     committed = "" if history.committed is None else f", {history.committed:,.0f} entries committed per second"
     return Group(
         Text(f"{clock}{committed}", style="dim"),
-        _render.Fitted(columns, rows_of(view, facts), spare=("snapshot", "term")),
+        _render.Fitted(columns, rows_of(view, facts), spare=("snapshot", "term", "release")),
         explained(view),
         Text("\n".join(["", *history.changes])),
     )

@@ -10,6 +10,7 @@ from .._model.watch import Watch
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.part import Place
 from ._common.runner import BlockingHandle
+from ._common.sorted_page import sorted_page
 from ._common.values import text_of
 
 
@@ -50,6 +51,11 @@ class Counters(Replicated):
     def value(self, name: str) -> int:
         """Returns the counter's value."""
         return self.numbers.get(name, 0)
+
+    @query
+    def counter_page(self, prefix: str = "", after: str | None = None) -> dict[str, int]:
+        """Returns the values of the next counters in order of name, or nothing after the last one."""
+        return {name: self.numbers[name] for name in sorted_page(self.numbers, prefix, after)}
 
 
 class Counter:

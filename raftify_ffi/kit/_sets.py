@@ -11,6 +11,7 @@ from ._common.lengths import MAX_KEY_CHARS, check_length
 from ._common.part import Place, Values
 from ._common.rows import Rows
 from ._common.runner import BlockingHandle
+from ._common.sorted_page import sorted_page
 from ._common.values import text_of, value_of, written
 
 #: The longest key in UTF-8, with its MessagePack header.
@@ -72,6 +73,16 @@ class Sets(Replicated):
     def contents(self, name: str) -> list[bytes]:
         """Returns the members in insertion order."""
         return list(self.members.keys(name))
+
+    @query
+    def set_page(self, prefix: str = "", after: str | None = None) -> dict[str, int]:
+        """Returns the sizes of the next sets in order of name, or nothing after the last one."""
+        return {name: self.members.count(name) for name in sorted_page(self.members.ends, prefix, after)}
+
+    @query
+    def member_page(self, name: str, after: bytes | None = None) -> list[bytes]:
+        """Returns the next members of a set in byte order, or nothing after the last one."""
+        return sorted_page(self.members.keys(name), b"", after)
 
 
 #: The allowed member types. Others could be equal in Python but distinct in the state, like 1 and 1.0.

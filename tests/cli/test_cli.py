@@ -340,7 +340,7 @@ def test_the_status_of_a_cluster_stays_readable_at_80_columns(capsys: pytest.Cap
     assert "unreachable" in told and all(addr in told for addr in addrs.values()), told
     assert re.search(r"3 +127.0.0.1:60063", told), "the id that `member remove` needs"
     assert view.reasons() == ["node 2: the disk is full; make room", f"{addrs[3]}: connection refused"]
-    assert re.search(r"last +commit", told)
+    assert re.search(r"commit +applied +lag +release", told)
 
 
 def test_what_listens_and_says_nothing_is_told_from_a_dead_address(tmp_path: Path) -> None:

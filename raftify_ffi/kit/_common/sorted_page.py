@@ -1,0 +1,19 @@
+"""Pages through an unordered collection, for the queries that list one."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from heapq import nsmallest
+from itertools import accumulate
+from typing import AnyStr, Final
+
+#: Each page takes a pass over the whole collection, so pages are as large as a reply allows.
+_MAX_ITEMS: Final = 100_000
+_MAX_LENGTH: Final = 1 << 21
+
+
+def sorted_page(items: Iterable[AnyStr], start: AnyStr, after: AnyStr | None) -> list[AnyStr]:
+    """Returns the smallest items that begin with `start` and follow `after`. The page after the last one is empty."""
+    page = nsmallest(_MAX_ITEMS, (one for one in items if (after is None or one > after) and one.startswith(start)))
+    return page[: max(1, bisect_right(list(accumulate(map(len, page))), _MAX_LENGTH))]

@@ -1,0 +1,38 @@
+"""The releases and the certificate warnings in `status` and `health`."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from cli_runner import status_of, unreachable
+
+from raftify_ffi.cli import _render
+from raftify_ffi.cli._status import View, explained, status_table
+
+DAY = 86_400
+
+
+def test_the_table_shows_the_release_of_every_member(capsys: pytest.CaptureFixture[str]) -> None:
+    leader = status_of(1, release="0.3.0")
+    leader["peers"]["3"]["release"] = "0.2.0"
+    _render.console().print(status_table(View({"n:1": leader, "n:2": status_of(2), "n:3": unreachable("n:3")})))
+    rows = [line.split() for line in capsys.readouterr().out.splitlines() if " n:" in line]
+    assert [(row[0], row[-1]) for row in rows] == [("1", "0.3.0"), ("2", "older"), ("3", "0.2.0")]
+
+
+@pytest.mark.parametrize(
+    ("days", "healthy", "text"),
+    [
+        (30.5, True, None),
+        (29.5, True, "warning: the certificate of node 2 expires in 29 days"),
+        (0.5, True, "warning: the certificate of node 2 expires within 2 days"),
+        (-1, False, "the certificate of node 2 has expired"),
+    ],
+)
+def test_a_certificate_is_reported_30_days_ahead(days: float, healthy: bool, text: str | None) -> None:
+    second = status_of(2, certificate_expires=int(time.time() + days * DAY))
+    view = View({"n:1": status_of(1), "n:2": second, "n:3": status_of(3)})
+    assert view.judge()[0] == healthy
+    for shown in (view.judge()[1], explained(view).plain):
+        assert text in shown if text else "certificate" not in shown
