@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import platform
 import threading
 from collections.abc import Mapping
@@ -66,6 +68,8 @@ class Opening:
         self._abandoned = False
         self._raw: Any = None
         self._back = threading.Event()
+        #: The absolute path of the node's directory, once the node has opened.
+        self.directory: str | None = None
 
     def open(self) -> Any:
         try:
@@ -96,6 +100,8 @@ class Opening:
             settings["initial_learners"] = ",".join(map(str, learners))
         if "log_dir" in settings:
             settings["log_dir"] = expand_path("log_dir", settings["log_dir"], holding=f"node-{self._node_id}")
+            with contextlib.suppress(OSError):  # without a working directory, the engine reports the error
+                self.directory = os.path.abspath(f"{settings['log_dir']}/node-{self._node_id}")
         config = NativeConfig(settings)
         addr = self._addr.encode()
         pairs = [(node_id, str(peer).encode()) for node_id, peer in (self._peers or {}).items()]

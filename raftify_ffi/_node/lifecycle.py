@@ -174,6 +174,7 @@ class RunningNode(NodeCalls):
             code_settings,
         )
         raw = await bridge.open(opening)
+        self.directory = opening.directory
         return Pointer(raw, lib.raftify_node_number(raw), self.name)
 
     def _follow_levels(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import time
 from dataclasses import replace
 from typing import Any
@@ -24,7 +25,7 @@ from .._ffi.timeouts import Timeout, milliseconds, seconds
 from .._model.events import EventHub, EventStream
 from .._model.status import Role, Status
 from .._telemetry.histograms import Durations, Measures
-from .._telemetry.metrics import metrics_of
+from .._telemetry.metrics import Disk, metrics_of
 from .._util.latch import Latch
 
 
@@ -47,6 +48,7 @@ class NodeCalls:
         self.ended: Latch[RaftError | None] = Latch()
         self._pointer: Pointer | None = None
         self.measures = Measures()
+        self.directory: str | None = None
         self.applier: Applier | None = None
         #: The outboxes for proposals, one for each event loop that calls the node. In a forked
         #: child there are none.
@@ -169,7 +171,17 @@ class NodeCalls:
             durations |= {name: Durations(**found[name], bounds=found["bounds"]) for name in ("commit", "sync")}
         except Closed:
             pass  # the engine has no measurements yet, or freed them with the node
-        return metrics_of(self.status(), durations, self.measures.failures())
+        return metrics_of(self.status(), durations, self.measures.failures(), self.disk())
+
+    def disk(self) -> Disk | None:
+        """Returns the space on the node's disk, or None if it is unknown. May be called from any thread."""
+        if self.directory is None:
+            return None
+        try:
+            found = os.statvfs(self.directory)
+        except OSError:
+            return None
+        return Disk(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
     def _status_text(self) -> bytes:
         text, size = ffi.new("char **"), ffi.new("size_t *")

@@ -32,6 +32,7 @@ def run(
     node_id: int,
     config: Config | None = None,
     main: Callable[[Raft[S]], Awaitable[object]] | None = None,
+    http: str | None = None,
 ) -> None:
     """Runs a node on a new event loop, and returns when the node stops.
 
@@ -50,6 +51,8 @@ def run(
         main: An async function that is called with the `Raft`, once the store has applied everything that was
             committed before startup. The node keeps running after `main` returns, until `await raft.close()`. If
             `main` raises, the node shuts down gracefully and `run` raises the same exception.
+        http: A `host:port` on which to serve `/metrics`, `/healthz`, `/readyz` and a read-only status page. It is off
+            by default, and has no authentication or TLS, so only expose it to a trusted network.
 
     Raises:
         SystemExit: The node could not start, or failed later. Python prints the reason and exits with status 1.
@@ -65,7 +68,7 @@ def run(
             raft, members = _built(store, nodes, node_id, config)
         except RaftError as error:
             raise _last_words(node_id, "did not start", error) from None
-        failure = asyncio.run(_serve(raft, members, main, signals))
+        failure = asyncio.run(_serve(raft, members, main, signals, http))
     if failure is not None:
         raise failure
 
@@ -118,11 +121,24 @@ def _tell(raft: Raft[Any], text: str, *, urgent: bool = False) -> None:
 
 
 async def _serve(
-    raft: Raft[S], nodes: Peers, main: Callable[[Raft[S]], Awaitable[object]] | None, signals: EndSignals
+    raft: Raft[S],
+    nodes: Peers,
+    main: Callable[[Raft[S]], Awaitable[object]] | None,
+    signals: EndSignals,
+    http: str | None,
 ) -> BaseException | None:
     """Runs the node until a signal arrives or the node stops on its own. Returns the exception that `run` must raise,
     or None.
     """
+    port = None
+    if http is not None:
+        from .._monitor.port import MonitoringPort  # `http.server` takes long to import
+
+        try:
+            port = MonitoringPort(raft, http)
+        except InvalidConfig as invalid:
+            return _last_words(raft.node_id, "did not start", invalid)
+        _tell(raft, f"node {raft.node_id} serves metrics, probes and a status page at {port.url} (no authentication)")
     loop = asyncio.get_running_loop()
     asked = asyncio.Event()
     stop = loop.create_task(asked.wait())
@@ -141,12 +157,16 @@ async def _serve(
             return _last_words(raft.node_id, "did not start", error) if isinstance(error, RaftError) else error
         if stop.done():
             return None
+        if port is not None:
+            port.is_starting = False
         return await _serve_started(raft, nodes, main, stop, signals)
     finally:
         await raft.close()
         signals.call_on_first(None)
         late.cancel()
         stop.cancel()
+        if port is not None:
+            await port.close()
 
 
 async def _serve_started(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
-from typing import Final
+from typing import Final, NamedTuple
 
 from .._model.digests import Verification
 from .._model.status import Role, Status
@@ -22,7 +22,19 @@ _HISTOGRAM_HELP: Final = {
 }
 
 
-class _Page:
+class Disk(NamedTuple):
+    """The file system that holds a node's directory, in bytes."""
+
+    size: int
+    free: int
+
+
+def label(name: str, value: str) -> str:
+    escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+    return f'{name}="{escaped}"'
+
+
+class Page:
     """Builds the output line by line. Every sample has a `node_id` label."""
 
     def __init__(self, node_id: int) -> None:
@@ -47,16 +59,22 @@ class _Page:
         buckets = [("_bucket", f'le="{bound}"', float(count)) for bound, count in zip(bounds, counts)]
         self.add(name, "histogram", text, [*buckets, ("_sum", "", durations.seconds), ("_count", "", counts[-1])])
 
+    def text(self) -> str:
+        return "".join(f"{line}\n" for line in self.lines)
+
 
 def _number(value: float) -> str:
     return str(int(value)) if value == int(value) else repr(value)
 
 
 def metrics_of(
-    status: Status, durations: Mapping[str, Durations] | None = None, failures: Mapping[str, int] | None = None
+    status: Status,
+    durations: Mapping[str, Durations] | None = None,
+    failures: Mapping[str, int] | None = None,
+    disk: Disk | None = None,
 ) -> str:
     """Returns one node's metrics. Per-peer metrics have a `peer` label. `failures` counts failed calls by error."""
-    page, peers = _Page(status.node_id), status.peers.items()
+    page, peers = Page(status.node_id), status.peers.items()
     for name, text, value in (
         ("running", "Whether the node is running.", status.role not in (Role.STOPPED, Role.REMOVED)),
         ("has_leader", "Whether the node knows a leader.", status.leader_id is not None),
@@ -95,6 +113,15 @@ def metrics_of(
         page.add_one("state_size_bytes", "gauge", "The size of the state, as the quota counts it.", quota.size)
         if quota.limit is not None:
             page.add_one("state_quota_bytes", "gauge", "The cluster's state quota.", quota.limit)
+    if disk is not None:
+        page.add_one("disk_size_bytes", "gauge", "The size of the file system with the node's directory.", disk.size)
+        page.add_one("disk_free_bytes", "gauge", "The space that is available on that file system.", disk.free)
+    if (expires := status.certificate_expires) is not None:
+        page.add_one("certificate_expiry_timestamp_seconds", "gauge", "When the node's certificate expires.", expires)
+    if status.release is not None:
+        page.add(
+            "release_info", "gauge", "The release that the node runs.", [("", label("release", status.release), 1)]
+        )
     page.add(
         "peer_connected", "gauge", "Whether the node is connected to the peer.",
         [("", f'peer="{peer}"', its.connected) for peer, its in peers],
@@ -109,4 +136,4 @@ def metrics_of(
         "failed_calls_total", "counter", "Number of failed calls in this process, by error class.",
         [("", f'error="{error}"', count) for error, count in sorted((failures or {}).items())],
     )  # fmt: skip
-    return "\n".join(page.lines) + "\n"
+    return page.text()

@@ -9,6 +9,7 @@ from typing import Any, Final
 import click
 
 from .._errors import StorageError
+from .._model.address import checked_address
 from .._model.paths import expand_path
 from .._model.quota import default_quota
 from . import _arguments, _cluster
@@ -49,8 +50,19 @@ _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
     help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory; none with --sql]",
 )
 @click.option("--sql", is_flag=True, help="Serve an SQLite database instead of the kit. Use it on every node.")
+@click.option(
+    "--http",
+    metavar="HOST:PORT",
+    help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
+)
 def _serve(
-    node_id: int, peers: tuple[str, ...], log_dir: str | None, file: str | None, state_quota: int | None, sql: bool
+    node_id: int,
+    peers: tuple[str, ...],
+    log_dir: str | None,
+    file: str | None,
+    state_quota: int | None,
+    sql: bool,
+    http: str | None,
 ) -> None:
     """Run a node of a coordination service for locks, elections, queues and the rest of the kit:
 
@@ -67,6 +79,8 @@ def _serve(
     """
     from .. import Config, kit, run
 
+    if http is not None:
+        checked_address(http, "--http")
     try:
         config = Config() if file is None else Config.from_toml(file)
     except OSError as error:
@@ -84,7 +98,7 @@ def _serve(
         config.state_quota = default_quota(_local_members(nodes or config.initial_peers or {}, node_id))
     database = _database_path(config.log_dir, node_id, sql)
     store: Any = kit.SqliteStore(database) if sql else kit.SharedState()
-    run(store, nodes=nodes or None, node_id=node_id, config=config)
+    run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 
 
 def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:

@@ -10,7 +10,8 @@ The demo is an ordinary application of this package, so you can copy from it:
 - `_chaos.py`: injects random faults.
 - `_web.py`: the web server.
 - `_view.py`: builds the JSON frames that the page renders.
-- `page.html`, `page.css`, `page.js`, `drawings.js`: the page.
+- `page.html`, `page.css`, `page.js`, `drawings.js`: the page. It shares its basic styles and the server's
+  plumbing with the status page, in `_monitor/`.
 
 Nothing here is public API. Names can change in any release.
 """

@@ -7,16 +7,15 @@ request forgery, it requires a local `Host` header, and an `Origin` header that 
 from __future__ import annotations
 
 import json
-import sys
 import time
 from collections.abc import Callable
 from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from raftify_ffi import RaftError
 
+from .._monitor.web import BASE_CSS, Handler, Server
 from ._chaos import Chaos
 from ._cluster import CannotDo, Cluster
 from ._node import REPORT_INTERVAL_S, Board
@@ -25,10 +24,11 @@ from ._view import View
 
 HERE: Final = Path(__file__).parent
 FILES: Final = {
-    "/": ("page.html", "text/html"),
-    "/page.css": ("page.css", "text/css"),
-    "/page.js": ("page.js", "text/javascript"),
-    "/drawings.js": ("drawings.js", "text/javascript"),
+    "/": HERE / "page.html",
+    "/base.css": BASE_CSS,
+    "/page.css": HERE / "page.css",
+    "/page.js": HERE / "page.js",
+    "/drawings.js": HERE / "drawings.js",
 }
 #: The action for each node button, keyed by the last segment of its path: `POST /nodes/2/kill`.
 ACTIONS: Final[dict[str, Callable[[Cluster, NodeProcess], None]]] = {
@@ -45,27 +45,17 @@ ACTIONS: Final[dict[str, Callable[[Cluster, NodeProcess], None]]] = {
 MAX_BODY_BYTES: Final = 4096
 
 
-class WebServer(ThreadingHTTPServer):
-    daemon_threads = True
-
+class WebServer(Server):
     def __init__(self, port: int, cluster: Cluster, chaos: Chaos, view: View) -> None:
-        super().__init__(("127.0.0.1", port), Requests)
+        super().__init__("127.0.0.1", port, Requests)
         self.cluster = cluster
         self.chaos = chaos
         self.view = view
 
-    def handle_error(self, request: Any, client_address: Any) -> None:
-        """Ignores connection errors, which are expected when a page is closed during a response."""
-        if not isinstance(sys.exc_info()[1], ConnectionError):
-            super().handle_error(request, client_address)
 
-
-class Requests(BaseHTTPRequestHandler):
+class Requests(Handler):
     server: WebServer
     protocol_version = "HTTP/1.1"
-
-    def log_message(self, format: str, *args: Any) -> None:
-        """Disables the access log."""
 
     def do_GET(self) -> None:
         if not self._is_for_us():
@@ -73,16 +63,15 @@ class Requests(BaseHTTPRequestHandler):
         if self.path == "/events":
             self._send_frames()
         elif self.path in FILES:
-            name, kind = FILES[self.path]
-            self._answer(HTTPStatus.OK, (HERE / name).read_bytes(), kind)
+            self.answer_with_file(FILES[self.path])
         else:
-            self._answer(HTTPStatus.NOT_FOUND, b"page not found\n")
+            self.answer(HTTPStatus.NOT_FOUND, b"page not found\n")
 
     def do_POST(self) -> None:
         length = self.headers.get("Content-Length", "0")
         if not length.isdecimal() or int(length) > MAX_BODY_BYTES:
             self.close_connection = True
-            self._answer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"the request body is too large\n")
+            self.answer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, b"the request body is too large\n")
             return
         body = self.rfile.read(int(length))
         if not self._is_for_us():
@@ -91,9 +80,9 @@ class Requests(BaseHTTPRequestHandler):
             known = self._do(self.path.split("/")[1:], body.decode(errors="replace"))
         except (CannotDo, RaftError) as error:
             self.server.cluster.tell(str(error))
-            self._answer(HTTPStatus.CONFLICT, f"{error}\n".encode())
+            self.answer(HTTPStatus.CONFLICT, f"{error}\n".encode())
         else:
-            self._answer(*((HTTPStatus.OK, b"done\n") if known else (HTTPStatus.NOT_FOUND, b"unknown action\n")))
+            self.answer(*((HTTPStatus.OK, b"done\n") if known else (HTTPStatus.NOT_FOUND, b"unknown action\n")))
 
     def _do(self, path: list[str], text: str) -> bool:
         """Runs the action for `path`. Returns False if the path is unknown."""
@@ -118,30 +107,14 @@ class Requests(BaseHTTPRequestHandler):
         ours = host.partition(":")[0] in ("127.0.0.1", "localhost")
         if ours and self.headers.get("Origin", f"http://{host}") == f"http://{host}":
             return True
-        self._answer(HTTPStatus.FORBIDDEN, f"open http://127.0.0.1:{self.server.server_port}/ instead\n".encode())
+        self.answer(HTTPStatus.FORBIDDEN, f"open http://127.0.0.1:{self.server.server_port}/ instead\n".encode())
         return False
-
-    def _answer(self, status: HTTPStatus, body: bytes, kind: str = "text/plain") -> None:
-        self.send_response(status)
-        self._end_headers(kind, ("Content-Length", str(len(body))))
-        self.wfile.write(body)
-
-    def _end_headers(self, kind: str, *others: tuple[str, str]) -> None:
-        for name, value in (
-            ("Content-Type", f"{kind}; charset=utf-8"),
-            ("Cache-Control", "no-store"),
-            # The page cannot load external resources, and other pages cannot embed it.
-            ("Content-Security-Policy", "default-src 'self'; img-src data:; frame-ancestors 'none'"),
-            *others,
-        ):
-            self.send_header(name, value)
-        self.end_headers()
 
     def _send_frames(self) -> None:
         """Streams frames as server-sent events until the page is closed."""
         self.close_connection = True
         self.send_response(HTTPStatus.OK)
-        self._end_headers("text/event-stream", ("Connection", "close"))
+        self.finish_headers("text/event-stream", ("Connection", "close"))
         since = 0.0
         while True:
             frame = self.server.view.frame(since)

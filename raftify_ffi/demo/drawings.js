@@ -4,7 +4,7 @@
 const CELL_PX = 10;
 // Every tenth entry is drawn taller, so that you can see the strip scroll.
 const TICK_ENTRIES = 10;
-// The number of `--term-N` colours in page.css.
+// The number of `--term-N` colours in base.css.
 const TERM_COLOURS = 4;
 // The range of the chart's logarithmic latency axis, in seconds.
 const LEAST = 0.0005, MOST = 1;

@@ -24,6 +24,7 @@ from processes import Process, free_ports, run_command
 from skips import need
 
 import raftify_ffi.demo as demo_package
+from raftify_ffi._monitor.web import BASE_CSS
 from raftify_ffi.demo._chaos import Chaos
 from raftify_ffi.demo._cluster import Cluster
 from raftify_ffi.demo._node import Board
@@ -239,7 +240,7 @@ def luminance(colour: str) -> float:
 
 
 def test_every_text_of_the_page_can_be_read_in_light_and_dark() -> None:
-    style = (PAGE / "page.css").read_text()
+    style = BASE_CSS.read_text()
     schemes = [
         dict(re.findall(r"--([\w-]+): (#\w{6})", rules)) for rules in re.findall(r":root \{(.*?)\}", style, re.DOTALL)
     ]

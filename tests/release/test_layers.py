@@ -21,7 +21,7 @@ LAYERS = [
     ["_apply"],
     ["_replicated"],
     ["_client"],
-    ["_node"],
+    ["_node", "_monitor"],
     ["__init__"],
     ["kit"],
     ["dbapi", "testing"],

@@ -72,6 +72,7 @@ def test_the_wheel_is_one_for_every_python_of_its_platform(wheel: Path) -> None:
     assert kinds <= {".py", ".typed", ".so", ".dylib", ".html", ".css", ".js"}, kinds
     page = {f"raftify_ffi/demo/{name}" for name in ("page.html", "page.css", "page.js", "drawings.js")}
     assert page <= package, "raftify_cli demo shows its page"
+    assert {f"raftify_ffi/_monitor/{name}" for name in ("page.html", "page.css", "page.js", "base.css")} <= package
     assert len([name for name in package if name.endswith((".so", ".dylib"))]) == 1
 
 

@@ -1,0 +1,194 @@
+"""The monitoring port of one node.
+
+Invariants:
+
+- Requests are answered on their own threads, so metrics and probes work while the node's event loop is blocked.
+- No request changes anything, or needs a leader or another node.
+- However many clients there are, the event loop has at most one pending task for each kind of request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import json
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from .._errors import InvalidConfig
+from .._ffi.logs import raft_log
+from .._model.address import checked_address
+from .._telemetry.metrics import CONTENT_TYPE
+from .frame import frame
+from .kit_metrics import kit_metrics
+from .overview import Overview, read_overview
+from .web import BASE_CSS, Handler, Server
+
+if TYPE_CHECKING:
+    from .._node.raft import Raft
+
+T = TypeVar("T")
+
+_HERE: Final = Path(__file__).parent
+_FILES: Final = {
+    "/": _HERE / "page.html",
+    "/page.css": _HERE / "page.css",
+    "/page.js": _HERE / "page.js",
+    "/base.css": BASE_CSS,
+}
+#: How long a request waits for the event loop.
+_LOOP_TIMEOUT_S: Final = 2.0
+#: How long `/readyz` waits for the node to become ready. Kubernetes gives a probe one second by default.
+_READY_TIMEOUT_S: Final = 0.3
+#: An overview is reused for this multiple of the time that it took to read, which bounds its share of the event loop.
+_REUSE_FACTOR: Final = 50
+_MAX_REUSE_S: Final = 10.0
+_SHUTDOWN_POLL_S: Final = 0.2
+
+
+class _OnLoop(Generic[T]):
+    """Runs a coroutine function on the event loop for other threads. Concurrent callers share one run."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        self._loop, self._work = loop, work
+        self._lock = threading.Lock()
+        self._pending: concurrent.futures.Future[T] | None = None
+        self._is_closed = False
+
+    def result(self) -> T | None:
+        """Returns the result, or None if the event loop is blocked or the port is closed."""
+        with self._lock:
+            if self._is_closed:
+                return None
+            if self._pending is None or self._pending.done():
+                self._pending = asyncio.run_coroutine_threadsafe(self._work(), self._loop)
+            pending = self._pending
+        try:
+            return pending.result(_LOOP_TIMEOUT_S)
+        except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError):
+            return None
+
+    async def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+        if self._pending is not None:
+            await asyncio.wait([asyncio.wrap_future(self._pending)])
+
+
+class MonitoringPort(Server):
+    """Listens from its creation until `close`. Create it on the node's event loop, before the node starts."""
+
+    def __init__(self, raft: Raft[Any], addr: str) -> None:
+        host, _, port = checked_address(addr, "http").rpartition(":")
+        try:
+            super().__init__(host.strip("[]"), int(port), _Requests)
+        except (OSError, TypeError) as error:  # TypeError means a malformed host name
+            reason = getattr(error, "strerror", None) or error
+            raise InvalidConfig(
+                f"http: cannot listen on {addr}: {reason}; use a free port on an address of this machine",
+                field="http",
+                value=addr,
+            ) from None
+        self.url = f"http://{host}:{self.server_port}/"
+        #: Restoring a large snapshot takes long, and a liveness probe must not interrupt it.
+        self.is_starting = True
+        self._raft = raft
+        loop = asyncio.get_running_loop()
+        self._readiness = _OnLoop(loop, lambda: raft.readyz(timeout=_READY_TIMEOUT_S))
+        self._overview = _OnLoop(loop, self._read_overview)
+        self._reusable: tuple[float, Overview] = (0.0, {})
+        self._has_warned = False
+        threading.Thread(target=self.serve_forever, args=(_SHUTDOWN_POLL_S,), name="raftify-http", daemon=True).start()
+
+    async def close(self) -> None:
+        """Call it after the node has closed, so that waiting for the server's thread delays nothing."""
+        self.shutdown()
+        self.server_close()
+        await self._readiness.close()
+        await self._overview.close()
+
+    def healthz(self) -> tuple[int, str]:
+        if self.is_starting:
+            return 200, "starting"
+        code, _ = self._raft.healthz()
+        return code, "ok" if code == 200 else str(self._raft.status.role)
+
+    def readyz(self) -> tuple[int, str]:
+        """The reasons are fixed texts, because the node's own error messages can quote stored values."""
+        if self.is_starting:
+            return 503, "starting"
+        if (health := self.healthz())[0] != 200:
+            return health
+        if self._raft._closed:
+            return 503, "shutting down"
+        if (answer := self._readiness.result()) is None:
+            return 503, "the node's event loop is blocked"
+        if answer[0] == 200:
+            return answer
+        reason = "no leader" if self._raft.status.leader_id is None else "not caught up"
+        return 503, f"{reason}; for details, run raftify_cli status"
+
+    def metrics(self) -> str:
+        overview = self._current_overview()
+        return self._raft.metrics() + kit_metrics(self._raft.node_id, overview or {}, time.time())
+
+    def frame(self) -> dict[str, Any]:
+        overview, node, status = self._current_overview(), self._raft._running, self._raft.status
+        is_ready = node is not None and node.caught_up and status.leader_id is not None
+        return frame(status, None if node is None else node.disk(), overview, is_ready, time.time())
+
+    def _current_overview(self) -> Overview | None:
+        """Returns None while the state is unavailable. A node that is replaying its log would report the past."""
+        machine, node = self._raft._machine, self._raft._running
+        if machine is None:
+            return {}
+        if node is None or not node.caught_up:
+            return None
+        until, overview = self._reusable
+        return overview if time.monotonic() < until else self._overview.result()
+
+    async def _read_overview(self) -> Overview | None:
+        begun = time.thread_time()
+        try:
+            overview = await read_overview(self._state)
+        except TimeoutError:
+            return None
+        except Exception as error:  # the other metrics matter most when something is wrong
+            if not self._has_warned:
+                self._has_warned = True
+                extra = {"node_id": self._raft.node_id, "term": None}
+                raft_log.warning("node %d: cannot read the kit's metrics: %r", self._raft.node_id, error, extra=extra)
+            return None
+        self._reusable = time.monotonic() + min(_MAX_REUSE_S, _REUSE_FACTOR * (time.thread_time() - begun)), overview
+        return overview
+
+    async def _state(self) -> Any:
+        node = self._raft._running
+        if node is None or node.applier is None or not await node.applier.turns.quiet(_LOOP_TIMEOUT_S):
+            raise TimeoutError
+        return self._raft.store
+
+
+class _Requests(Handler):
+    server: MonitoringPort
+    #: The seconds after which a silent client is disconnected.
+    timeout = 10
+
+    def do_GET(self) -> None:
+        path = self.path.partition("?")[0]
+        if path == "/metrics":
+            self.answer(200, self.server.metrics().encode(), CONTENT_TYPE)
+        elif path in ("/healthz", "/readyz"):
+            code, text = self.server.healthz() if path == "/healthz" else self.server.readyz()
+            self.answer(code, f"{text}\n".encode())
+        elif path == "/page.json":
+            self.answer(200, json.dumps(self.server.frame()).encode(), "application/json")
+        elif path in _FILES:
+            self.answer_with_file(_FILES[path])
+        else:
+            self.answer(404, b"not found; try /, /metrics, /healthz or /readyz\n")
+
+    do_HEAD = do_GET

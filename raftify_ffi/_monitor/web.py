@@ -1,0 +1,115 @@
+"""A small HTTP server on its own threads, for the monitoring port and the demo."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import socketserver
+import sys
+import threading
+import time
+import weakref
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from typing import Any, Final
+
+#: The colours and basic styles of both pages.
+BASE_CSS: Final = Path(__file__).with_name("base.css")
+#: Beyond this number the oldest connection is closed, so idle clients can neither exhaust the node's file descriptors
+#: nor lock out a probe.
+MAX_CONNECTIONS: Final = 64
+_ACCEPT_RETRY_S: Final = 0.1
+_CONTENT_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+
+_servers: weakref.WeakSet[Server] = weakref.WeakSet()
+
+
+def _close_inherited_sockets() -> None:
+    """A forked child must not keep the port from a restarted parent."""
+    for server in _servers:
+        server.socket.close()
+
+
+os.register_at_fork(after_in_child=_close_inherited_sockets)
+
+
+class Server(socketserver.ThreadingTCPServer):
+    """Unlike `http.server.HTTPServer`, it supports IPv6, limits its connections, and does no reverse DNS lookup."""
+
+    allow_reuse_address = True
+    daemon_threads = True
+    request_queue_size = MAX_CONNECTIONS
+
+    def __init__(self, host: str, port: int, handler: type[Handler]) -> None:
+        if ":" in host:
+            self.address_family = socket.AF_INET6
+        super().__init__((host, port), handler)
+        self.server_port: int = self.server_address[1]
+        #: The open connections, oldest first.
+        self._connections: dict[socket.socket, None] = {}
+        self._lock = threading.Lock()
+        _servers.add(self)
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        try:
+            connection, peer = self.socket.accept()
+        except OSError:
+            time.sleep(_ACCEPT_RETRY_S)  # without a free descriptor, the caller would spin
+            raise
+        with self._lock:
+            self._connections[connection] = None
+            self._disconnect(keep=MAX_CONNECTIONS)
+        return connection, peer
+
+    def _disconnect(self, keep: int) -> None:
+        while len(self._connections) > keep:
+            oldest = next(iter(self._connections))
+            del self._connections[oldest]
+            with contextlib.suppress(OSError):
+                oldest.shutdown(socket.SHUT_RDWR)  # its thread wakes up and closes it
+
+    def close_request(self, request: Any) -> None:
+        with self._lock:
+            self._connections.pop(request, None)
+        super().close_request(request)
+
+    def server_close(self) -> None:
+        super().server_close()
+        if self in _servers:  # not if binding failed
+            with self._lock:
+                self._disconnect(keep=0)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Ignores connection errors, which are expected when a client leaves during a response."""
+        if not isinstance(sys.exc_info()[1], OSError):
+            super().handle_error(request, client_address)
+
+
+class Handler(BaseHTTPRequestHandler):
+    def log_message(self, format: str, *args: Any) -> None:
+        """Disables the access log."""
+
+    def version_string(self) -> str:
+        return "raftify"
+
+    def answer(self, status: int, body: bytes, kind: str = "text/plain") -> None:
+        self.send_response(status)
+        self.finish_headers(kind, ("Content-Length", str(len(body))))
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    def answer_with_file(self, path: Path) -> None:
+        self.answer(200, path.read_bytes(), _CONTENT_TYPES[path.suffix])
+
+    def finish_headers(self, kind: str, *others: tuple[str, str]) -> None:
+        for name, value in (
+            ("Content-Type", kind if "charset" in kind else f"{kind}; charset=utf-8"),
+            ("Cache-Control", "no-store"),
+            ("X-Content-Type-Options", "nosniff"),
+            # The page cannot load external resources, and other pages cannot embed it.
+            ("Content-Security-Policy", "default-src 'self'; img-src data:; frame-ancestors 'none'"),
+            *others,
+        ):
+            self.send_header(name, value)
+        self.end_headers()
