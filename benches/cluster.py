@@ -32,6 +32,7 @@ UVLOOP = ["pip", "install", "--quiet", "--disable-pip-version-check", "uvloop>=0
 #: come first, followed by the other libraries.
 DRIVERS: dict[str, tuple[str, list[str]]] = {
     "python": ("raftify_ffi_python", []),
+    "python-call": ("variants/python-call", []),
     "python-async": ("variants/python-async", []),
     "python-many": ("variants/python-many", []),
     "python-uvloop": ("variants/python-uvloop", [os.environ.get("BENCH_PYTHON", sys.executable), "-m", *UVLOOP]),

@@ -13,6 +13,7 @@ import threading
 import time
 import zlib
 from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 
 Propose = Callable[[bytes], Awaitable[object]]
 ProposeMany = Callable[[list[bytes]], Awaitable[object]]
@@ -68,8 +69,8 @@ class Window:
     def __init__(self, payload: int) -> None:
         value = os.urandom(payload - 8)
         # This keeps the state at 16 MiB or less for any payload.
-        keys = 10_000 if payload <= 4096 else max(1, min(1024, (16 << 20) // payload))
-        commands = [struct.pack(">Q", key) + value for key in range(keys)]
+        self._keys = 10_000 if payload <= 4096 else max(1, min(1024, (16 << 20) // payload))
+        commands = [struct.pack(">Q", key) + value for key in range(self._keys)]
         #: The commands are made beforehand and lie one after the other in memory, so that only the
         #: library is measured.
         self._commands = itertools.cycle(commands)
@@ -156,7 +157,7 @@ class Run(Window):
         # A rejection returns immediately. Without a pause, this loop would spin.
         await asyncio.sleep(0.002)
 
-    def _start(self, inflight: int) -> list[asyncio.Task[None]]:
+    def _start(self, inflight: int) -> list[asyncio.Future[None]]:
         if self._many and self._propose_many is not None:
             many = min(self._many, inflight)
             return [
@@ -176,6 +177,57 @@ class Run(Window):
         return self._result(drained=not pending)
 
 
+class CallRun(Run):
+    """A workload of typed calls: `call(method, key, value)` with the same bytes as a proposal."""
+
+    def __init__(self, payload: int, call: Callable[..., Awaitable[object]], method: object) -> None:
+        super().__init__(payload, call)
+        self._call, self._method = call, method
+        commands = itertools.islice(self._commands, self._keys)
+        self._arguments = itertools.cycle([(command[:8], command[8:]) for command in commands])
+
+    async def _worker(self) -> None:
+        arguments, call, method, now = self._arguments, self._call, self._method, time.perf_counter
+        while not self._over:
+            key, value = next(arguments)
+            start = now()
+            try:
+                await call(method, key, value)
+            except Exception as error:
+                await self._failed(error, 1)
+            else:
+                if self._measuring:
+                    self._latencies.append(now() - start)
+
+
+class BlockingRun(Run):
+    """A workload of blocking calls, with one thread for each call in flight."""
+
+    def __init__(self, payload: int, work: Callable[[bytes], object]) -> None:
+        Window.__init__(self, payload)
+        self._work = work
+
+    def _thread(self) -> None:
+        commands, work, now = self._commands, self._work, time.perf_counter
+        while not self._over:
+            command = next(commands)
+            start = now()
+            try:
+                work(command)
+            except Exception as error:
+                self._errors += 1
+                self._sample = f"{type(error).__name__}: {error}"[:200]
+                return
+            if self._measuring:
+                self._latencies.append(now() - start)
+
+    def _start(self, inflight: int) -> list[asyncio.Future[None]]:
+        threads = ThreadPoolExecutor(inflight)
+        workers = [asyncio.wrap_future(threads.submit(self._thread)) for _ in range(inflight)]
+        threads.shutdown(wait=False)
+        return workers
+
+
 async def serve(
     node_id: int,
     leader: Callable[[], int | None],
@@ -183,10 +235,10 @@ async def serve(
     state: Map,
     propose_many: ProposeMany | None = None,
     many: int = 0,
-    works: Mapping[str, Propose] | None = None,
+    works: Mapping[str, Callable[[int], Run]] | None = None,
 ) -> None:
-    """Answers commands until QUIT or the end of input. `many` is explained at `Run`. `works` are other
-    workloads than proposals, by the words that stand for BENCH."""
+    """Answers commands until QUIT or the end of input. `many` is explained at `Run`. `works` creates other
+    workloads from a payload size. Its keys are the commands that start them, and may include BENCH."""
     loop = asyncio.get_running_loop()
     others = works or {}
     commands: asyncio.Queue[str] = asyncio.Queue()
@@ -209,5 +261,5 @@ async def serve(
                 say(json.dumps({"error": "not leader", "leader": leader() or 0}))
                 continue
             payload, inflight, seconds, warmup = map(int, arguments[:4])
-            run = Run(payload, others[word]) if word in others else Run(payload, propose, propose_many, many)
+            run = others[word](payload) if word in others else Run(payload, propose, propose_many, many)
             say(json.dumps(await run.run(inflight, seconds, warmup)))

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import shutil
+import statistics
 import sys
 from pathlib import Path
 
@@ -22,9 +23,9 @@ from turns import Cell, Row, Side, positive, table, take_turns
 WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 1024), Cell(16384, 64)]
 #: The drivers that run by default: hashicorp/raft first, to compare with if it can be built, then
 #: ours and PySyncObj.
-DEFAULT = ["hraft-wal", "python", "c", "pysyncobj"]
-#: The folder with the client's program.
-CLIENT = HERE / "variants" / "python-client"
+DEFAULT = ["hraft-wal", "python-call", "python", "c", "pysyncobj"]
+#: The folder with the client's program, for the drivers that have one.
+CLIENTS = {"python": HERE / "variants" / "python-client", "python-call": HERE / "variants" / "python-call-client"}
 
 
 def rows_of(side: Side, cell: Cell, reads: bool) -> list[Row]:
@@ -49,8 +50,8 @@ def standing(drivers: list[tuple[str, Path]], size: int) -> list[Side]:
         for number, (name, folder) in enumerate(drivers):
             side = Side.start(name, folder, size, DATA / str(number))
             sides.append(side)
-            if name == "python":
-                side.start_client(CLIENT, DATA / str(number) / "client")
+            if name in CLIENTS:
+                side.start_client(CLIENTS[name], DATA / str(number) / "client")
     except BaseException:
         for side in sides:
             side.stop()
@@ -67,6 +68,11 @@ def measure(sides: list[Side], cells: list[Cell], args: argparse.Namespace) -> N
             row.clear()
         take_turns(rows, args.windows, args.secs, args.warm)
         print(f"\n{cell.payload} B, {cell.inflight} in flight\n\n{table(rows)}", flush=True)
+        named = {row.name: row for row in rows}
+        for call, propose in (("python-call", "python"), ("python-call, a client", "python, a client")):
+            if call in named and propose in named:
+                ratio = statistics.median(named[call].ratios(named[propose], "a second"))
+                print(f"\n{call}: {ratio:.2f} times the rate of propose", flush=True)
         doubts = [doubt for row in rows if (doubt := row.doubt())]
         if doubts:
             print("\n" + "\n".join(doubts), flush=True)

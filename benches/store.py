@@ -34,3 +34,15 @@ class Table(Replicated):
     @command
     def put(self, key: bytes, value: bytes) -> None:
         self.values[key] = value
+
+
+class TableView(Map):
+    """Reports the state of a `Table`."""
+
+    def __init__(self, table: Table) -> None:
+        super().__init__()
+        self._table = table
+
+    def state(self) -> dict[str, int]:
+        self.values = self._table.values
+        return super().state()

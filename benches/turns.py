@@ -218,6 +218,10 @@ class Row:
             return ""
         return f"{self.name}: a second of its windows is {span:.2f} s between MEASURE and END, so what it says of a second is not so"
 
+    def ratios(self, other: Row, figure: str) -> list[float]:
+        """Returns the ratio of a figure to that of another row, for each round."""
+        return [ours[figure] / max(theirs[figure], 1e-9) for ours, theirs in zip(self.windows, other.windows)]
+
     def line(self, first: Row) -> str:
         """Returns the medians. In parentheses are the ratios to the first row's windows of the same
         rounds: their median and the middle half of them."""
@@ -225,8 +229,7 @@ class Row:
         for figure, form in FIGURES.items():
             text = form.format(statistics.median(window[figure] for window in self.windows))
             if self is not first:
-                pairs = zip(self.windows, first.windows)
-                ratios = [ours[figure] / max(theirs[figure], 1e-9) for ours, theirs in pairs]
+                ratios = self.ratios(first, figure)
                 text += f" ({statistics.median(ratios):.2f} x"
                 if len(ratios) > 3:
                     low, _, high = statistics.quantiles(ratios, n=4)

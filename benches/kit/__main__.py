@@ -29,7 +29,15 @@ WORKS = {
     "get": "a value is read",
     "insert": "a row is inserted",
     "propose": "a command of bytes is proposed, or a value is set",
+    "blocking": "blocking calls, compared with an async proposal",
 }
+#: The rows of the `blocking` table: their names, clusters and workloads.
+BLOCKING_ROWS = [
+    ("raftify_ffi, async propose", "store", "propose"),
+    ("raftify_ffi, async set", "raftify", "set"),
+    *((f"raftify_ffi, blocking {work}", "raftify", f"blocking-{work}") for work in ("set", "get", "lock", "queue")),
+    *((f"redis, blocking {work}", "redis", f"blocking-{work}") for work in ("set", "get")),
+]
 #: What is measured with a cluster of its own of ours.
 OWN = {"insert": "sql", "propose": "store"}
 NODES = {"raftify": 3, "sql": 3, "store": 3, "etcd": 3, "redis": 1}
@@ -62,16 +70,25 @@ def start(service: str) -> Side:
     return side
 
 
+def rows_of(sides: list[Side], work: str, inflight: int) -> list[Row]:
+    if work == "blocking":
+        wanted = BLOCKING_ROWS
+    else:
+        wanted = [("raftify_ffi", OWN.get(work, "raftify"), work), *((name, name, work) for name in PROGRAMS)]
+    return [
+        Row(name, side, partial("{} {} {} {} {}".format, command, PAYLOAD, inflight), by_client=True)
+        for name, cluster, command in wanted
+        for side in sides
+        if side.name == cluster
+    ]
+
+
 def measure(sides: list[Side], args: argparse.Namespace) -> None:
     for work in args.only:
-        own = OWN.get(work, "raftify")
-        for number in args.inflight:
-            command = partial("{} {} {} {} {}".format, work, PAYLOAD, number)
-            rows = [
-                Row("raftify_ffi" if side.name == own else side.name, side, command, by_client=True)
-                for side in sides
-                if side.name == own or side.name in PROGRAMS
-            ]
+        # Web workers and task queues make one blocking call at a time.
+        for number in [1] if work == "blocking" else args.inflight:
+            if not (rows := rows_of(sides, work, number)):
+                continue
             take_turns(rows, 1, args.secs, 0)
             for row in rows:
                 row.clear()
@@ -108,7 +125,9 @@ def main() -> int:
     if not os.environ.get("BENCH_BUILT") and set(services) & set(PROGRAMS):
         subprocess.run(make("peers", "clients"), check=True)
     if "raftify" in services:
-        services[:1] = dict.fromkeys(OWN.get(work, "raftify") for work in args.only)
+        ours = [OWN.get(work, "raftify") for work in args.only] + (["store"] if "blocking" in args.only else [])
+        at = services.index("raftify")
+        services[at : at + 1] = dict.fromkeys(ours)
     # The servers would keep running if this process exited without running its `finally`.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("bench: terminated"))
     shutil.rmtree(DATA, ignore_errors=True)

@@ -10,7 +10,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from load import Map, serve
+from load import CallRun, Map, serve
+from store import Table
 
 from raftify_ffi import RaftServiceClient
 
@@ -24,7 +25,10 @@ async def main() -> None:
     addrs = [peer.partition("=")[2] for peer in args.peers.split(",")]
     async with RaftServiceClient.connect(*addrs) as client:
         many = int(os.environ.get("BENCH_MANY", "0"))
-        await serve(args.id, lambda: args.id, client.propose, Map(), client.propose_many, many)
+        works = {}
+        if os.environ.get("BENCH_APPLY") == "class":
+            works = {"BENCH": lambda payload: CallRun(payload, client.call, Table.put)}
+        await serve(args.id, lambda: args.id, client.propose, Map(), client.propose_many, many, works)
 
 
 asyncio.run(main())

@@ -11,10 +11,12 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from load import serve
-from store import AsyncStore, Store
+from load import CallRun, serve
+from store import AsyncStore, Store, Table, TableView
 
 from raftify_ffi import Config, Raft
+
+STORES = {"sync": Store, "async": AsyncStore, "class": Table}
 
 
 async def main() -> None:
@@ -24,12 +26,15 @@ async def main() -> None:
     parser.add_argument("--dir", required=True)
     args = parser.parse_args()
     peers = {int(id_): addr for id_, _, addr in (peer.partition("=") for peer in args.peers.split(","))}
-    store = AsyncStore() if os.environ.get("BENCH_APPLY") == "async" else Store()
+    store = STORES[os.environ.get("BENCH_APPLY", "sync")]()
     config = Config(log_dir=args.dir, log_engine=os.environ.get("BENCH_LOG_ENGINE", "segment"))
     async with Raft.build(args.id, peers[args.id], store, config, peers) as raft:
         await raft.wait_for(leader=True, timeout=40)
         many = int(os.environ.get("BENCH_MANY", "0"))
-        await serve(args.id, lambda: raft.status.leader_id, raft.propose, store, raft.propose_many, many)
+        state, works = store, {}
+        if isinstance(store, Table):
+            state, works = TableView(store), {"BENCH": lambda payload: CallRun(payload, raft.call, Table.put)}
+        await serve(args.id, lambda: raft.status.leader_id, raft.propose, state, raft.propose_many, many, works)
 
 
 if os.environ.get("BENCH_LOOP") == "uvloop":

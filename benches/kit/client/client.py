@@ -8,14 +8,17 @@ import asyncio
 import itertools
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from load import Map, serve
+from load import BlockingRun, Map, Run, serve
+
+T = TypeVar("T")
 
 #: The clients of the other services.
 CLIENTS = Path(__file__).resolve().parents[2] / "out" / "peers" / "clients"
@@ -177,7 +180,33 @@ class Redis(Service):
 SERVICES: dict[str, Any] = {"raftify": Raftify, "sql": Raftify, "store": Raftify, "etcd": Etcd, "redis": Redis}
 
 
-def named(work: Callable[[str, bytes], Awaitable[None]]) -> Callable[[bytes], Awaitable[None]]:
+def blocking_works(service: str, addrs: list[str]) -> dict[str, Callable[[str, bytes], object]]:
+    """Returns the workloads of a service's synchronous client, which connects on first use. aetcd has none."""
+    if service == "raftify":
+        from raftify_ffi import kit
+
+        shared = kit.connect_blocking(*addrs)
+        jobs, values = shared.queue("jobs"), shared.dict("values")
+
+        def lock(name: str, value: bytes) -> None:
+            with shared.lock(name, ttl=TTL):
+                pass
+
+        def queue(name: str, value: bytes) -> None:
+            jobs.put(value)
+            with jobs.take():
+                pass
+
+        return {"set": values.set, "get": lambda name, _: values.get(name), "lock": lock, "queue": queue}
+    if service == "redis":
+        import redis
+
+        client = redis.Redis.from_url(f"redis://{addrs[0]}")
+        return {"set": client.set, "get": lambda name, _: client.get(name)}
+    return {}
+
+
+def named(work: Callable[[str, bytes], T]) -> Callable[[bytes], T]:
     """Returns a workload for commands of the bench: eight bytes that say which key, and the value."""
     return lambda command: work(str(int.from_bytes(command[:8], "big") % NAMES), command[8:])
 
@@ -212,10 +241,16 @@ async def main() -> None:
     parser.add_argument("service", choices=SERVICES)
     args = parser.parse_args()
     sys.path.append(str(CLIENTS))
-    async with SERVICES[args.service].connected([one.partition("=")[2] for one in args.peers.split(",")]) as service:
+    addrs = [one.partition("=")[2] for one in args.peers.split(",")]
+    async with SERVICES[args.service].connected(addrs) as service:
         await prepared(args.service, service)
-        works = {work: named(getattr(service, work)) for work in ("lock", "queue", "set", "get", "insert", "propose")}
-        await serve(args.id, lambda: args.id, works["set"], Map(), works=works)
+        works: dict[str, Callable[[int], Run]] = {
+            work: partial(Run, propose=named(getattr(service, work)))
+            for work in ("lock", "queue", "set", "get", "insert", "propose")
+        }
+        for name, work in blocking_works(args.service, addrs).items():
+            works[f"blocking-{name}"] = partial(BlockingRun, work=named(work))
+        await serve(args.id, lambda: args.id, named(service.set), Map(), works=works)
 
 
 asyncio.run(main())
