@@ -52,6 +52,7 @@ from .._model.store_requests import (
     Request,
     SnapshotRequest,
     commands_of,
+    positions_of,
     term_of,
     with_places,
 )
@@ -68,6 +69,7 @@ from .snapshotter import Snapshotter
 
 #: How many exceptions are kept for local proposers to look up.
 _MAX_KEPT_EXCEPTIONS: Final = 1024
+_pack_outcome: Final = OUTCOME.pack
 
 
 class MachineStopped(Exception):
@@ -312,6 +314,8 @@ class Applier:
         begun = monotonic()
         if methods.apply_all is not None:
             apply = await turns.call(methods.apply_all, commands_of(table, data, self._held_index, version, format))
+        elif methods.begin_batch is not None:
+            apply = methods.begin_batch(positions_of(table), version, format)
         elif methods.wants_applied:
             apply = with_places(methods.apply, table, self._held_index, version, format)
         else:
@@ -369,7 +373,8 @@ class Applier:
                         except asyncio.InvalidStateError:
                             pass  # the proposer was cancelled
                     elif wanted:
-                        outcomes += (OUTCOME.pack(index, 0, len(result)), result)
+                        outcomes.append(_pack_outcome(index, 0, len(result)))
+                        outcomes.append(result)
                 entries += 1
                 # A stop request or a waiting reader can only appear after an await or an exception, which sets `limit`
                 # to 0, or after this thread was blocked, in which case the time slice has expired.

@@ -1,4 +1,8 @@
-"""Sends a command of a `Replicated` class, or of one of its parts, from a client."""
+"""Sends a command of a `Replicated` class, or of one of its parts, from a client.
+
+The first attempt takes the route of the previous call (`routes.py`). A command is sent again only after a refusal that
+proves that it did not run: the cluster has no initial state yet, or knows the class by another version or name.
+"""
 
 from __future__ import annotations
 
@@ -7,91 +11,112 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import InvalidArgument, Refused
-from .._replicated.calls import Path, beginning_of, check_method, owner_of, with_active_version
-from .._replicated.methods import Command, Method
-from .._replicated.replicated import interface_of, layout_of, signature_of, versions_of
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._replicated.calls import Path, owner_of, with_active_version
+from .._replicated.methods import Method
+from .._replicated.replicated import interface_of, versions_of
+from .inherited_calls import inherited_route
+from .routes import Route
 
 if TYPE_CHECKING:
     from .client import RaftServiceClient
 
 #: The delay before a retry while the cluster is being bootstrapped.
 _RETRY_DELAY_S: Final = 0.05
+#: The error codes for a call that names the wrong class or version.
+_WRONG_CLASS_CODES: Final = ("raftify.wrong_call", "raftify.version")
 
 
-async def call_client(
+async def call_command(
     client: RaftServiceClient,
     method: Method[Any, Any, Any],
     arguments: tuple[Any, ...],
     named: dict[str, Any],
-    limit: float | None,
+    timeout: Timeout,
+    path: Path | None,
 ) -> Any:
-    """Calls a command from a client. Retries while the cluster has no initial state, and retries with another version
-    if the cluster rejects this one. In both cases the command certainly did not run.
-    """
-    check_method(method, "Accounts.")
-    if not isinstance(method, Command):
-        raise InvalidArgument(f"{method!r}: a client can only call @command or @query methods")
-    signature_of(method)  # raises for a method outside of a class
-    assert method.owner is not None
-    interfaces, newest = versions_of(method.owner), interface_of(method.owner)
-    interface = interfaces.get(client._versions.get(newest.name, newest.version), newest)
-    begun = time.monotonic()
-    #: Whether the cluster has reported its active version during this call.
-    told = False
-    while True:
-        # The cluster may have been upgraded since it last replied. So a call that the older version does not accept is
-        # sent with the newest one, and the cluster reports which version is active.
-        if method.name not in interface.commands:
-            interface = newest
-        signature = interface.commands[method.name]
+    """Calls a command from a client."""
+    route, begun, refusal = client._routes.of(method, path), time.monotonic(), None
+    try:
+        data = route.encode(arguments, named)
+    except InvalidArgument:
+        pass  # a newer version may accept the arguments
+    else:
         try:
-            version, written = signature.write_oldest(arguments, named, interface.version)
+            if (outbox := client._call_outbox()) is None:
+                return route.result(await client._propose_once(data, seconds(timeout, client._timeout)))
+            future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+            try:
+                return route.result(await future)
+            except asyncio.CancelledError:
+                outbox.give_up(future)
+                raise
+        except Refused as error:
+            if not may_retry(error):
+                raise
+            refusal = error
+    return await retry_command(client, route, arguments, named, timeout, begun, refusal)
+
+
+def may_retry(refusal: Refused) -> bool:
+    """Whether `retry_command` may find another way after this refusal."""
+    return refusal.retryable or refusal.code in _WRONG_CLASS_CODES
+
+
+async def retry_command(
+    client: RaftServiceClient,
+    route: Route,
+    arguments: tuple[Any, ...],
+    named: dict[str, Any],
+    timeout: Timeout,
+    begun: float,
+    refusal: Refused | None,
+) -> Any:
+    """Continues a call whose first attempt was refused, or could not be encoded if `refusal` is None."""
+    limit = seconds(timeout, client._timeout)
+
+    def left() -> float | None:
+        return None if limit is None else max(0.0, begun + limit - time.monotonic())
+
+    #: Whether the cluster has reported its active version, and its class, during this call.
+    knows_version = knows_class = False
+    while True:
+        if refusal is not None:
+            remaining = left()
+            if (active := _in_active_version(route, refusal)) is not None:
+                client._versions[active.cls] = active.version
+                route, knows_version = active, True
+            elif refusal.code in _WRONG_CLASS_CODES and not knows_class:
+                route, knows_class = await inherited_route(client, route, remaining, refusal), True
+                client._routes.keep(route)
+            elif refusal.retryable and (remaining is None or remaining > _RETRY_DELAY_S):
+                await asyncio.sleep(_RETRY_DELAY_S)
+            else:
+                raise refusal
+            refusal = None
+        try:
+            data = route.encode(arguments, named)
         except InvalidArgument as error:
-            if interface is newest or told:
-                raise with_active_version(error, interface, newest.version) from None
-            interface = newest
+            if route.interface is None:
+                raise
+            newest = interface_of(owner_of(route.method))
+            if route.interface is newest or knows_version:
+                raise with_active_version(error, route.interface, newest.version) from None
+            # The cluster may have been upgraded since it last replied. If not, it reports which version is active.
+            route = Route.to_root(route.method, newest)
             continue
-        data = interface.beginning(method.name, version) + written
-        left = None if limit is None else max(0.0, begun + limit - time.monotonic())
         try:
-            return signature.result(await client._propose_once(data, left))
+            return route.result(await client._propose_once(data, left()))
         except Refused as error:
-            if error.code == "raftify.version" and isinstance(error.data, dict):
-                in_force = error.data.get("version")
-                other = interfaces.get(in_force) if isinstance(in_force, int) else None
-                if other is None or other is interface or method.name not in other.commands:
-                    raise
-                client._versions[newest.name] = other.version
-                interface, told = other, True
-                continue
-            if not error.retryable or (left is not None and left <= _RETRY_DELAY_S):
-                raise
-        await asyncio.sleep(_RETRY_DELAY_S)
+            refusal = error
 
 
-async def call_client_at(
-    client: RaftServiceClient,
-    path: Path,
-    method: Method[Any, Any, Any],
-    arguments: tuple[Any, ...],
-    named: dict[str, Any],
-    limit: float | None,
-) -> Any:
-    """Calls a command of a part from a client, which knows only the part's class. A part's command only gains optional
-    arguments unless it changes its name, so the call uses the oldest version that can express it.
-    """
-    owner = owner_of(method)
-    if not isinstance(method, Command):
-        raise InvalidArgument(f"{method!r}: a client can only call @command or @query methods")
-    signature = signature_of(method)
-    version, written = signature.write_oldest(arguments, named, layout_of(owner).since.get(method.name, 1))
-    data = beginning_of(owner.__raftify__.name, version, method.name) + written + path.data
-    begun, left = time.monotonic(), limit
-    while True:
-        try:
-            return signature.result(await client._propose_once(data, left))
-        except Refused as error:
-            if not error.retryable or (left is not None and left <= _RETRY_DELAY_S):
-                raise
-        await asyncio.sleep(_RETRY_DELAY_S)  # the cluster is being bootstrapped
-        left = None if limit is None else max(0.0, begun + limit - time.monotonic())
+def _in_active_version(route: Route, refusal: Refused) -> Route | None:
+    """Returns the route in the version that the refusal reports as active, if that is another one with this command."""
+    if route.interface is None or refusal.code != "raftify.version" or not isinstance(refusal.data, dict):
+        return None
+    version = refusal.data.get("version")
+    active = versions_of(owner_of(route.method)).get(version) if isinstance(version, int) else None
+    if active is None or active is route.interface or route.method.name not in active.commands:
+        return None
+    return Route.to_root(route.method, active)

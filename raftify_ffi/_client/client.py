@@ -12,7 +12,7 @@ import json
 import os
 import time
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Final, Literal, cast, overload
 
@@ -41,13 +41,13 @@ from .._model.url import cluster_of
 from .._model.watch import Question, Watch, answer_to
 from .._replicated.calls import ClientAt, ClientWithin, Path
 from .._replicated.methods import Method, P, Query, R, S
-from .._replicated.part_paths import Recent
 from .._replicated.query_calls import late_query, question_of
-from .._telemetry.tracing import trace_proposals
+from .._telemetry.tracing import is_tracing, trace_proposals
 from . import integrity
 from .abandoned_batches import AbandonedBatches
+from .call import call_command
 from .connection import Connection
-from .inherited_calls import call_command
+from .routes import Routes
 
 #: The library's default deadline for a client's calls, in seconds.
 _DEFAULT_TIMEOUT_S: Final = 5.0
@@ -90,8 +90,8 @@ class RaftServiceClient:
         self._abandoned = AbandonedBatches()
         #: The last known active version of each `Replicated` class, by name.
         self._versions: dict[str, int] = {}
-        #: The encoded prefix of each command that is called through a base class, by method and path.
-        self._inherited = Recent()
+        self._routes = Routes(self._versions)
+        self._is_traced = is_tracing()
         #: The arguments prepared for a later call, by task, so that a task never sends another task's arguments. None
         #: until something is prepared.
         self._prepared: weakref.WeakKeyDictionary[asyncio.Task[Any], dict[str, Any]] | None = None
@@ -240,32 +240,44 @@ class RaftServiceClient:
         number = checked("version", "count", version)
         await self._request("set_version()", lib.raftify_client_set_machine_version, number, milliseconds(timeout))
 
-    async def _call(
+    def _call(
         self,
         method: Method[Any, Any, Any],
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         timeout: Timeout,
         path: Path | None = None,
-    ) -> Any:
+    ) -> Awaitable[Any]:
         if isinstance(method, Query):
-            question = question_of(method, args, kwargs, self._versions, path)
-            try:
-                answer = await answer_to(self._ask, question, None, seconds(timeout, self._timeout))
-            except RaftTimeout as error:
-                raise late_query(error, method) from None
-            return question.read(answer.data)
-        return await call_command(self, path, method, args, kwargs, seconds(timeout, self._timeout))
+            return self._call_query(method, args, kwargs, timeout, path)
+        return call_command(self, method, args, kwargs, timeout, path)
+
+    async def _call_query(
+        self,
+        method: Query[Any, Any, Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: Timeout,
+        path: Path | None,
+    ) -> Any:
+        question = question_of(method, args, kwargs, self._versions, path)
+        try:
+            answer = await answer_to(self._ask, question, None, seconds(timeout, self._timeout))
+        except RaftTimeout as error:
+            raise late_query(error, method) from None
+        return question.read(answer.data)
+
+    def _call_outbox(self) -> Outbox | None:
+        """Returns the outbox if `_propose_once` would only put a command there. Callers can then save its coroutine."""
+        if self._connection is None or self._close_was_called or self._abandoned or self._is_traced or inside_store():
+            return None
+        return self._connection.once_outboxes.here()
 
     async def _propose_once(self, data: bytes, timeout: Timeout, *, after_abandoned: bool = True) -> bytes:
         """Proposes a command that is applied at most once, however often it is retried."""
         if self._abandoned and after_abandoned:
             timeout = await self._abandoned.wait(seconds(timeout, self._timeout))
-        outbox = None
-        if not (self._close_was_called or self._connection is None or inside_store()):
-            outbox = self._connection.once_outboxes.here()
-        if outbox is None:
-            outbox = await self._outbox("call()", once=True)
+        outbox = self._call_outbox() or await self._outbox("call()", once=True)
         future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
         try:
             return await future

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from .._errors import InvalidArgument, InvalidConfig
@@ -180,6 +180,9 @@ class StoreMethods(NamedTuple):
     digest: Callable[[bytes], Any] | None = None
     #: Identifies how `digest` hashes. States are compared only while all members have the same number.
     digest_version: int = 1
+    #: A faster form of `apply`, which needs no `Applied` objects. Takes the index, term and time in microseconds of each
+    #: command of a batch, the version and the library format. Returns the function to call with each command.
+    begin_batch: Callable[[Iterator[tuple[int, int, int]], int, int], Callable[[bytes], bytes]] | None = None
 
     # The remaining fields are for the library's own durable stores.
     #: Applies a whole batch of (command, `Applied`) pairs. Returns a function that is then called instead of `apply`,

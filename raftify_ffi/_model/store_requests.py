@@ -17,6 +17,8 @@ from .store import Applied, placed
 ENTRY: Final = struct.Struct("=Q16xQIIQ")
 #: The fields of a `raftify_entry` that an `Applied` needs: index, term, time_us.
 _ENTRY_POSITION: Final = struct.Struct("=QQQ24x")
+#: Iterates over these fields for each entry of a table.
+positions_of: Final = _ENTRY_POSITION.iter_unpack
 
 
 class ApplyRequest(NamedTuple):

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
 from .._errors import InvalidArgument, RaftTimeout, Refused
-from .._ffi.timeouts import Timeout, seconds
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._model.reentrancy import inside_store
 from .._replicated.calls import Path, check_method, with_active_version
 from .._replicated.description import query_at
 from .._replicated.machine import Machine
@@ -101,9 +102,20 @@ async def call_member(
                 return signature.result(answer)
             continue
         try:
-            if session:
+            if not session:
+                return signature.result(await raft.propose(beginning + data, timeout=timeout))
+            # Skip the coroutine of `_propose_once` if it would only put the command in the outbox.
+            node, outbox = raft._running, None
+            if node is not None and node.spans is None and not raft._abandoned and not inside_store():
+                outbox = node.once_outboxes.here()
+            if outbox is None:
                 return signature.result(await raft._propose_once(beginning + data, timeout))
-            return signature.result(await raft.propose(beginning + data, timeout=timeout))
+            future = outbox.put(beginning + data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+            try:
+                return signature.result(await future)
+            except asyncio.CancelledError:
+                outbox.give_up(future)
+                raise
         except Refused as error:
             # Another version was activated between the call and its position in the log. The command did not run, so
             # encode it again and retry.

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -25,7 +25,7 @@ from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_
 from .._ffi.logs import raft_log
 from .._model.call_format import EncodedCall, read_call
 from .._model.digests import StateDigest
-from .._model.store import Applied, StoreMethods
+from .._model.store import Applied, StoreMethods, placed
 from .._util.collector import without_collections
 from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
@@ -97,6 +97,9 @@ class Machine:
         self._watched = Watched(self, self._moment)
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state)
+        #: The current batch: the index, term and time of its remaining commands, and what they have in common.
+        self._positions: Iterator[tuple[int, int, float]] = iter(())
+        self._ticks_per_second, self._batch_version, self._batch_format = 1.0, 1, 1
         #: The command signatures, by the prefix of their encoded calls. Empty until there is a state.
         self._beginnings: dict[bytes, Signature] = {}
         #: The offset of the command's name in that prefix.
@@ -150,6 +153,7 @@ class Machine:
         return StoreMethods(
             apply=self.apply,
             wants_applied=True,
+            begin_batch=self.begin_batch,
             snapshot=self.snapshot,
             restore=self.restore,
             restore_chunks=self.restore_chunks,
@@ -179,37 +183,98 @@ class Machine:
     # ---- commands ----------------------------------------------------------------------------------------------------------------------
 
     def apply(self, entry: bytes, applied: Applied) -> bytes:
-        self.size.written += len(entry) + COMMAND_OVERHEAD_BYTES
-        if applied.format > self._moment._format:
-            self._raise_format(applied.format)
+        """Applies a single command, as a batch of its own."""
+        return self.begin_batch(iter((applied,)), applied.version, applied.format, 1.0)(entry)
+
+    def begin_batch(
+        self, positions: Iterator[tuple[int, int, float]], version: int, format: int, ticks_per_second: float = 1e6
+    ) -> Callable[[bytes], bytes]:
+        """Returns the function that applies the commands at these positions, one per call."""
+        self._positions, self._ticks_per_second = positions, ticks_per_second
+        self._batch_version, self._batch_format = version, format
+        return self._apply_next
+
+    def _apply_next(self, entry: bytes) -> bytes:
+        """Applies a command. Every node runs this for every command, so the common case makes few calls."""
+        index, term, ticks = next(self._positions)
+        moment, length = self._moment, len(entry)
+        self.size.written += length + COMMAND_OVERHEAD_BYTES
+        if self._batch_format > moment._format:
+            self._raise_format(self._batch_format)
+        # A short name ends at this offset. Calls from Python always start with such a prefix; other clients may encode
+        # the same call differently.
         name_at = self._name_at
-        if len(entry) > name_at:
-            # Fast path: a short name ends at this offset. Calls from Python always start with such a prefix; other
-            # clients may encode the same call differently.
-            size = name_at + entry[name_at] - 0x9F
-            signature = self._beginnings.get(entry[:size])
-            if signature is not None:
-                arguments = entry[size:] if len(entry) < _MAX_COPY_BYTES else memoryview(entry)[size:]
-                return self._run(signature, arguments, entry, applied)
-        if not self.has_begun or entry.startswith(ROW):
-            return self._begin(entry, applied)
-        is_internal = applied.format > 1 and entry.startswith(INTERNAL_PREFIX)
+        size = name_at + entry[name_at] - 0x9F if length > name_at else 0
+        signature: Signature | PartMethod | None = self._beginnings.get(entry[:size])
+        arguments: bytes | memoryview | msgspec.Raw
+        if signature is not None:
+            arguments = entry[size:] if length < _MAX_COPY_BYTES else memoryview(entry)[size:]
+        elif self.has_begun and not entry.startswith(ROW):
+            signature, arguments = self._decode_call(entry)
+        else:
+            kind = placed(self._batch_version, False, self._batch_format)
+            return self._begin(entry, kind(index, term, ticks / self._ticks_per_second))
+        state = self.state
+        attributes = state.__dict__
+        if attributes[RESERVED_ATTRIBUTE] is not moment:
+            raise self._taken()
+        moment.index, moment._term, moment.now = index, term, ticks / self._ticks_per_second
+        moment._entry = entry
+        if index <= self._replays_until:
+            self._replaying(signature, index)
+        if is_shared := self._has_inactive or self.interface.parts:
+            RUNNING.moment = moment
+            if self._has_inactive:
+                RUNNING.drafts = Drafts(moment.version)
+        try:
+            answer = signature.run(state, arguments)
+        except BaseException as error:
+            self._command_raised(signature, error)
+            raise
+        finally:
+            moment._entry = None
+            if is_shared:
+                RUNNING.moment = None
+                if self._has_inactive:
+                    RUNNING.drafts = None
+        if moment._changed is not None:
+            self._watched.ran(signature)
+        if len(attributes) != self._attributes and (strays := self._tidy()):
+            kind_name = type(state).__name__
+            raise AttributeError(
+                f"{signature.where} sets {strays[0]}, which is not declared; add `{strays[0]}: <type>` to {kind_name}"
+            )
+        return answer
+
+    def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
+        """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
+        self._tidy()
+        if isinstance(error, Refused):
+            if self._moment._format >= 2:
+                error._include_subclass()
+            if self._moment._changed is not None:
+                self._watched.ran(signature)
+        if isinstance(error, MemoryError) and has_memory():
+            raise ValueError(f"{signature.where} needs more memory than this node has") from None
+
+    def _decode_call(self, entry: bytes) -> tuple[Signature | PartMethod, msgspec.Raw]:
+        """Returns the command that an entry calls, and its encoded arguments."""
+        is_internal = self._batch_format > 1 and entry.startswith(INTERNAL_PREFIX)
         try:
             call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise self._wrong(f"a command must be encoded as [class, version, command, arguments]: {error}") from None
         if is_internal:
-            return self._run(self._internal(call), call.arguments, entry, applied)
+            return self._internal(call), call.arguments
         if path := bytes(call.path):
             part = path, call.name, call.cls, call.version
-            return self._run(self.part_methods.get(part) or self._of_part(*part), call.arguments, entry, applied)
+            return self.part_methods.get(part) or self._of_part(*part), call.arguments
         signature = self.interface.commands.get(call.name)
         if call.cls == self.interface.name:
             self.versions.check_call(self.interface, call.name, call.version)
         if signature is None or call.cls != self.interface.name:
             raise self._unknown(call)
-        signature = self.versions.for_callers(call.name, signature, call.version)
-        return self._run(signature, call.arguments, entry, applied)
+        return self.versions.for_callers(call.name, signature, call.version), call.arguments
 
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:
@@ -244,51 +309,6 @@ class Machine:
     def of_part(self, place: Place, signature: Signature, path: bytes | None) -> PartMethod:
         """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
         return PartMethod(place, signature, self._moment, path)
-
-    def _run(
-        self,
-        signature: Signature | PartMethod,
-        arguments: bytes | memoryview | msgspec.Raw,
-        entry: bytes,
-        applied: Applied,
-    ) -> bytes:
-        state, moment = self.state, self._moment
-        attributes = state.__dict__
-        if attributes[RESERVED_ATTRIBUTE] is not moment:
-            raise self._taken()
-        moment.index, moment._term, moment.now = applied
-        moment._entry = entry
-        if moment.index <= self._replays_until:
-            self._replaying(signature, moment.index)
-        if self._has_inactive:
-            RUNNING.moment, RUNNING.drafts = moment, Drafts(moment.version)
-        elif self.interface.parts:
-            RUNNING.moment = moment
-        try:
-            answer = signature.run(state, arguments)
-        except BaseException as error:
-            # The exception is either the command's outcome or a fault of this node.
-            self._tidy()
-            if isinstance(error, Refused):
-                if moment._format >= 2:
-                    error._include_subclass()
-                if moment._changed is not None:
-                    self._watched.ran(signature)
-            if isinstance(error, MemoryError) and has_memory():
-                raise ValueError(f"{signature.where} needs more memory than this node has") from None
-            raise
-        finally:
-            moment._entry = RUNNING.moment = None
-            if self._has_inactive:
-                RUNNING.drafts = None
-        if moment._changed is not None:
-            self._watched.ran(signature)
-        if len(attributes) != self._attributes and (strays := self._tidy()):
-            kind = type(state).__name__
-            raise AttributeError(
-                f"{signature.where} sets {strays[0]}, which is not declared; add `{strays[0]}: <type>` to {kind}"
-            )
-        return answer
 
     def _wrong(self, text: str) -> Refused:
         return Refused(text, code="raftify.wrong_call")

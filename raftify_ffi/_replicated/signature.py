@@ -22,6 +22,7 @@ from .codec.values import Codec, answering, has_offsets, is_exact
 from .context import RUNNING
 
 _encode: Final = msgpack.Encoder().encode
+_NONE: Final = _encode(None)
 _values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter
 _SUPPORTED_PARAMETER_KINDS: Final = (
@@ -117,6 +118,7 @@ class Signature:
         self._dates = any(kind.dates for kind in kinds.values())
         self._unassigned = any(kind.unassigned for kind in kinds.values())
         self._answer = answering(result)
+        self._may_return_none = type(None) in result.exact
         #: Decodes a result.
         self.result = Codec(result).read_result
         #: How many more calls are checked for state changes when it runs as a query.
@@ -169,7 +171,7 @@ class Signature:
 
     def write_oldest(self, arguments: tuple[Any, ...], named: dict[str, Any], version: int) -> tuple[int, bytes]:
         """Encodes a call in the oldest version, from `version` on, that can express it. Returns that version too."""
-        data = self.declared._write(arguments, named)
+        data = self.declared.write(arguments, named)
         while hidden := [one for one in self.additions if one.version > version]:
             try:
                 return version, strip(data, hidden, only_defaults=True)
@@ -183,21 +185,8 @@ class Signature:
         """Encodes the arguments of a call. Raises `InvalidArgument` for invalid ones, and `Refused` for ones that need a
         later version, before anything is sent.
         """
-        if self._version is None:
-            return self._write(arguments, named)
-        data, active = self.declared._write(arguments, named), self._version
-        try:
-            return strip(data, [one for one in self.additions if one.version > active], only_defaults=True)
-        except NotDefault as error:
-            raise Refused(
-                f"{self.where}: {error.addition.name} was added in version {error.addition.version}, but version "
-                f"{active} is active; leave it at its default, or run `raftify_cli version set ADDR {active + 1}` once "
-                "every member has the new code",
-                code="raftify.version",
-                data={"version": active},
-            ).of_the_library() from None
-
-    def _write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        if self._version is not None:
+            return self._write_older(arguments, named, self._version)
         try:
             if self._plain:
                 call = self._call(*arguments, **named)
@@ -215,6 +204,19 @@ class Signature:
                 hint = f"; to set a timeout, write within({named['timeout']!r}).call(…)"
             raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
         return data
+
+    def _write_older(self, arguments: tuple[Any, ...], named: dict[str, Any], active: int) -> bytes:
+        data = self.declared.write(arguments, named)
+        try:
+            return strip(data, [one for one in self.additions if one.version > active], only_defaults=True)
+        except NotDefault as error:
+            raise Refused(
+                f"{self.where}: {error.addition.name} was added in version {error.addition.version}, but version "
+                f"{active} is active; leave it at its default, or run `raftify_cli version set ADDR {active + 1}` once "
+                "every member has the new code",
+                code="raftify.version",
+                data={"version": active},
+            ).of_the_library() from None
 
     def _write_compared(self, call: Any) -> bytes:
         """Encodes the arguments, and raises if one of them would lose data on its way to the nodes."""
@@ -270,6 +272,8 @@ class Signature:
             value = self.function(state, *arguments)
         if ended is not None:
             ended()
+        if value is None and self._may_return_none:
+            return _NONE
         try:
             return self._answer(value, state)
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
@@ -282,7 +286,7 @@ class Signature:
         """Calls `condition` in place of the method, with the same arguments."""
         probe = copy.copy(self)
         probe.function, probe._answer = condition, lambda value, _: b"true" if value else b""
-        return bool(probe.run(state, data))
+        return probe.run(state, data) == b"true"
 
     def ask(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None

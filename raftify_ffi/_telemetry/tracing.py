@@ -26,6 +26,12 @@ Attributes = Mapping[str, str | int]
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 
 
+def is_tracing() -> bool:
+    """Whether the application has set an OpenTelemetry provider. Without one, spans would be discarded."""
+    api = sys.modules.get("opentelemetry.trace")
+    return api is not None and not isinstance(api.get_tracer_provider(), api.ProxyTracerProvider)
+
+
 def trace_proposals(
     proposer: object, methods: tuple[str, ...], attributes: Attributes, *, applies: bool = False
 ) -> ApplySpans | None:
@@ -33,9 +39,9 @@ def trace_proposals(
 
     If the proposer is a node (`applies`), returns the object that creates the spans for `apply`.
     """
-    api = sys.modules.get("opentelemetry.trace")
-    if api is None or isinstance(api.get_tracer_provider(), api.ProxyTracerProvider):
-        return None  # no provider is set, so the spans would be discarded
+    if not is_tracing():
+        return None
+    api = sys.modules["opentelemetry.trace"]
     spans = ApplySpans(api, attributes) if applies else None
     tracer = api.get_tracer("raftify_ffi")
     for name in methods:
