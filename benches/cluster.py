@@ -32,8 +32,8 @@ UVLOOP = ["pip", "install", "--quiet", "--disable-pip-version-check", "uvloop>=0
 #: come first, followed by the other libraries.
 DRIVERS: dict[str, tuple[str, list[str]]] = {
     "python": ("raftify_ffi_python", []),
-    "python-call": ("variants/python-call", []),
     "python-async": ("variants/python-async", []),
+    "python-call": ("variants/python-call", []),
     "python-many": ("variants/python-many", []),
     "python-uvloop": ("variants/python-uvloop", [os.environ.get("BENCH_PYTHON", sys.executable), "-m", *UVLOOP]),
     "rust": ("raftify_engine_rust", RUST),
