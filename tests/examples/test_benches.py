@@ -76,7 +76,9 @@ def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
 
 
 def test_what_programs_share_is_measured(tmp_path: Path) -> None:
-    done = run(["-m", "kit", "--only", "lock,insert,blocking", "--inflight", "8", "--windows", "1", "raftify"], tmp_path)
+    done = run(
+        ["-m", "kit", "--only", "lock,insert,blocking", "--inflight", "8", "--windows", "1", "raftify"], tmp_path
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith("| raftify_ffi")]
     assert len(rows) == 2 + 6 and all(float(row[2]) > 0 for row in rows), done.stdout
