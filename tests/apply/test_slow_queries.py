@@ -7,14 +7,24 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster import leader_of, nodes_in_one_loop, one_node
 
-from raftify_ffi import Raft, RaftServiceClient, RaftTimeout, Refused, Replicated, command, connect_blocking, query
+from raftify_ffi import (
+    Closed,
+    Raft,
+    RaftServiceClient,
+    RaftTimeout,
+    Refused,
+    Replicated,
+    command,
+    connect_blocking,
+    query,
+)
 from raftify_ffi._apply import query_threads
 from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
 
@@ -214,15 +224,21 @@ async def test_queries_that_never_end_are_no_more_than_a_few(tmp_path: Path, gat
                 await asyncio.sleep(0.01)
 
 
-async def test_a_node_is_closed_while_its_queries_run(tmp_path: Path, gate: Gate) -> None:
-    async with one_node(tmp_path, Purse()) as raft:
+@pytest.mark.parametrize("blocks_a_command", [False, True])
+async def test_a_node_is_closed_while_its_queries_run(tmp_path: Path, gate: Gate, blocks_a_command: bool) -> None:
+    async with one_node(tmp_path, Purse(), hung_program=PATIENCE) as raft:
         slow = asyncio.create_task(raft.within(None).call(Purse.slow))
         await gate.wait_for()
-        put = asyncio.create_task(raft.call(Purse.put, 1))
-        await asyncio.sleep(0)
-    for call in (slow, put):
-        with pytest.raises(Exception, match="closed"):
-            await call
+        if blocks_a_command:
+            committed = raft.status.commit_index
+            put = asyncio.create_task(raft.call(Purse.put, 1))
+            while raft.status.commit_index == committed:
+                await asyncio.sleep(0.01)
+    with pytest.raises(Closed):
+        await slow
+    if blocks_a_command:
+        with suppress(Closed):
+            assert await put == 1
 
 
 async def test_queries_are_answered_where_the_system_starts_no_more_threads(
