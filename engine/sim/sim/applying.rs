@@ -71,7 +71,8 @@ impl World {
                         entry.index,
                         life.machine.applied
                     );
-                    if mode == PrepareMode::Always && format > 1 {
+                    if mode == PrepareMode::Always && format > 1 && !self.oracle.unprepared_terms.contains(&entry.term)
+                    {
                         life.machine.check_prepared(id, entry.index, batch.command(entry));
                     }
                     integrity::check_lineage(&life.core, &life.machine, entry.index);

@@ -337,6 +337,7 @@ impl World {
     pub fn poll(&mut self, at: Place) {
         let (now, wall) = self.clock(at.0);
         let (tick, rate) = (self.profile.tick, self.hosts[&at.0].rate);
+        let prepares = self.hosts[&at.0].format >= PREPARE_FORMAT;
         let Some(life) = self.life(at) else { return };
         life.poll_due = false;
         life.core.begin_turn(now, wall);
@@ -344,12 +345,16 @@ impl World {
         let voters = voters_of(&life.core);
         let actions = life.core.poll();
         let format = life.core.cluster().format().number;
+        let positions = life.core.positions();
         let told = std::mem::take(&mut life.told);
         let more = life.core.has_more() || life.core.owes_entries();
         // The next deadline counts here only if it is due before the next tick.
         let due = life.core.next_deadline().map(|due| due.saturating_sub(now) * 1000 / rate);
         let due = due.filter(|after| (1..tick).contains(after) && !std::mem::replace(&mut life.deadline_due, true));
         self.oracle.newest_format = self.oracle.newest_format.max(format);
+        if positions.leader == at.0 && !prepares {
+            self.oracle.unprepared_terms.insert(positions.term);
+        }
         self.carry_out(at, actions, voters);
         self.clients.told_ended(&told);
         if more {
