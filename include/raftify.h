@@ -298,6 +298,11 @@
 #define RAFTIFY_ERR_HISTORY_LOST -30
 
 /**
+ * The role in the caller's certificate does not allow the request. It had no effect.
+ */
+#define RAFTIFY_ERR_PERMISSION_DENIED -34
+
+/**
  * The state has reached its quota, and the command does not free space. It was not committed.
  */
 #define RAFTIFY_ERR_QUOTA_EXCEEDED -36
@@ -1051,6 +1056,7 @@ struct raftify_config *raftify_config_new(void);
  *   tls_key                       -          PEM file with its private key
  *   tls_ca                        -          PEM file with the trusted CAs
  *   tls_server_name               -          name in the nodes' certificates, if not the host
+ *   tls_require_role              false      reject certificates that have no role
  *   log_engine                    segment    or "lmdb"; used when the directory is created
  *   disk_quota                    0          maximum size of the log; 0: no limit
  *   tick_interval                 0.1        length of a tick
@@ -1162,7 +1168,10 @@ struct raftify_config *raftify_config_new(void);
  * TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
  * A node's certificate must name the host of its raft_addr, or "tls_server_name" if all nodes share one
  * name. The node reads the files at startup, and reloads them before a connection if they have changed.
- * If the new files are unusable, it keeps using the previous certificates.
+ * If the new files are unusable, it keeps using the previous certificates. A certificate may carry a role,
+ * in a subject alternative name such as URI:raftify-role:client. The roles are node, admin, client and
+ * read-only. A request that the role does not allow fails with RAFTIFY_ERR_PERMISSION_DENIED. A certificate
+ * without a role has all rights, unless "tls_require_role" is set.
  *
  * name, value: UTF-8, borrowed for the call.
  * error: optional; receives an error object on failure.
@@ -1360,7 +1369,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  *
  * "role" is "leader", "follower", "candidate", "learner", "waiting" (not a member yet), "removed" or
  * "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
- * "held_index" is the last index that was in the node's log at startup.
+ * "held_index" is the last index that was in the node's log at startup. "release" is the version of the
+ * library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
+ * node's certificate or one of its intermediates expires, in seconds since 1970.
  *
  * "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
  * lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for

@@ -438,6 +438,11 @@ class ConnectionFailed(RaftError):
     """A node could not be reached. The message says why."""
 
 
+@_status(-34)
+class PermissionDenied(RaftError):
+    """The role in the client's certificate does not allow the request. The call had no effect."""
+
+
 @_status(-22)
 class TlsError(ConnectionFailed):
     """A certificate file cannot be used, or one side rejected the other's certificate.

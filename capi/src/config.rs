@@ -87,6 +87,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   tls_key                       -          PEM file with its private key
 ///   tls_ca                        -          PEM file with the trusted CAs
 ///   tls_server_name               -          name in the nodes' certificates, if not the host
+///   tls_require_role              false      reject certificates that have no role
 ///   log_engine                    segment    or "lmdb"; used when the directory is created
 ///   disk_quota                    0          maximum size of the log; 0: no limit
 ///   tick_interval                 0.1        length of a tick
@@ -198,7 +199,10 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// TLS 1.3 on all of the node's connections: each side presents a certificate issued by a CA in tls_ca.
 /// A node's certificate must name the host of its raft_addr, or "tls_server_name" if all nodes share one
 /// name. The node reads the files at startup, and reloads them before a connection if they have changed.
-/// If the new files are unusable, it keeps using the previous certificates.
+/// If the new files are unusable, it keeps using the previous certificates. A certificate may carry a role,
+/// in a subject alternative name such as URI:raftify-role:client. The roles are node, admin, client and
+/// read-only. A request that the role does not allow fails with RAFTIFY_ERR_PERMISSION_DENIED. A certificate
+/// without a role has all rights, unless "tls_require_role" is set.
 ///
 /// name, value: UTF-8, borrowed for the call.
 /// error: optional; receives an error object on failure.

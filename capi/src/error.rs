@@ -82,6 +82,8 @@ pub const RAFTIFY_ERR_SESSION_EXPIRED: i32 = -29;
 /// Members restarted from older copies of their directories, and a majority continued without entries that
 /// this node knows to be committed.
 pub const RAFTIFY_ERR_HISTORY_LOST: i32 = -30;
+/// The role in the caller's certificate does not allow the request. It had no effect.
+pub const RAFTIFY_ERR_PERMISSION_DENIED: i32 = -34;
 /// The state has reached its quota, and the command does not free space. It was not committed.
 pub const RAFTIFY_ERR_QUOTA_EXCEEDED: i32 = -36;
 

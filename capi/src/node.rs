@@ -231,7 +231,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 ///
 /// "role" is "leader", "follower", "candidate", "learner", "waiting" (not a member yet), "removed" or
 /// "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
-/// "held_index" is the last index that was in the node's log at startup.
+/// "held_index" is the last index that was in the node's log at startup. "release" is the version of the
+/// library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
+/// node's certificate or one of its intermediates expires, in seconds since 1970.
 ///
 /// "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
 /// lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for

@@ -209,6 +209,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         connected: true,
         last_seen: None,
         refused: None,
+        release: Some(String::new()),
     };
     let status = Status {
         node_id: 1,
@@ -230,6 +231,8 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         languages: Some(String::new()),
         quota: Some(raftify_engine::status::QuotaStatus { size: 0, limit: None, enforced: false }),
         code_notice: Some(String::new()),
+        release: Some(String::new()),
+        certificate_expires: Some(1),
         other_code: [(2, String::new())].into(),
         verification: Some(VerificationStatus {
             running: Some(PassProgress { started_index: 1, slices: 1, progress: 0.5 }),

@@ -18,7 +18,7 @@ class TlsConfig:
 
     Both sides must present a certificate signed by a CA in `ca`. A node's certificate must name the host of its
     `raft_addr`, or `server_name`, and be valid for both server and client authentication. A client's certificate can
-    have any name.
+    have any name. A certificate can carry a role that limits its rights, such as `URI:raftify-role:read-only`.
 
     The files are read at startup, and `TlsError` is raised if one cannot be used. Changed files are read again
     before the next connection, so you can rotate certificates without a restart. If the new files cannot be used,
@@ -29,36 +29,42 @@ class TlsConfig:
     cert: str | os.PathLike[str]
     #: The certificate's private key, unencrypted.
     key: str | os.PathLike[str]
-    #: The trusted CA certificates. Anyone with a certificate from one of them is trusted like a member, so use a
-    #: separate CA for each cluster.
+    #: The trusted CA certificates. Use a separate CA for each cluster.
     ca: str | os.PathLike[str]
     #: The name to expect in every node's certificate. Defaults to the host being connected to.
     server_name: str | None = None
+    #: Whether to reject certificates that have no role. Otherwise they have all the rights of a member.
+    require_role: bool = False
 
     def __post_init__(self) -> None:
         for name in ("cert", "key", "ca"):
             object.__setattr__(self, name, checked(f"tls.{name}", "path", getattr(self, name)))
         if self.server_name is not None:
             checked("tls.server_name", "text", self.server_name)
+        if not isinstance(self.require_role, bool):
+            raise invalid("tls.require_role", self.require_role, "must be True or False")
 
     def settings(self) -> dict[str, str]:
         """Returns the settings under the engine's names for them."""
         files = {f"tls_{name}": expand_path(f"tls.{name}", getattr(self, name)) for name in ("cert", "key", "ca")}
+        if self.require_role:
+            files["tls_require_role"] = "true"
         return files if self.server_name is None else {**files, "tls_server_name": self.server_name}
 
     @classmethod
     def from_dict(cls, settings: Mapping[str, Any]) -> TlsConfig:
-        """Creates a `TlsConfig` from a mapping with the keys `cert`, `key`, `ca` and `server_name`.
+        """Creates a `TlsConfig` from a mapping with the keys `cert`, `key`, `ca`, `server_name` and `require_role`.
 
         Raises:
             InvalidConfig: A required key is missing, or a key is unknown.
         """
-        names = {"cert", "key", "ca", "server_name"}
-        for name in sorted(settings.keys() - names):
+        required = {"cert", "key", "ca"}
+        for name in sorted(settings.keys() - required - {"server_name", "require_role"}):
             raise InvalidConfig(
-                f"tls.{name}: unknown setting; the TLS settings are cert, key, ca and server_name", field=f"tls.{name}"
+                f"tls.{name}: unknown setting; the TLS settings are cert, key, ca, server_name and require_role",
+                field=f"tls.{name}",
             )
-        for name in sorted(names - settings.keys() - {"server_name"}):
+        for name in sorted(required - settings.keys()):
             raise InvalidConfig(
                 f"tls.{name}: this setting is missing; TLS requires cert, key and ca", field=f"tls.{name}", value=None
             )

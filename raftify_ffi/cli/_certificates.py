@@ -10,7 +10,7 @@ import datetime
 import ipaddress
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,8 +23,11 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
-#: The name of the certificate for programs that are no nodes, such as `raftify_cli`.
+#: The name of the default client certificate, which has no role.
 CLIENT: Final = "client"
+CLIENT_ROLES: Final = ("admin", "client", "read-only")
+_ROLE_PREFIX: Final = "raftify-role:"
+_FILE_NAME_PATTERN: Final = re.compile(r"(?!ca$)(?!.*-key$)[A-Za-z0-9][A-Za-z0-9._-]*")
 CA_DAYS: Final = 3650
 _HOST_NAME_PATTERN: Final = re.compile(
     r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_-]{0,62})(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,62}))*"
@@ -42,11 +45,29 @@ def parse_hosts(given: Sequence[str]) -> dict[str, list[str]]:
         name, equals, hosts = text.partition("=")
         if not equals or not hosts:
             raise _wrong(f"{text}: expected NAME=HOST, for example node-1=10.0.0.1")
-        if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]*", name) or name in ("ca", CLIENT):
+        if not _FILE_NAME_PATTERN.fullmatch(name) or name == CLIENT:
             raise _wrong(f"{text}: {name!r} cannot be used as a file name here; choose a name such as node-1")
         if name in found:
             raise _wrong(f"{text}: {name} is given twice; list its hosts together: {name}=HOST,HOST")
         found[name] = [_host(text, host.strip()) for host in hosts.split(",")]
+    return found
+
+
+def parse_clients(given: Sequence[str], nodes: Collection[str]) -> dict[str, str]:
+    """Returns the role of each client certificate, by the name of its files."""
+    found: dict[str, str] = {}
+    for text in given:
+        name, _, role = text.partition("=")
+        if role.lower() not in CLIENT_ROLES:
+            reason = f"expected NAME=ROLE, where ROLE is one of {', '.join(CLIENT_ROLES)}"
+        elif not _FILE_NAME_PATTERN.fullmatch(name):
+            reason = f"{name!r} cannot be used as a file name here; choose a name such as web"
+        elif name in found or name in nodes:
+            reason = f"{name} is given twice; give each certificate its own name"
+        else:
+            found[name] = role.lower()
+            continue
+        raise CliError(f"--client {text}: {reason}", ExitCode.USAGE)
     return found
 
 
@@ -90,7 +111,7 @@ class Authority:
         if certificate is None:
             if not made:
                 raise CliError(f"{directory}: has ca-key.pem but no ca.pem; restore ca.pem, or use another directory")
-            certificate = self._issue("ca", [], key)
+            certificate = self._issue("ca", [], None, key)
         elif made or certificate.public_key() != key.public_key():
             raise CliError(f"{directory}: ca-key.pem does not match ca.pem; restore the matching key")
         self._signer, self._ca = key, certificate
@@ -127,7 +148,9 @@ class Authority:
         except ValueError as error:
             raise CliError(f"{path}: not a valid certificate: {error}") from error
 
-    def _issue(self, name: str, hosts: Sequence[str], key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+    def _issue(
+        self, name: str, hosts: Sequence[str], role: str | None, key: ec.EllipticCurvePrivateKey
+    ) -> x509.Certificate:
         from cryptography import x509
         from cryptography.hazmat.primitives import hashes, serialization
         from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -153,10 +176,11 @@ class Authority:
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
             .add_extension(_usage(is_ca), critical=True)
         )
-        if hosts:
-            builder = builder.add_extension(
-                x509.SubjectAlternativeName(list(map(_general_name, hosts))), critical=False
-            )
+        names = [_general_name(host) for host in hosts]
+        if role is not None:
+            names.append(x509.UniformResourceIdentifier(_ROLE_PREFIX + role))
+        if names:
+            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         if not is_ca:
             # Nodes dial each other, so they are clients as well. Clients never act as servers.
             purposes = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
@@ -165,24 +189,29 @@ class Authority:
         _write(self.directory / f"{name}.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
         return certificate
 
-    def provide(self, name: str, hosts: Sequence[str]) -> dict[str, Any]:
+    def provide(self, name: str, hosts: Sequence[str], role: str | None) -> dict[str, Any]:
         """Makes the key and the certificate of that name, as far as they are missing."""
         certificate = self._certificate(name)
         if certificate is not None:
-            missing = sorted(set(hosts) - set(_hosts_in(certificate)))
-            if missing:
+            its_hosts, its_role = _names_in(certificate)
+            missing = sorted(set(hosts) - set(its_hosts))
+            # A certificate without a role has the rights of a node.
+            if missing or (role is not None and role != (its_role or "node")):
+                problem = f"does not cover {', '.join(missing)}" if missing else f"does not have the role {role}"
                 raise CliError(
-                    f"{self.directory / name}.pem: does not cover {', '.join(missing)}; remove it and run this "
-                    "command again to issue a new certificate for the same key"
+                    f"{self.directory / name}.pem: {problem}; remove it and run this command again to issue a new "
+                    "certificate for the same key"
                 )
+            role = its_role
             if not (self.directory / f"{name}-key.pem").exists():
                 raise CliError(f"{self.directory / name}-key.pem is missing; restore it, or remove {name}.pem as well")
             made = False
         else:
-            certificate, made = self._issue(name, hosts, self._key(name)[0]), True
+            certificate, made = self._issue(name, hosts, role, self._key(name)[0]), True
         return {
             "name": name,
             "hosts": list(hosts),
+            "role": role,
             "made": made,
             "until": f"{certificate.not_valid_after_utc:%Y-%m-%d}",
             "expired": certificate.not_valid_after_utc <= self._now,
@@ -206,14 +235,17 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _hosts_in(certificate: x509.Certificate) -> list[str]:
+def _names_in(certificate: x509.Certificate) -> tuple[list[str], str | None]:
+    """Returns the hosts and the role that a certificate names."""
     from cryptography import x509
 
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
-        return []
-    return [*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))]
+        return [], None
+    hosts = [*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))]
+    uris = (uri.lower() for uri in names.get_values_for_type(x509.UniformResourceIdentifier))
+    return hosts, next((uri.removeprefix(_ROLE_PREFIX) for uri in uris if uri.startswith(_ROLE_PREFIX)), None)
 
 
 @click.group()
@@ -227,9 +259,15 @@ def tls() -> None:
     "--host",
     "hosts",
     multiple=True,
-    required=True,
     metavar="NAME=HOST[,HOST...]",
     help="A node's file name, and the hosts at which others reach it. Repeat for each node.",
+)
+@click.option(
+    "--client",
+    "clients",
+    multiple=True,
+    metavar="NAME=ROLE",
+    help="A client's file name, and its role: admin, client or read-only. Repeat for each client.",
 )
 @click.option(
     "--days",
@@ -239,13 +277,18 @@ def tls() -> None:
     help="Number of days for which the certificates are valid.",
 )
 @_options.output_option
-def tls_init(directory: str, hosts: tuple[str, ...], days: int, output: str | None) -> None:
-    """Create a CA in DIR, a certificate for each node, and a certificate named `client` for all clients.
+def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], days: int, output: str | None) -> None:
+    """Create a CA in DIR, and a certificate for each node and client.
+
+    Without --client, all clients share a certificate named `client`, which has no role and therefore all rights.
 
     Existing files are kept, so you can run the command again to add a node. If a certificate was removed, a new one
     is issued for the same key.
     """
-    named, folder = parse_hosts(hosts), Path(directory)
+    if not hosts and not clients:
+        raise CliError("--host is missing; name each node, for example --host node-1=10.0.0.1", ExitCode.USAGE)
+    nodes, folder = parse_hosts(hosts), Path(directory)
+    roles: Mapping[str, str | None] = parse_clients(clients, nodes) or {CLIENT: None}
     try:
         import cryptography  # noqa: F401
     except ModuleNotFoundError as error:
@@ -256,14 +299,16 @@ def tls_init(directory: str, hosts: tuple[str, ...], days: int, output: str | No
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         authority = Authority(folder, days)
-        made = [authority.provide(name, its) for name, its in {**named, CLIENT: []}.items()]
+        made = [authority.provide(name, its, "node") for name, its in nodes.items()]
+        made += [authority.provide(name, [], role) for name, role in roles.items()]
     except OSError as error:
         raise CliError(f"{error.filename or folder}: {error.strerror}; choose a writable directory") from error
     if _render.wants_json(output):
         _render.print_json({"directory": str(folder), "certificates": made})
         return
     for one in made:
-        who = f"{one['name']} ({', '.join(one['hosts'])})" if one["hosts"] else one["name"]
+        details = ", ".join(one["hosts"]) or one["role"]
+        who = f"{one['name']} ({details})" if details else one["name"]
         if one["expired"]:
             remedy = f"remove {folder / one['name']}.pem and run this command again to renew it"
             _render.paragraph(f"{who}: expired on {one['until']}; {remedy}")

@@ -63,6 +63,7 @@ _EXIT_CODE_BY_ERROR: tuple[tuple[str, ExitCode], ...] = (
     ("ApplyError", ExitCode.REJECTED),
     ("SnapshotFailed", ExitCode.REJECTED),
     ("MembershipError", ExitCode.REJECTED),
+    ("PermissionDenied", ExitCode.REJECTED),
 )
 
 

@@ -83,7 +83,7 @@ def test_sentences_keep_their_words_whole_in_a_terminal(tmp_path: Path) -> None:
 
 def test_a_certificate_that_has_expired_comes_with_the_way_to_a_new_one(tmp_path: Path) -> None:
     (tmp_path / "ca").mkdir()
-    Authority(tmp_path / "ca", -1 / 48).provide("node-1", ["10.0.0.1"])
+    Authority(tmp_path / "ca", -1 / 48).provide("node-1", ["10.0.0.1"], "node")
     told = tls_init(tmp_path, "node-1=10.0.0.1", output="table").stdout
     assert "node-1 (10.0.0.1): expired on" in told and "remove ca/node-1.pem and run this command again" in told
     (tmp_path / "ca" / "node-1.pem").unlink()

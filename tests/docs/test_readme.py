@@ -197,9 +197,10 @@ def local(text: str) -> str:
 
 @pytest.mark.parametrize("way", ["tls init", "openssl"])
 def test_the_guide_to_certificates_works_as_written(place: Place, way: str) -> None:
-    *ways, program, shell, watch = blocks(ROOT / "docs" / "operations" / "tls.md")
-    directives = [*["make certificates"] * 2, "in a node with certificates", *["while it runs"] * 2]
-    assert [block.directive for block in (*ways, program, shell, watch)] == directives
+    found = blocks(ROOT / "docs" / "operations" / "tls.md")
+    *ways, program, shell, roles, watch = [block for block in found if not block.text.startswith("audit:")]
+    directives = [*["make certificates"] * 2, "in a node with certificates", *["while it runs"] * 3]
+    assert [block.directive for block in (*ways, program, shell, roles, watch)] == directives
     (made,) = [block for block in ways if way in block.text]
     if way == "openssl" and shutil.which("openssl") is None:
         pytest.skip("there is no OpenSSL")
@@ -223,6 +224,7 @@ def test_the_guide_to_certificates_works_as_written(place: Place, way: str) -> N
     with Process([sys.executable, "node.py"], place.directory, place.environment()) as node:
         node.wait_for_line("up", START_TIMEOUT)
         run_shell(shell)
+        run_shell(roles)
         if shutil.which("openssl") is not None:
             run_shell(watch)
 

@@ -296,6 +296,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         format: input.int_in_range(0..=3)?,
         digest_version: input.int_in_range(0..=2)?,
         repairs: input.arbitrary()?,
+        release: String::new(),
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         enforce_state_quota: false,
         state_quota: 0,

@@ -169,6 +169,8 @@ pub struct Core {
     divergence: Divergence,
     checks: Checks,
     repairs: Repairs,
+    /// Set by the driver, and only shown in the status.
+    pub certificate_expires: Option<u64>,
     snapshots: Snapshots,
     fetches: Fetches,
     peers: PeerTable,

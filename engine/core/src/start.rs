@@ -276,6 +276,7 @@ impl Core {
             divergence: Divergence::new(start, suspect),
             checks: Checks::new(commit_index),
             repairs: Repairs::default(),
+            certificate_expires: None,
             snapshots: Snapshots::new(now, log.bytes),
             fetches: Fetches::default(),
             peers: PeerTable::new(founding),

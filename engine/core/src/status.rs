@@ -8,6 +8,9 @@ use super::Core;
 use crate::types::cluster::NodeId;
 use crate::types::status::{PeerStatus, Role, Status};
 
+/// The version of this library.
+pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
 /// The indexes that the node has reached. `snapshot <= core_applied` and
 /// `applied <= core_applied <= commit <= last`, except while a received snapshot is being installed.
 /// `applied` is below `snapshot` only while a durable state machine replays entries that it had not persisted
@@ -80,6 +83,7 @@ impl Core {
                     connected,
                     last_seen: info.map(|s| self.now.saturating_sub(s.at) as f64 / 1e6),
                     refused: self.peers.refusal(m.id).filter(|_| !connected).cloned(),
+                    release: info.map(|info| info.release.clone()).filter(|release| !release.is_empty()),
                 };
                 (m.id, status)
             })
@@ -117,6 +121,8 @@ impl Core {
             other_code: self.other_code(),
             verification: self.verification_status(),
             repair: self.repair_status(),
+            release: Some(RELEASE.to_owned()),
+            certificate_expires: self.certificate_expires,
         }
     }
 }

@@ -48,6 +48,8 @@ impl NodeShared {
             other_code: Default::default(),
             verification: None,
             repair: None,
+            release: None,
+            certificate_expires: None,
         };
         NodeShared {
             status: Mutex::new(status),

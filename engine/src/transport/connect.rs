@@ -132,7 +132,9 @@ async fn open_socket(
     let tcp = Tcp::new(connected.into_inner());
     let Some(tls) = tls else { return Ok(Socket::plain(tcp)) };
     let shaken = TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp).await;
-    shaken.map(Socket::secured).map_err(|e| Unreachable::at(addr, &e))
+    let stream = shaken.map_err(|e| Unreachable::at(addr, &e))?;
+    tls.check_role(addr, stream.get_ref().1.peer_certificates())?;
+    Ok(Socket::secured(stream))
 }
 
 /// Opens a connection. All outgoing connections of the library are made here. On return, the other side has sent

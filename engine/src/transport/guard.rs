@@ -5,11 +5,13 @@ use std::future::Future;
 use std::io;
 use std::io::ErrorKind;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
+use super::access::Caller;
 use super::connection_limiter::{ConnectionSlot, SpareSlot};
 use super::service::TransportShared;
 
@@ -29,10 +31,18 @@ pub struct Guard {
     /// The deadline for a connection in a spare slot. `None` once a member has claimed the slot.
     spare: Option<Pin<Box<Sleep>>>,
     slot: ConnectionSlot,
+    caller: Arc<Caller>,
+}
+
+/// The facts about its connection that every request carries.
+#[derive(Clone)]
+pub struct Accepted {
+    pub standing: SpareSlot,
+    pub caller: Arc<Caller>,
 }
 
 impl Guard {
-    pub(super) fn new(shared: &TransportShared, slot: ConnectionSlot) -> Self {
+    pub(super) fn new(shared: &TransportShared, slot: ConnectionSlot, caller: Caller) -> Self {
         let mut stop = shared.stop.clone();
         let patience = shared.config.hello_timeout;
         Guard {
@@ -43,11 +53,12 @@ impl Guard {
             read: 0,
             spare: slot.standing.waits().then(|| Box::pin(tokio::time::sleep(patience))),
             slot,
+            caller: Arc::new(caller),
         }
     }
 
-    pub fn standing(&self) -> SpareSlot {
-        self.slot.standing.clone()
+    pub fn accepted(&self) -> Accepted {
+        Accepted { standing: self.slot.standing.clone(), caller: Arc::clone(&self.caller) }
     }
 
     /// Checks the connection before a read. An error ends the connection.

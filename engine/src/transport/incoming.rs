@@ -57,6 +57,8 @@ pub enum Incoming {
         lane: Lane,
         why: Unreachable,
     },
+    /// When the node's certificate expires, in seconds since 1970. Sent at startup and after each reload.
+    CertificateExpiry(Option<u64>),
     /// A message for the log that belongs to no lane.
     Said {
         level: slog::Level,

@@ -1,6 +1,7 @@
 //! Accepts connections on the listening sockets.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Server;
 
+use super::access::Caller;
 use super::connection_limiter::{full, ConnectionLimiter, ConnectionSlot};
 use super::guard::Guard;
 use super::service::{RaftService, TransportShared};
@@ -88,13 +90,13 @@ async fn accept(
         if shared.config.tls.is_some() {
             let (shared, connections) = (Arc::clone(&shared), connections.clone());
             tokio::spawn(async move {
-                if let Err(reason) = secure(&shared, tcp, slot, connections).await {
+                if let Err(reason) = secure(&shared, tcp, from, slot, connections).await {
                     shared.turn_away(from, reason);
                 }
             });
             continue;
         }
-        let io = Socket::plain(tcp).guarded(Guard::new(&shared, slot));
+        let io = Socket::plain(tcp).guarded(Guard::new(&shared, slot, Caller { addr: from, identity: None }));
         if connections.send(Ok(io)).await.is_err() {
             return;
         }
@@ -105,6 +107,7 @@ async fn accept(
 async fn secure(
     shared: &TransportShared,
     tcp: Tcp,
+    from: SocketAddr,
     slot: ConnectionSlot,
     connections: mpsc::Sender<io::Result<Socket>>,
 ) -> Result<(), String> {
@@ -123,8 +126,9 @@ async fn secure(
         shaken = shake_hands => shaken?,
         _ = stop.wait_for(|stop| *stop) => None,
     };
-    if let Some(stream) = stream {
-        let _ = connections.send(Ok(Socket::secured(stream).guarded(Guard::new(shared, slot)))).await;
+    if let Some((stream, tls)) = stream.zip(shared.config.tls.as_ref()) {
+        let caller = Caller { addr: from, identity: Some(tls.identify(stream.get_ref().1.peer_certificates())) };
+        let _ = connections.send(Ok(Socket::secured(stream).guarded(Guard::new(shared, slot, caller)))).await;
     }
     Ok(())
 }

@@ -22,6 +22,7 @@
 //! These modules limit incoming traffic, from the outermost layer inwards. Most of the sizes are in `config`.
 //!
 //! - `connection_limiter`: the number of connections.
+//! - `access`: the requests that a certificate's role allows.
 //! - `rpc::limited_body`: the size of client calls, individually and in total, and the bytes that a peer sends before
 //!   its handshake is accepted.
 //! - `rpc::calls_service`: the calls on a client's stream.
@@ -29,6 +30,9 @@
 //! - `service`: the number of streams, and the bytes of a peer's frames that the driver holds.
 //! - `peer::limits`: the memory that a peer's message uses once decoded.
 
+mod access;
+#[cfg(test)]
+mod access_tests;
 mod bind;
 mod config;
 pub(crate) mod connect;
@@ -120,7 +124,8 @@ impl Transport {
         let raft_addr = format!("{raft_host}:{port}");
         let (stop, stopped) = watch::channel(false);
         let shared = Arc::new(TransportShared::new(config, incoming, intake, stopped));
-        let tasks = listen::serve(Arc::clone(&shared), listeners);
+        let mut tasks = listen::serve(Arc::clone(&shared), listeners);
+        tasks.push(tokio::spawn(tls::expiry::watch(Arc::clone(&shared))));
         let local = Arc::new(Local { shared, hello: Mutex::default(), hello_set: Notify::new() });
         Ok(Transport { local, stop, peers: BTreeMap::new(), tasks, sending: Arc::default(), listen_addr, raft_addr })
     }

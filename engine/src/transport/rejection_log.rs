@@ -21,10 +21,10 @@ pub struct RejectionLog {
 impl RejectionLog {
     /// Returns the line for the log. Returns `None` if the same was logged less than [`PAUSE`] ago,
     /// or if too many others were.
-    pub fn line(&self, from: SocketAddr, reason: String, now: Instant) -> Option<String> {
+    pub fn line(&self, what: &str, from: SocketAddr, reason: String, now: Instant) -> Option<String> {
         let mut told = lock(&self.told);
         let over = |at: Instant| now.saturating_duration_since(at) >= PAUSE;
-        let line = format!("rejected a connection from {from}: {reason}");
+        let line = format!("rejected a {what} from {from}: {reason}");
         let key = (from.ip(), reason);
         if let Some((at, untold)) = told.get_mut(&key) {
             if !over(*at) {
@@ -54,7 +54,12 @@ mod tests {
         let rejections = RejectionLog::default();
         let start = Instant::now();
         let line = |host: u8, reason: &str, after: u64| {
-            rejections.line(([10, 0, 0, host], 7).into(), reason.into(), start + Duration::from_secs(after))
+            rejections.line(
+                "connection",
+                ([10, 0, 0, host], 7).into(),
+                reason.into(),
+                start + Duration::from_secs(after),
+            )
         };
         assert_eq!(line(1, "a", 0).as_deref(), Some("rejected a connection from 10.0.0.1:7: a"));
         assert!(line(2, "a", 1).is_some() && line(1, "b", 1).is_some(), "another host, another reason");

@@ -22,29 +22,31 @@ use tonic::server::{Grpc, NamedService};
 use tonic::{Response, Status, Streaming};
 use tower::Service;
 
+use super::access::{Action, Caller};
 use super::config::{
     refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, PEER, SERVICE, SMALL, SNAPSHOT,
 };
 use super::connection_limiter::SpareSlot;
 use super::envelope::{Envelope, OVERHEAD};
+use super::guard::Accepted;
 use super::host_names::HostNames;
 use super::incoming::{Incoming, Permit};
 use super::peer::limits;
 use super::peer::snapshot::{self, SnapshotIntake};
 use super::rejection_log::RejectionLog;
 use super::rpc::answer_budget::{BookedBytes, Sending};
-use super::rpc::answer_slot::unanswered;
 use super::rpc::backup;
 use super::rpc::calls_codec::MembersWire;
 use super::rpc::calls_service::calls;
 use super::rpc::codec::{decode_call, encode_answer};
+use super::rpc::gate::Gate;
 use super::rpc::home_cluster::{NodeCluster, CLUSTER};
 use super::rpc::limited_body::{overloaded, LimitedBody, PER_CALL};
 use super::rpc::raftify_py;
 use super::tls::{Dialling, News};
 use crate::cluster::{NodeId, Uid};
-use crate::error::{Error, ErrorCode, Result};
-use crate::request::{Reply, Request, Timeout};
+use crate::error::{ErrorCode, Result};
+use crate::request::Reply;
 use crate::sys::locks::lock;
 use crate::wire::{Hello, StreamKind, Verdict};
 
@@ -122,16 +124,27 @@ impl TransportShared {
         let _ = self.incoming.send(Incoming::Said { level, message });
     }
 
-    /// Logs that a caller's connection or call was rejected.
+    /// Logs that a connection was rejected.
     pub fn turn_away(&self, from: std::net::SocketAddr, reason: String) {
-        if let Some(line) = self.rejections.line(from, reason, std::time::Instant::now()) {
+        self.log_rejection("connection", from, reason);
+    }
+
+    pub(super) fn log_rejection(&self, what: &str, from: std::net::SocketAddr, reason: String) {
+        if let Some(line) = self.rejections.line(what, from, reason, std::time::Instant::now()) {
             self.say(slog::Level::Warning, line);
         }
     }
 
+    pub(super) fn report_expiry(&self) {
+        let _ = self.incoming.send(Incoming::CertificateExpiry(self.config.tls.as_ref().and_then(|tls| tls.expires())));
+    }
+
     fn tell(&self, news: Option<News>) {
         match news {
-            Some(Ok(message)) => self.say(slog::Level::Info, message),
+            Some(Ok(message)) => {
+                self.report_expiry();
+                self.say(slog::Level::Info, message);
+            }
             Some(Err(message)) => self.say(slog::Level::Error, message),
             None => {}
         }
@@ -226,21 +239,23 @@ impl Service<http::Request<Body>> for RaftService {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (shared, names) = (Arc::clone(&self.shared), Arc::clone(&self.shared));
         Box::pin(async move {
+            let Some(Some(from)) = request.extensions().get::<Option<Accepted>>().cloned() else {
+                return Ok(Status::internal("the connection has no caller; please report this").into_http());
+            };
             let mut answer = match request.uri().path() {
-                PEER => stream(shared, request, Method::Peer).await,
-                SNAPSHOT => stream(shared, request, Method::Snapshot).await,
-                CALL => call(shared, request).await,
-                CALLS => calls(shared, request).await,
-                BACKUP => match refuse_spare(&shared, &request) {
+                PEER => stream(shared, from, request, Method::Peer).await,
+                SNAPSHOT => stream(shared, from, request, Method::Snapshot).await,
+                CALL => call(shared, from, request).await,
+                CALLS => calls(shared, from, request).await,
+                BACKUP => match refuse_spare(&shared, &from) {
                     Some(refusal) => refusal,
-                    None => stream(shared, request, Method::Backup).await,
+                    None => stream(shared, from, request, Method::Backup).await,
                 },
                 path => match path.strip_prefix(raftify_py::METHODS).map(str::to_owned) {
                     Some(method) => {
-                        let answer = |shared: Arc<TransportShared>, message| async move {
-                            raftify_py::answer(&shared, &method, message).await
-                        };
-                        unary(shared, request, raftify_py::Bare, answer).await
+                        let answer =
+                            |gate: Gate, message| async move { raftify_py::answer(&gate, &method, message).await };
+                        unary(shared, from, request, raftify_py::Bare, answer).await
                     }
                     None => Status::unimplemented("no such method").into_http(),
                 },
@@ -260,18 +275,28 @@ enum Method {
     Backup,
 }
 
-async fn stream(shared: Arc<TransportShared>, request: http::Request<Body>, method: Method) -> HttpAnswer {
+async fn stream(
+    shared: Arc<TransportShared>,
+    from: Accepted,
+    request: http::Request<Body>,
+    method: Method,
+) -> HttpAnswer {
+    // A backup is authorized on its stream, where older clients understand an error too.
+    if method != Method::Backup {
+        if let Err(denied) = from.caller.authorize(&shared, Action::Replicate) {
+            return Status::permission_denied(denied.message).into_http();
+        }
+    }
     let Ok(slot) = Arc::clone(&shared.streams).try_acquire_owned() else {
         return Status::resource_exhausted("this node has reached its limit of streams").into_http();
     };
     let open = Arc::new(AtomicBool::new(false));
-    let standing = request.extensions().get::<SpareSlot>().cloned().unwrap_or_default();
     let limit = match method {
         Method::Peer => shared.config.max_frame,
         Method::Snapshot | Method::Backup => SMALL,
     };
     let request = request.map(|body| LimitedBody::greeting(body, Arc::clone(&open)));
-    let service = StreamService { shared, method, held: Some((open, standing, slot)) };
+    let service = StreamService { shared, method, held: Some((open, from, slot)) };
     Grpc::new(Envelope::default())
         .max_decoding_message_size(limit.saturating_add(OVERHEAD))
         .streaming(service, request)
@@ -281,7 +306,7 @@ async fn stream(shared: Arc<TransportShared>, request: http::Request<Body>, meth
 struct StreamService {
     shared: Arc<TransportShared>,
     method: Method,
-    held: Option<(Arc<AtomicBool>, SpareSlot, OwnedSemaphorePermit)>,
+    held: Option<(Arc<AtomicBool>, Accepted, OwnedSemaphorePermit)>,
 }
 
 impl Service<tonic::Request<Streaming<Bytes>>> for StreamService {
@@ -295,9 +320,15 @@ impl Service<tonic::Request<Streaming<Bytes>>> for StreamService {
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
         let (answers, body) = mpsc::channel(4);
-        if let Some((open, standing, slot)) = self.held.take() {
-            let accepted =
-                Inbound { shared: Arc::clone(&self.shared), stream: request.into_inner(), answers, open, standing };
+        if let Some((open, Accepted { standing, caller }, slot)) = self.held.take() {
+            let accepted = Inbound {
+                shared: Arc::clone(&self.shared),
+                stream: request.into_inner(),
+                answers,
+                open,
+                standing,
+                caller,
+            };
             let method = self.method;
             tokio::spawn(async move {
                 accepted.run(method).await;
@@ -315,6 +346,7 @@ pub struct Inbound {
     pub answers: mpsc::Sender<Result<Bytes, Status>>,
     open: Arc<AtomicBool>,
     standing: SpareSlot,
+    pub caller: Arc<Caller>,
 }
 
 impl Inbound {
@@ -418,27 +450,31 @@ impl Inbound {
 }
 
 /// Rejects a client's call if its connection holds a spare slot, which is reserved for members.
-pub(super) fn refuse_spare(shared: &TransportShared, request: &http::Request<Body>) -> Option<HttpAnswer> {
-    let (from, why) = request.extensions().get::<SpareSlot>()?.refusal()?;
+pub(super) fn refuse_spare(shared: &TransportShared, from: &Accepted) -> Option<HttpAnswer> {
+    let (from, why) = from.standing.refusal()?;
     shared.turn_away(from, why.clone());
     Some(refuse(ErrorCode::ConnectionFailed, &why).into_http())
 }
 
-async fn call(shared: Arc<TransportShared>, request: http::Request<Body>) -> HttpAnswer {
-    let answer = |shared: Arc<TransportShared>, message| async move {
-        Ok(Bytes::from(encode_answer(&answer(&shared, message).await)))
-    };
-    unary(shared, request, Envelope::default(), answer).await
+async fn call(shared: Arc<TransportShared>, from: Accepted, request: http::Request<Body>) -> HttpAnswer {
+    let answer = |gate: Gate, message| async move { Ok(Bytes::from(encode_answer(&answer(&gate, message).await))) };
+    unary(shared, from, request, Envelope::default(), answer).await
 }
 
 /// Serves a call that has its own HTTP/2 stream. `answer` maps the request message to the response.
-async fn unary<C, F, A>(shared: Arc<TransportShared>, request: http::Request<Body>, codec: C, answer: F) -> HttpAnswer
+async fn unary<C, F, A>(
+    shared: Arc<TransportShared>,
+    from: Accepted,
+    request: http::Request<Body>,
+    codec: C,
+    answer: F,
+) -> HttpAnswer
 where
     C: Codec<Encode = Bytes, Decode = Bytes> + Send + 'static,
-    F: FnOnce(Arc<TransportShared>, Bytes) -> A + Send + 'static,
+    F: FnOnce(Gate, Bytes) -> A + Send + 'static,
     A: Future<Output = Result<Bytes, Status>> + Send + 'static,
 {
-    if let Some(refused) = refuse_spare(&shared, &request) {
+    if let Some(refused) = refuse_spare(&shared, &from) {
         return refused;
     }
     let Ok(place) = Arc::clone(&shared.calls).try_acquire_many_owned(PER_CALL) else {
@@ -451,14 +487,19 @@ where
         .map(|body| LimitedBody::call(body, limit.saturating_add(OVERHEAD), budget, Arc::clone(&slot), CALL_ARRIVES));
     // The request's budget is held until the reply is ready, and the reply's budget until it has been sent.
     let held = Arc::new(BookedBytes { _place: place, answer: OnceLock::new() });
-    let service = CallService { shared, held: Arc::clone(&held), _slot: slot, answer: Some(answer) };
+    let service = CallService {
+        gate: Gate { shared, caller: from.caller },
+        held: Arc::clone(&held),
+        _slot: slot,
+        answer: Some(answer),
+    };
     let answer =
         Grpc::new(codec).max_decoding_message_size(limit.saturating_add(OVERHEAD)).unary(service, request).await;
     answer.map(|body| Body::new(Sending { body, _held: held }))
 }
 
 struct CallService<F> {
-    shared: Arc<TransportShared>,
+    gate: Gate,
     held: Arc<BookedBytes>,
     _slot: Arc<OnceLock<OwnedSemaphorePermit>>,
     answer: Option<F>,
@@ -466,7 +507,7 @@ struct CallService<F> {
 
 impl<F, A> Service<tonic::Request<Bytes>> for CallService<F>
 where
-    F: FnOnce(Arc<TransportShared>, Bytes) -> A + Send + 'static,
+    F: FnOnce(Gate, Bytes) -> A + Send + 'static,
     A: Future<Output = Result<Bytes, Status>> + Send + 'static,
 {
     type Response = Response<Bytes>;
@@ -478,33 +519,18 @@ where
     }
 
     fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
-        let (shared, held, answer) = (Arc::clone(&self.shared), Arc::clone(&self.held), self.answer.take());
+        let (gate, held, answer) = (self.gate.clone(), Arc::clone(&self.held), self.answer.take());
         Box::pin(async move {
             let answer = answer.ok_or_else(|| Status::internal("served already"))?;
-            let answer = answer(Arc::clone(&shared), request.into_inner()).await?;
-            held.answers(&shared.calls, answer.len());
+            let answer = answer(gate.clone(), request.into_inner()).await?;
+            held.answers(&gate.shared.calls, answer.len());
             Ok(Response::new(answer))
         })
     }
 }
 
-async fn answer(shared: &TransportShared, message: Bytes) -> Result<Reply> {
+async fn answer(gate: &Gate, message: Bytes) -> Result<Reply> {
     let (request, timeout) = decode_call(&message)?;
     drop(message);
-    ask(shared, request, timeout).await
-}
-
-/// Passes a client's request to the driver and waits for the reply.
-pub async fn ask(shared: &TransportShared, request: Request, timeout: Timeout) -> Result<Reply> {
-    let (answer, answered) = oneshot::channel();
-    shared
-        .incoming
-        .send(Incoming::Call { request, timeout, answer: answer.into() })
-        .map_err(|_| Error::not_done(ErrorCode::Closed, "the node is closed"))?;
-    let mut stop = shared.stop.clone();
-    tokio::select! {
-        biased;
-        answer = answered => answer.map_err(|_| unanswered())?,
-        _ = stop.wait_for(|stop| *stop) => Err(unanswered()),
-    }
+    gate.ask(request, timeout).await
 }

@@ -9,8 +9,7 @@ use tokio::sync::oneshot;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
-use super::connection_limiter::SpareSlot;
-use super::guard::Guard;
+use super::guard::{Accepted, Guard};
 use super::tcp::Tcp;
 use super::tls::reason;
 
@@ -70,10 +69,10 @@ impl Carrier {
 }
 
 impl Connected for Socket {
-    type ConnectInfo = SpareSlot;
+    type ConnectInfo = Option<Accepted>;
 
-    fn connect_info(&self) -> SpareSlot {
-        self.guard.as_ref().map(Guard::standing).unwrap_or_default()
+    fn connect_info(&self) -> Option<Accepted> {
+        self.guard.as_ref().map(Guard::accepted)
     }
 }
 

@@ -64,6 +64,7 @@ impl Core {
             enforce_state_quota: self.config.enforce_state_quota && self.config.state_quota > 0,
             digest_version: self.config.digest_version,
             repairs: self.config.repairs,
+            release: crate::status::RELEASE.to_owned(),
         }
     }
 
@@ -98,6 +99,7 @@ impl Core {
             Core::identify,
             Core::check_history,
             |core: &mut Core, hello: &Hello| core.check_format(hello),
+            |core: &mut Core, hello: &Hello| core.check_repairs(hello),
             |core: &mut Core, hello: &Hello| core.check_versions(hello),
         ];
         let refusal =

@@ -43,6 +43,8 @@ pub(crate) struct PeerInfo {
     pub digest_version: u32,
     /// Whether the peer can take part in a repair (S26, repair).
     pub repairs: bool,
+    /// The version of the peer's library; empty if not announced.
+    pub release: String,
     /// The language runtime of the peer's state machine; empty if not announced.
     pub language: String,
     pub quota: AnnouncedQuota,
@@ -183,6 +185,7 @@ impl Core {
             format: hello.format.max(1),
             digest_version: hello.digest_version,
             repairs: hello.repairs,
+            release: language_name(&hello.release),
             language: language_name(&hello.language),
             quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },
             code: if hello.code.len() <= MAX_CODE_BYTES { hello.code.clone() } else { String::new() },

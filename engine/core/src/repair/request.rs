@@ -12,6 +12,7 @@ use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::Reply;
 use crate::types::verification::Repair;
+use crate::types::wire::{Hello, Verdict};
 use crate::Core;
 
 /// A repair whose entry the leader appends once the source has the whole log. No other proposal is accepted
@@ -34,6 +35,17 @@ fn rejected(source: NodeId, why: &str) -> Error {
 }
 
 impl Core {
+    /// Rejects a release without repairs once the cluster has had one. If such a member was absent then, it would
+    /// install the repaired state without saving its own as a backup.
+    pub(crate) fn check_repairs(&self, hello: &Hello) -> (Verdict, String) {
+        if hello.repairs || self.cluster.repair.is_none() {
+            return (Verdict::Accepted, String::new());
+        }
+        let id = hello.node_id;
+        let why = format!("the cluster's state has been repaired, but node {id} runs a release without repairs");
+        (Verdict::Version, format!("{why}; upgrade node {id}"))
+    }
+
     /// On the leader, starts a repair. `Already` means that the entry follows once the source has caught up.
     pub(crate) fn propose_repair(&mut self, source: NodeId, origin: Origin) -> Result<Proposed> {
         if self.raw.raft.has_pending_conf() || !self.takes_proposals() || !self.may_append_own_entry() {
@@ -94,5 +106,27 @@ impl Core {
         if let Some(request) = request {
             self.complete(request, result);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::handshake_tests::stranger;
+    use crate::test_cores::leader;
+    use crate::types::cluster::Uid;
+
+    #[test]
+    fn s26_a_repaired_cluster_rejects_a_release_without_repairs() {
+        let mut core = leader(3, true);
+        let verdict = |core: &mut Core, repairs| {
+            let hello = Hello { to: 1, repairs, directory: Uid(3).to_bytes(), ..stranger(3, Some(Uid(9))) };
+            Verdict::try_from(core.receive_hello(&hello).verdict).unwrap()
+        };
+        assert_eq!(verdict(&mut core, false), Verdict::Accepted);
+        let mut cluster = core.cluster().clone();
+        cluster.repair = Some(Repair { index: 10, source: 1 });
+        core.set_cluster(10, cluster);
+        assert_eq!([false, true].map(|repairs| verdict(&mut core, repairs)), [Verdict::Version, Verdict::Accepted]);
     }
 }

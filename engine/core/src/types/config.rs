@@ -45,6 +45,8 @@ pub struct TlsFiles {
     /// The name that the certificate of a dialled node must contain. If empty, it is the host that
     /// is dialled.
     pub server_name: String,
+    /// Whether certificates without a role are rejected. Otherwise they have all rights (S32, roles).
+    pub require_role: bool,
 }
 
 impl TlsFiles {
@@ -361,6 +363,7 @@ impl Config {
             "tls_key" => self.tls.key = value.into(),
             "tls_ca" => self.tls.ca = value.into(),
             "tls_server_name" => self.tls.server_name = value.into(),
+            "tls_require_role" => self.tls.require_role = boolean(name, value)?,
             _ => self.set_field(name, value)?,
         }
         Ok(())

@@ -75,6 +75,8 @@ error_codes! {
     /// Members were restored from older copies of their directories, and a majority continued without entries
     /// that this node knows to be committed (S21, older copies).
     HistoryLost = -30,
+    /// The role in the caller's certificate does not allow the request (S32, roles).
+    PermissionDenied = -34,
     /// The state has reached its quota, and the command does not free space (S28, state quota).
     QuotaExceeded = -36,
 }

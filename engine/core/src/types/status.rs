@@ -33,6 +33,9 @@ pub struct PeerStatus {
     /// The reason why the two nodes do not listen to each other, and what to do about it. `None` if
     /// they are connected, or merely cannot reach each other.
     pub refused: Option<String>,
+    /// The version of the library that the peer last announced. `None` if it has announced none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -79,6 +82,12 @@ pub struct Status {
     /// The latest repair. `None` if there has been none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<RepairStatus>,
+    /// The version of the library. `None` in the status of an older node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+    /// When the node's certificate or one of its intermediates expires, in seconds since 1970. `None` without TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_expires: Option<u64>,
 }
 
 /// The versions of the state machine, as a node knows them (S22, versions).

@@ -91,6 +91,9 @@ pub struct Hello {
     /// Whether the sender can take part in a repair (S26, repair).
     #[prost(bool, tag = "23")]
     pub repairs: bool,
+    /// The version of the library that the sender runs. Only for display.
+    #[prost(string, tag = "36")]
+    pub release: String,
 }
 
 /// The kinds of streams between two nodes. Each has its own connection, to avoid head-of-line blocking (S18,

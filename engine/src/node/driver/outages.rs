@@ -183,6 +183,7 @@ mod tests {
             connected: connected.contains(&id),
             last_seen: Some(0.1),
             refused: None,
+            release: None,
         };
         Status {
             node_id: 1,
@@ -207,6 +208,8 @@ mod tests {
             other_code: Default::default(),
             verification: None,
             repair: None,
+            release: None,
+            certificate_expires: None,
         }
     }
 

@@ -104,6 +104,7 @@ impl Driver {
                     self.distrust.insert(peer, why.reason);
                 }
             }
+            Incoming::CertificateExpiry(time) => (self.core.certificate_expires, self.status_due) = (time, true),
             Incoming::Said { level, message } => self.log(level, "transport", || message),
             Incoming::NotSent { to, items, .. } => self.not_sent(to, items),
             Incoming::SnapshotHeader { from, header, answer } => {

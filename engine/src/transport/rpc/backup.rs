@@ -26,19 +26,21 @@ use tonic::Status;
 
 use super::client::failure;
 use super::codec::{error_from_wire, error_to_wire, ErrorWire};
+use super::gate::Gate;
 use super::home_cluster::{ClientLink, NodeCluster};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::SnapshotMeta;
 use crate::request::{Reply, Request, Timeout};
 use crate::snapshots::BackupFile;
+use crate::transport::access::Action;
 use crate::transport::config::{BACKUP, SMALL};
 use crate::transport::connect::chain;
 use crate::transport::envelope::{Envelope, OVERHEAD};
 use crate::transport::peer::limits;
 use crate::transport::peer::snapshot::{blocking, SnapshotSource, CHUNK, SIGN_OF_LIFE};
 use crate::transport::sanitized_channel::SanitizedChannel;
-use crate::transport::service::{ask, Inbound, TransportShared};
+use crate::transport::service::Inbound;
 
 /// The maximum number of backups that a node sends concurrently.
 pub const MOST: usize = 4;
@@ -104,12 +106,16 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
 
 /// Sends a backup. The inner error is a local failure, to be reported to the client.
 async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
+    let gate = Gate { shared: Arc::clone(&stream.shared), caller: Arc::clone(&stream.caller) };
+    if let Err(denied) = gate.caller.authorize(&gate.shared, Action::Backup) {
+        return Ok(Err(denied));
+    }
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
         let text = format!("this node is already sending {MOST} backups; use another member, or try again later");
         return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));
     };
     let limit = asked.timeout_ms.map_or(Timeout::Default, |ms| Timeout::After(Duration::from_millis(ms)));
-    let (source, index) = match at_work(stream, newest(Arc::clone(&stream.shared), limit)).await? {
+    let (source, index) = match at_work(stream, newest(&gate, limit)).await? {
         Ok(found) => found,
         Err(error) => return Ok(Err(error)),
     };
@@ -162,10 +168,10 @@ async fn at_work<T>(stream: &Inbound, work: impl Future<Output = T>) -> Result<T
 }
 
 /// Returns the commit index as of this call. Waits if the cluster is electing a leader.
-async fn committed(shared: &TransportShared, limit: Timeout) -> Result<u64> {
+async fn committed(gate: &Gate, limit: Timeout) -> Result<u64> {
     let mut left = ELECTION_TRIES;
     loop {
-        match ask(shared, Request::Read, limit).await {
+        match gate.ask(Request::Read, limit).await {
             Ok(Reply::ReadIndex(index)) => return Ok(index),
             Ok(_) => return Err(strange()),
             Err(error) if error.retryable() && left > 0 => left = left.saturating_sub(1),
@@ -176,11 +182,11 @@ async fn committed(shared: &TransportShared, limit: Timeout) -> Result<u64> {
 }
 
 /// Opens a local snapshot that includes everything acknowledged before this call, and returns it with its index.
-async fn newest(shared: Arc<TransportShared>, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>, u64)> {
-    let index = committed(&shared, limit).await?;
+async fn newest(gate: &Gate, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>, u64)> {
+    let index = committed(gate, limit).await?;
     for _ in 0..TRIES {
-        let Reply::Snapshot(info) = ask(&shared, Request::Snapshot, limit).await? else { return Err(strange()) };
-        let (intake, path) = (Arc::clone(&shared.intake), PathBuf::from(&info.path));
+        let Reply::Snapshot(info) = gate.ask(Request::Snapshot, limit).await? else { return Err(strange()) };
+        let (intake, path) = (Arc::clone(&gate.shared.intake), PathBuf::from(&info.path));
         if info.index >= index {
             if let Some(source) = blocking(move || intake.own(&path)).await? {
                 return Ok((source, info.index));

@@ -16,13 +16,14 @@ use tower::Service;
 use super::answer_slot::AnswerSlot;
 use super::answer_stream::{AnswerStream, AnswersBody, NotOpened};
 use super::calls_codec::{decode_calls, encode_members, Said};
+use super::gate::Gate;
 use super::limited_body::{overloaded, PER_CALL};
 use crate::error::{Error, ErrorCode, Result};
 use crate::protobuf_fields::Malformed;
 use crate::request::{Request, Timeout};
 use crate::transport::config::{refuse, CALLS_MESSAGE, OPEN_CALLS};
 use crate::transport::envelope::{Envelope, OVERHEAD};
-use crate::transport::incoming::Incoming;
+use crate::transport::guard::Accepted;
 use crate::transport::service::{refuse_spare, HttpAnswer, TransportShared};
 
 /// A node redirects clients to the leader only while its call streams use at most `1 / SENT_ON` of its connection
@@ -30,14 +31,14 @@ use crate::transport::service::{refuse_spare, HttpAnswer, TransportShared};
 const SENT_ON: usize = 8;
 
 /// Serves a call stream if a slot is free. Otherwise the client falls back to `Call`.
-pub async fn calls(shared: Arc<TransportShared>, request: http::Request<Body>) -> HttpAnswer {
-    if let Some(refused) = refuse_spare(&shared, &request) {
+pub async fn calls(shared: Arc<TransportShared>, from: Accepted, request: http::Request<Body>) -> HttpAnswer {
+    if let Some(refused) = refuse_spare(&shared, &from) {
         return refused;
     }
     let Ok(slot) = Arc::clone(&shared.call_streams).try_acquire_owned() else {
         return refuse(ErrorCode::Overloaded, "this node has reached its limit of call streams").into_http();
     };
-    let service = CallsService { shared, slot: Some(slot) };
+    let service = CallsService { gate: Gate { shared, caller: from.caller }, slot: Some(slot) };
     Grpc::new(Envelope::default())
         .max_decoding_message_size(CALLS_MESSAGE.saturating_add(OVERHEAD))
         .streaming(service, request)
@@ -45,7 +46,7 @@ pub async fn calls(shared: Arc<TransportShared>, request: http::Request<Body>) -
 }
 
 struct CallsService {
-    shared: Arc<TransportShared>,
+    gate: Gate,
     slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -60,9 +61,9 @@ impl Service<tonic::Request<Streaming<Bytes>>> for CallsService {
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
         let Some(slot) = self.slot.take() else { return std::future::ready(Err(Status::internal("served already"))) };
-        let shared = Arc::clone(&self.shared);
+        let shared = &self.gate.shared;
         let answers = AnswerStream::new(Arc::clone(&shared.calls), shared.answers_share, slot);
-        let reader = CallReader { shared, calls: request.into_inner(), answers: Arc::clone(&answers) };
+        let reader = CallReader { gate: self.gate.clone(), calls: request.into_inner(), answers: Arc::clone(&answers) };
         tokio::spawn(reader.run());
         std::future::ready(Ok(Response::new(AnswersBody(answers))))
     }
@@ -87,19 +88,19 @@ async fn name_members(shared: &TransportShared, answers: &AnswerStream) -> Infal
 }
 
 struct CallReader {
-    shared: Arc<TransportShared>,
+    gate: Gate,
     calls: Streaming<Bytes>,
     answers: Arc<AnswerStream>,
 }
 
 impl CallReader {
     async fn run(mut self) {
-        let mut stop = self.shared.stop.clone();
-        let (answers, stall) = (Arc::clone(&self.answers), self.shared.config.snapshot_stall);
-        let shared = Arc::clone(&self.shared);
+        let Gate { shared, caller } = self.gate.clone();
+        let mut stop = shared.stop.clone();
+        let (answers, stall) = (Arc::clone(&self.answers), shared.config.snapshot_stall);
         answers.end(tokio::select! {
             end = self.read() => end,
-            never = name_members(&shared, &answers) => match never {},
+            never = name_members(&shared, &answers), if caller.may_read() => match never {},
             () = answers.stalled(stall) => Err(Status::aborted("the client is not reading its replies")),
             _ = stop.wait_for(|stop| *stop) => Err(Status::unavailable("the node is closing")),
         });
@@ -140,14 +141,11 @@ impl CallReader {
             Err(error) => return refuse(error),
         };
         let share = u32::try_from(bytes).unwrap_or(u32::MAX).saturating_add(PER_CALL);
-        let Ok(booked) = Arc::clone(&self.shared.calls).try_acquire_many_owned(share) else {
+        let Ok(booked) = Arc::clone(&self.gate.shared.calls).try_acquire_many_owned(share) else {
             return refuse(Error::not_done(ErrorCode::Overloaded, overloaded().message()));
         };
-        let answer = AnswerSlot::numbered(&self.answers, number, booked);
-        if let Err(unsent) = self.shared.incoming.send(Incoming::Call { request, timeout, answer }) {
-            // The driver has ended, and the slot is dropped with the call.
-            drop(unsent);
-        }
+        // If the driver has ended, dropping the slot answers the call.
+        self.gate.submit(request, timeout, AnswerSlot::numbered(&self.answers, number, booked));
         Ok(())
     }
 }

@@ -20,9 +20,11 @@ use super::client_connection::ClientConnection;
 use super::home_cluster::ClientLink;
 use crate::error::{Committed, Error, ErrorCode};
 use crate::request::{Reply, Request};
+use crate::transport::access::Caller;
 use crate::transport::config::{CALLS, CALLS_MESSAGE};
 use crate::transport::connect::{connect, Patience};
 use crate::transport::envelope::Envelope;
+use crate::transport::guard::Accepted;
 use crate::transport::host_names::HostNames;
 use crate::transport::service::{HttpAnswer, RaftService, TransportShared};
 use crate::transport::tests::{run, sealed, settings, stranger, Host};
@@ -73,7 +75,9 @@ impl Service<http::Request<Body>> for Older {
         self.0.poll_ready(cx)
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let caller = Arc::new(Caller { addr: ([127, 0, 0, 1], 7).into(), identity: None });
+        request.extensions_mut().insert(Some(Accepted { standing: Default::default(), caller }));
         if request.uri().path() == CALLS {
             let unknown = Status::unimplemented("no such method").into_http();
             return Box::pin(std::future::ready(Ok(unknown)));

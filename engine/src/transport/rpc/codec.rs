@@ -553,6 +553,7 @@ pub(in crate::transport) fn error_to_wire(error: &Error) -> ErrorWire {
     };
     let (code, exact_code) = match error.code {
         ErrorCode::QuotaExceeded => (ErrorCode::Overloaded as i32, error.code as i32),
+        ErrorCode::PermissionDenied => (ErrorCode::InvalidArgument as i32, error.code as i32),
         code => (code as i32, 0),
     };
     ErrorWire {
@@ -596,7 +597,7 @@ pub(in crate::transport) fn error_from_wire(wire: ErrorWire) -> Error {
 }
 
 #[cfg(test)]
-mod tests {
+pub(in crate::transport) mod tests {
     use super::*;
     use crate::cluster::Member;
     use crate::request::MAX_ANSWER;
@@ -612,7 +613,7 @@ mod tests {
         })
     }
 
-    fn any_request() -> impl Strategy<Value = Request> {
+    pub fn any_request() -> impl Strategy<Value = Request> {
         prop_oneof![
             any::<Vec<u8>>().prop_map(|data| Request::Propose(data.into())),
             (any::<[u64; 3]>(), any::<(bool, u32)>(), any::<Vec<u8>>()).prop_map(

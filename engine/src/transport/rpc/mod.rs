@@ -12,6 +12,7 @@ mod calls_tests;
 pub(crate) mod client;
 pub(crate) mod client_connection;
 pub mod codec;
+pub(super) mod gate;
 pub(crate) mod home_cluster;
 pub(super) mod limited_body;
 pub(super) mod raftify_py;

@@ -14,12 +14,13 @@ use serde_json::json;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::Status as Failure;
 
+use super::gate::Gate;
 use crate::cluster::NodeId;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{MemberChange, Reply, Request, Timeout};
 use crate::status::Status;
-use crate::transport::service::{ask, TransportShared};
+use crate::transport::access::Action;
 
 /// The path prefix of all methods.
 pub const METHODS: &str = "/raft_service.RaftService/";
@@ -63,27 +64,30 @@ impl Decoder for Bare {
 }
 
 /// Answers one call, with the encoded message that its client expects.
-pub async fn answer(shared: &TransportShared, method: &str, message: Bytes) -> Result<Bytes, Failure> {
+pub async fn answer(gate: &Gate, method: &str, message: Bytes) -> Result<Bytes, Failure> {
     let answered = match method {
-        "Propose" => propose(shared, message).await,
-        "GetPeers" => status(shared).await.map(|status| text(members(&status).to_string())),
-        "DebugNode" => status(shared).await.map(|status| text(described(&status).to_string())),
-        "ChangeConfig" => change_members(shared, &message).await,
-        "CreateSnapshot" => done(shared, Request::Snapshot).await,
-        // Members leave the joint configuration automatically.
-        "LeaveJoint" => Ok(Bytes::new()),
-        _ => return Err(refused(shared, method)),
+        "Propose" => propose(gate, message).await,
+        "GetPeers" => status(gate).await.map(|status| text(members(&status).to_string())),
+        "DebugNode" => status(gate).await.map(|status| text(described(&status).to_string())),
+        "ChangeConfig" => change_members(gate, &message).await,
+        "CreateSnapshot" => done(gate, Request::Snapshot).await,
+        // Members leave the joint configuration automatically, so only the caller's role matters.
+        "LeaveJoint" => {
+            let change = Request::ChangeMembers(Vec::new());
+            gate.caller.authorize(&gate.shared, Action::Request(&change)).map(|()| Bytes::new())
+        }
+        _ => return Err(refused(gate, method)),
     };
     answered.map_err(|error| failure(&error))
 }
 
-fn refused(shared: &TransportShared, method: &str) -> Failure {
+fn refused(gate: &Gate, method: &str) -> Failure {
     let text = format!(
         "{method} is not supported: this node runs raftify_ffi, and raftify-py nodes cannot join it. To \
          migrate the application, see \"Coming from raftify-py\" in the documentation"
     );
-    if !shared.refused_raftify_py.swap(true, Ordering::Relaxed) {
-        shared.say(slog::Level::Warning, format!("rejected a raftify-py caller: {text}. This is logged once"));
+    if !gate.shared.refused_raftify_py.swap(true, Ordering::Relaxed) {
+        gate.shared.say(slog::Level::Warning, format!("rejected a raftify-py caller: {text}. This is logged once"));
     }
     Failure::unimplemented(text)
 }
@@ -96,6 +100,7 @@ fn failure(error: &Error) -> Failure {
     };
     match error.code {
         ErrorCode::InvalidArgument => Failure::invalid_argument(text),
+        ErrorCode::PermissionDenied => Failure::permission_denied(text),
         ErrorCode::Timeout => Failure::deadline_exceeded(text),
         ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::Closed => Failure::unavailable(text),
         _ => Failure::failed_precondition(text),
@@ -109,11 +114,11 @@ fn text(text: String) -> Bytes {
     message.into()
 }
 
-async fn done(shared: &TransportShared, request: Request) -> Result<Bytes> {
-    ask(shared, request, Timeout::Default).await.map(|_| Bytes::new())
+async fn done(gate: &Gate, request: Request) -> Result<Bytes> {
+    gate.ask(request, Timeout::Default).await.map(|_| Bytes::new())
 }
 
-async fn propose(shared: &TransportShared, message: Bytes) -> Result<Bytes> {
+async fn propose(gate: &Gate, message: Bytes) -> Result<Bytes> {
     let mut command = Bytes::new();
     walk(&message, &mut |tag, field| {
         if tag == 1 {
@@ -122,16 +127,16 @@ async fn propose(shared: &TransportShared, message: Bytes) -> Result<Bytes> {
         Ok(())
     })
     .map_err(malformed)?;
-    done(shared, Request::Propose(command)).await
+    done(gate, Request::Propose(command)).await
 }
 
 fn malformed(_: Malformed) -> Error {
     Error::not_done(ErrorCode::InvalidArgument, "not a raftify-py message")
 }
 
-async fn status(shared: &TransportShared) -> Result<Status> {
+async fn status(gate: &Gate) -> Result<Status> {
     let unread = |_| Error::unknown(ErrorCode::Internal, "the node's status cannot be read");
-    match ask(shared, Request::Status, Timeout::Default).await? {
+    match gate.ask(Request::Status, Timeout::Default).await? {
         Reply::Text(status) => serde_json::from_str(&status).map_err(unread),
         _ => Err(Error::unknown(ErrorCode::Internal, "the node returned no status")),
     }
@@ -203,7 +208,7 @@ fn changes(message: &[u8]) -> Result<Vec<MemberChange>, Malformed> {
 }
 
 /// The answer has no fields: its result is then `ChangeConfig_Success`.
-async fn change_members(shared: &TransportShared, message: &[u8]) -> Result<Bytes> {
+async fn change_members(gate: &Gate, message: &[u8]) -> Result<Bytes> {
     let changes = changes(message).map_err(malformed)?;
-    done(shared, Request::ChangeMembers(changes)).await
+    done(gate, Request::ChangeMembers(changes)).await
 }

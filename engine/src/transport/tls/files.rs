@@ -15,6 +15,7 @@ use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier}
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 
+use super::identity::{earliest_expiry, Identity};
 use super::reason::{certificate, KINDS};
 use crate::config::{Config, TlsFiles};
 use crate::error::{Error, ErrorCode, Result};
@@ -28,6 +29,7 @@ const H2: &[u8] = b"h2";
 pub struct Loaded {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
+    pub expires: Option<u64>,
 }
 
 fn of_file(field: &str, path: &Path, what: impl std::fmt::Display) -> Error {
@@ -73,7 +75,7 @@ pub fn check(files: &TlsFiles) -> Result<()> {
 pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
     let provider = Arc::new(ring::default_provider());
     let chain = certificates("tls_cert", &files.cert)?;
-    let key = key(files)?;
+    let (key, expires) = (key(files)?, earliest_expiry(&chain));
     let mut roots = RootCertStore::empty();
     for root in certificates("tls_ca", &files.ca)? {
         roots.add(root).map_err(|e| of_file("tls_ca", &files.ca, format_args!("not a CA certificate: {e}")))?;
@@ -116,7 +118,7 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     client.resumption = Resumption::disabled();
-    Ok(Loaded { server: Arc::new(server), client: Arc::new(client) })
+    Ok(Loaded { server: Arc::new(server), client: Arc::new(client), expires })
 }
 
 fn key(files: &TlsFiles) -> Result<PrivateKeyDer<'static>> {
@@ -151,7 +153,7 @@ fn check_own(
         .map_err(|e| of_file("tls_ca", &files.ca, e))?;
     as_server.verify_server_cert(leaf, between, own, &[], now).map_err(|e| refuse(e, "node that they connect to"))?;
     as_client.verify_client_cert(leaf, between, now).map_err(|e| refuse(e, "node that connects to them"))?;
-    Ok(())
+    Identity::of(Some(chain), files.require_role).check_node().map_err(|why| of_file("tls_cert", &files.cert, why))
 }
 
 fn read(field: &str, path: &Path) -> Result<Vec<u8>> {

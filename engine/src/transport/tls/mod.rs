@@ -6,7 +6,9 @@
 //! - This module is unused unless TLS is configured.
 //! - If the new files are unusable, the previous certificates stay in use.
 
+pub(super) mod expiry;
 pub(super) mod files;
+pub(super) mod identity;
 pub(super) mod reason;
 #[cfg(test)]
 pub(crate) mod test_ca;
@@ -19,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 
 use super::unreachable::Unreachable;
@@ -28,6 +30,7 @@ use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
 use files::{check, load, server_name, Loaded};
+use identity::Identity;
 
 /// The minimum interval between checks of the files. They are checked before a connection is made.
 const LOOK: Duration = Duration::from_secs(1);
@@ -80,9 +83,17 @@ impl std::fmt::Debug for Tls {
 pub struct Dialling {
     pub config: Arc<ClientConfig>,
     name: Option<ServerName<'static>>,
+    require_role: bool,
 }
 
 impl Dialling {
+    /// Checks that the verified certificate of `addr` may act as a node (S32, roles).
+    pub fn check_role(&self, addr: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<(), Unreachable> {
+        Identity::of(chain, self.require_role)
+            .check_node()
+            .map_err(|why| Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: its certificate {why}") })
+    }
+
     /// Returns the name to verify in the certificate of `addr`.
     pub fn name(&self, addr: &str) -> Result<ServerName<'static>, Unreachable> {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
@@ -176,7 +187,18 @@ impl Tls {
 
     pub async fn dialling(self: &Arc<Self>) -> (Dialling, Option<News>) {
         let (loaded, news) = self.current().await;
-        (Dialling { config: loaded.client, name: server_name(&self.files.server_name) }, news)
+        let name = server_name(&self.files.server_name);
+        (Dialling { config: loaded.client, name, require_role: self.files.require_role }, news)
+    }
+
+    /// Returns the owner of a verified certificate.
+    pub(super) fn identify(&self, chain: Option<&[CertificateDer<'_>]>) -> Identity {
+        Identity::of(chain, self.files.require_role)
+    }
+
+    /// When the active certificate or one of its intermediates expires, in seconds since 1970.
+    pub(super) fn expires(&self) -> Option<u64> {
+        lock(&self.present).loaded.expires
     }
 
     pub async fn taking(self: &Arc<Self>) -> (Arc<ServerConfig>, Option<News>) {

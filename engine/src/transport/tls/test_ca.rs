@@ -58,6 +58,6 @@ pub fn write(dir: &Path, pair: &Pair, ca: &str) -> TlsFiles {
         cert: put("cert.pem", &pair.cert),
         key: put("key.pem", &pair.key),
         ca: put("ca.pem", ca),
-        server_name: String::new(),
+        ..TlsFiles::default()
     }
 }

@@ -44,10 +44,10 @@ async fn two() -> Two {
     Two { ca, dirs, a, b }
 }
 
-/// Returns what `host` reports for the log, or about a node that it cannot dial.
+/// Returns what `host` reports for the log, or about a node that it cannot dial. Skips expiry warnings.
 async fn told(host: &mut Host) -> String {
     host.until(|i| match i {
-        Incoming::Said { message, .. } => Some(message),
+        Incoming::Said { message, .. } if !message.starts_with("the certificate ") => Some(message),
         Incoming::DialFailed { why, .. } => Some(format!("{:?} {}", why.code, why.reason)),
         _ => None,
     })

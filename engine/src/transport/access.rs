@@ -1,0 +1,127 @@
+//! Decides what the other side of an accepted connection may do, and logs its administrative actions (S32, roles).
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use super::service::TransportShared;
+use super::tls::identity::{Identity, Role};
+use crate::error::{Error, ErrorCode, Result};
+use crate::request::{MemberChange, Request};
+
+/// The longest description of an action in the log, in characters.
+const MAX_LOGGED: usize = 500;
+
+/// The other side of an accepted connection.
+#[derive(Debug)]
+pub struct Caller {
+    pub addr: SocketAddr,
+    /// `None` without TLS, where everybody has all rights.
+    pub identity: Option<Identity>,
+}
+
+/// Something that a caller asks for.
+#[derive(Clone, Copy)]
+pub enum Action<'a> {
+    Request(&'a Request),
+    Backup,
+    /// Opening a stream of Raft messages, or sending a snapshot.
+    Replicate,
+}
+
+impl Action<'_> {
+    /// Returns the lowest role that may do this, and a phrase for it. There is no default arm, so that a new
+    /// request cannot be added without a decision.
+    fn needs(self) -> (Role, &'static str) {
+        let request = match self {
+            Action::Request(request) => request,
+            Action::Backup => return (Role::Admin, "take a backup"),
+            Action::Replicate => return (Role::Node, "send Raft messages"),
+        };
+        match request {
+            Request::Read | Request::Query(_) | Request::Status => (Role::ReadOnly, "read"),
+            Request::Propose(_) | Request::ProposeInSession(..) | Request::OpenSession | Request::CloseSession(_) => {
+                (Role::Client, "write")
+            }
+            Request::ReserveId { .. } | Request::Join { .. } | Request::ChangeMembers(_) | Request::Leave => {
+                (Role::Admin, "change the members")
+            }
+            Request::TransferLeader(_) | Request::StepDown => (Role::Admin, "change the leader"),
+            Request::SetVersion(_) => (Role::Admin, "set the version"),
+            Request::SetQuota(_) => (Role::Admin, "set the quota"),
+            Request::Verify => (Role::Admin, "verify the state"),
+            Request::Repair(_) => (Role::Admin, "repair the state"),
+            Request::Snapshot => (Role::Admin, "take a snapshot"),
+            Request::Message(_) => Action::Replicate.needs(),
+        }
+    }
+
+    fn arguments(self) -> Option<String> {
+        let Action::Request(request) = self else { return None };
+        Some(match request {
+            Request::ReserveId { addr } => format!("reserve an id for {addr:?}"),
+            Request::Join { id, addr, .. } => format!("join node {id} at {addr:?}"),
+            Request::ChangeMembers(changes) => changes.iter().map(describe).collect::<Vec<_>>().join(", "),
+            Request::Leave => "remove this node".into(),
+            Request::TransferLeader(Some(id)) => format!("to node {id}"),
+            Request::SetVersion(version) => format!("to {version}"),
+            Request::SetQuota(bytes) => format!("to {bytes} bytes"),
+            Request::Repair(id) => format!("from node {id}"),
+            _ => return None,
+        })
+    }
+}
+
+fn describe(change: &MemberChange) -> String {
+    match change {
+        MemberChange::Add { id, addr, learner: false } => format!("add node {id} at {addr:?}"),
+        MemberChange::Add { id, addr, learner: true } => format!("add learner {id} at {addr:?}"),
+        MemberChange::Promote { id } => format!("promote node {id}"),
+        MemberChange::Demote { id } => format!("demote node {id}"),
+        MemberChange::Remove { id } => format!("remove node {id}"),
+        MemberChange::UpdateAddress { id, addr } => format!("move node {id} to {addr:?}"),
+    }
+}
+
+impl Caller {
+    /// Whether the caller has any role at all.
+    pub fn may_read(&self) -> bool {
+        self.identity.as_ref().is_none_or(|identity| identity.role.is_ok())
+    }
+
+    /// Fails with `PermissionDenied` unless the caller's role allows the action. Logs denials and administrative
+    /// actions.
+    pub fn authorize(&self, shared: &TransportShared, action: Action<'_>) -> Result<()> {
+        let (needed, verb) = action.needs();
+        if let Some(reason) = self.denial(needed, verb) {
+            shared.log_rejection("request", self.addr, reason.clone());
+            return Err(Error::not_done(ErrorCode::PermissionDenied, reason).lasting());
+        }
+        if needed == Role::Admin {
+            let mut line = format!("audit: {self} asked to {verb}");
+            if let Some(arguments) = action.arguments() {
+                line.extend(": ".chars().chain(arguments.chars().take(MAX_LOGGED)));
+            }
+            shared.say(slog::Level::Info, line);
+        }
+        Ok(())
+    }
+
+    fn denial(&self, needed: Role, verb: &str) -> Option<String> {
+        let Identity { name, role } = self.identity.as_ref()?;
+        let why = match role {
+            Ok(role) if *role >= needed => return None,
+            Ok(role) => format!("has the role {role}, which may not {verb}; use one with the role {needed}"),
+            Err(why) => why.clone(),
+        };
+        Some(format!("permission denied: the certificate {name:?} {why}"))
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.identity {
+            Some(identity) => write!(f, "{:?} at {}", identity.name, self.addr),
+            None => write!(f, "the caller at {}", self.addr),
+        }
+    }
+}

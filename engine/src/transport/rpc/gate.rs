@@ -1,0 +1,47 @@
+//! The only path from a client's request to the driver. Every route uses it, so no route can skip the check of the
+//! caller's role (S32, roles).
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::answer_slot::{unanswered, AnswerSlot};
+use crate::error::{Error, ErrorCode, Result};
+use crate::request::{Reply, Request, Timeout};
+use crate::transport::access::{Action, Caller};
+use crate::transport::incoming::Incoming;
+use crate::transport::service::TransportShared;
+
+/// Submits the requests of one caller.
+#[derive(Clone)]
+pub struct Gate {
+    pub shared: Arc<TransportShared>,
+    pub caller: Arc<Caller>,
+}
+
+impl Gate {
+    /// Passes a request to the driver, or answers it with a denial. Returns false if the driver has ended.
+    pub fn submit(&self, request: Request, timeout: Timeout, answer: AnswerSlot) -> bool {
+        match self.caller.authorize(&self.shared, Action::Request(&request)) {
+            Ok(()) => self.shared.incoming.send(Incoming::Call { request, timeout, answer }).is_ok(),
+            Err(denied) => {
+                let _ = answer.send(Err(denied));
+                true
+            }
+        }
+    }
+
+    /// Submits a request and waits for the reply.
+    pub async fn ask(&self, request: Request, timeout: Timeout) -> Result<Reply> {
+        let (answer, answered) = oneshot::channel();
+        if !self.submit(request, timeout, answer.into()) {
+            return Err(Error::not_done(ErrorCode::Closed, "the node is closed"));
+        }
+        let mut stop = self.shared.stop.clone();
+        tokio::select! {
+            biased;
+            answer = answered => answer.map_err(|_| unanswered())?,
+            _ = stop.wait_for(|stop| *stop) => Err(unanswered()),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+"""Roles in certificates, as users meet them. `engine/src/transport/access_tests.rs` covers every route and role."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import logging
+import sys
+from pathlib import Path
+
+import pytest
+from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
+from processes import run_command
+
+from raftify_ffi import PermissionDenied, Raft, RaftServiceClient, TlsConfig, TlsError, kit
+from raftify_ffi.cli._certificates import CLIENT_ROLES, Authority
+
+
+def issue(directory: Path, role: str | None, days: int = 365) -> TlsConfig:
+    name = role or "plain"
+    Authority(directory, days).provide(name, ["127.0.0.1"], role)
+    return TlsConfig(directory / f"{name}.pem", directory / f"{name}-key.pem", directory / "ca.pem")
+
+
+async def test_each_role_can_do_its_work_in_the_kit_and_no_more(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "raftify")
+    admin, writer, reader = (issue(tmp_path, role) for role in CLIENT_ROLES)
+    async with nodes_in_one_loop(tmp_path, 3, kit.SharedState, tls=issue(tmp_path, "node")) as rafts:
+        addrs = [raft.addr for raft in rafts]
+        async with kit.connect(*addrs, tls=writer) as shared, shared.lock("door"):
+            await shared.dict("d").set("key", 1)
+            await shared.queue("mail").put("letter")
+        async with kit.connect(*addrs, tls=reader) as shared:
+            with pytest.raises(PermissionDenied, match="has the role read-only, which may not write") as denied:
+                await shared.dict("d").set("key", 2)
+            assert denied.value.committed is False
+            with pytest.raises(PermissionDenied):
+                async with shared.lock("door"):
+                    pass
+            with pytest.raises(PermissionDenied):
+                await shared.queue("mail").take()
+            assert await anext(aiter(shared.dict("d").watch("key"))) == await shared.dict("d").get("key") == 1
+        async with RaftServiceClient.connect(*addrs, tls=writer) as client:
+            with pytest.raises(PermissionDenied, match="may not change the members; use one with the role admin"):
+                await client.remove_node(3)
+            with pytest.raises(PermissionDenied, match="may not take a backup"):
+                await client.backup(tmp_path / "backup")
+        assert not (tmp_path / "backup").exists() and not any("audit:" in line for line in caplog.messages)
+        async with RaftServiceClient.connect(*addrs, tls=admin) as client:
+            await client.backup(tmp_path / "backup")
+            await client.remove_node(3)
+    audited = [line.partition(" asked to ")[2] for line in caplog.messages if 'audit: "admin" at 127.0.0.1:' in line]
+    assert {"take a backup", "change the members: remove node 3"} <= set(audited)
+
+
+async def test_a_read_only_client_can_query_a_database_but_not_change_it(tmp_path: Path) -> None:
+    async with one_node(tmp_path, kit.SqliteStore(tmp_path / "data.db"), tls=issue(tmp_path, "node")) as raft:
+        await kit.SqliteStore.on(raft).executescript("CREATE TABLE t (n); INSERT INTO t VALUES (1);")
+        async with RaftServiceClient.connect(raft.addr, tls=issue(tmp_path, "read-only")) as client:
+            db = kit.SqliteStore.on(client)
+            with pytest.raises(PermissionDenied):
+                await db.execute("DELETE FROM t")
+            assert await db.query("SELECT n FROM t") == [(1,)]
+
+
+async def test_certificates_without_a_role_are_rejected_on_request(tmp_path: Path) -> None:
+    plain = issue(tmp_path, None)
+    strict = TlsConfig.from_dict({**dataclasses.asdict(issue(tmp_path, "node")), "require_role": True})
+    async with (
+        one_node(tmp_path, kit.SharedState(), tls=strict) as raft,
+        RaftServiceClient.connect(raft.addr, tls=plain) as client,
+    ):
+        with pytest.raises(PermissionDenied, match="has no role, and tls_require_role is set"):
+            await client.status()
+    for tls in (dataclasses.replace(plain, require_role=True), issue(tmp_path, "admin")):
+        with pytest.raises(TlsError, match=r"tls_cert: .*\.pem: has (no|the) role"):
+            async with Raft.build(1, free_addrs(1)[0], kit.SharedState(), quick_config(tmp_path / "b", tls=tls)):
+                pass
+
+
+async def test_a_node_warns_before_its_certificate_expires(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async with one_node(tmp_path, kit.SharedState(), tls=issue(tmp_path, "node", days=20)):
+        pass
+    assert sum("node.pem expires within 20 days; renew it" in line for line in caplog.messages) == 1
+
+
+def test_tls_init_issues_the_roles_that_it_is_given(tmp_path: Path) -> None:
+    def init(*options: str) -> tuple[int, str]:
+        done = run_command(
+            [sys.executable, "-m", "raftify_ffi.cli", "tls", "init", ".", "-o", "json", *options], tmp_path
+        )
+        return done.returncode, done.stdout + done.stderr
+
+    code, output = init("--host", "n=127.0.0.1", "--client", "web=Read-Only")
+    assert code == 0, output
+    assert {one["name"]: one["role"] for one in json.loads(output)["certificates"]} == {"n": "node", "web": "read-only"}
+    code, output = init("--client", "web=admin")
+    assert code == 1 and "web.pem: does not have the role admin; remove it" in output
+    code, output = init("--client", "web=root")
+    assert code == 2 and "ROLE is one of admin, client, read-only" in output
