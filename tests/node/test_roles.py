@@ -44,13 +44,13 @@ async def test_each_role_can_do_its_work_in_the_kit_and_no_more(
             assert await anext(aiter(shared.dict("d").watch("key"))) == await shared.dict("d").get("key") == 1
         async with RaftServiceClient.connect(*addrs, tls=writer) as client:
             with pytest.raises(PermissionDenied, match="may not change the members; use one with the role admin"):
-                await client.remove_node(3)
+                await client.members.remove(3)
             with pytest.raises(PermissionDenied, match="may not take a backup"):
                 await client.backup(tmp_path / "backup")
         assert not (tmp_path / "backup").exists() and not any("audit:" in line for line in caplog.messages)
         async with RaftServiceClient.connect(*addrs, tls=admin) as client:
             await client.backup(tmp_path / "backup")
-            await client.remove_node(3)
+            await client.members.remove(3)
     audited = [line.partition(" asked to ")[2] for line in caplog.messages if 'audit: "admin" at 127.0.0.1:' in line]
     assert {"take a backup", "change the members: remove node 3"} <= set(audited)
 
