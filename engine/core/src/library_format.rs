@@ -89,14 +89,17 @@ impl Core {
     /// directly follows the bootstrap entry, so it precedes the first command.
     pub(crate) fn raise_format(&mut self) {
         let active = self.cluster.format().number;
-        // A pending membership change may add a node that has not announced its format yet.
-        if active >= self.config.format || !self.takes_proposals() || self.raw.raft.has_pending_conf() {
+        // A pending membership change may add a node that has not announced its format yet. A leader assumes one in
+        // any log that it inherits, but during the bootstrap it must not wait: the first command would get ahead.
+        let is_bootstrap = self.cluster.incarnation.is_empty();
+        let may_grow = self.raw.raft.has_pending_conf() && !is_bootstrap;
+        if active >= self.config.format || !self.takes_proposals() || may_grow {
             return;
         }
         // The change cannot be undone, so the state machine must first get through the existing log.
         // Otherwise a release that fails on these data would lock out the one that wrote them.
         let proven = self.config.activate_format && self.pipeline.stands_at() >= self.raw.raft.pending_conf_index;
-        if !proven && !self.cluster.incarnation.is_empty() {
+        if !proven && !is_bootstrap {
             return;
         }
         let common = self.cluster.members().iter().map(|member| self.reliable_format(member.id)).min().unwrap_or(1);

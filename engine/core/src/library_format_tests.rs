@@ -60,6 +60,21 @@ fn s24_the_leader_proposes_the_newest_format_that_all_connected_members_support_
 }
 
 #[test]
+fn s24_a_second_leader_of_a_new_cluster_proposes_the_format_without_waiting_for_its_inherited_log() {
+    let mut core = leader(3, true);
+    core.config.format = 2;
+    assert_eq!([2, 3].map(|id| handshake(&mut core, id, 2)), [Verdict::Accepted; 2]);
+    let mut cluster = core.cluster().clone();
+    cluster.incarnation.clear();
+    core.cluster = cluster.into();
+    core.peers.founding_directories = Some(Default::default());
+    core.raw.raft.pending_conf_index = u64::MAX;
+    assert!(core.raw.raft.has_pending_conf());
+    core.raise_format();
+    assert_eq!(core.proposed_format.1, 2);
+}
+
+#[test]
 fn s24_the_format_is_not_raised_before_the_state_machine_has_accepted_the_existing_log() {
     for (replayed, activate_format) in [(true, true), (true, false), (false, true)] {
         let mut core = if replayed { lone_leader() } else { leader(1, true) };
