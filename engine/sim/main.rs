@@ -14,6 +14,7 @@
 //! `cargo run -p raftify-engine --example sim -- --script FILE`, or the seed with `-- --seed N`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod failover;
 mod founding;
 mod rules;
 mod sim;

@@ -123,11 +123,16 @@ pub enum Bug {
     ReplacesStateWithoutBackup,
     /// After a crash, a durable state machine continues from its state from before a repair (S26, repair).
     KeepsUnrepairedState,
+    /// A closed stream counts as the leader's death, without a refused redial (S31, fast failover).
+    TakesResetsForDeaths,
+    /// A refused voter campaigns as in a leadership transfer, which overrides the others' leases (S31, fast
+    /// failover).
+    ForcesVotesAfterRefusal,
 }
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 47] = [
+    pub const ALL: [Bug; 49] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -175,6 +180,8 @@ impl Bug {
         Bug::AppliesPastRepair,
         Bug::ReplacesStateWithoutBackup,
         Bug::KeepsUnrepairedState,
+        Bug::TakesResetsForDeaths,
+        Bug::ForcesVotesAfterRefusal,
     ];
 }
 

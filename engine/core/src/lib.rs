@@ -26,6 +26,7 @@ mod apply;
 mod clock;
 mod divergence;
 mod election_timer;
+mod failover;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 #[cfg(feature = "known-bugs")]
@@ -93,6 +94,7 @@ use apply::sessions::Sessions;
 use divergence::compare::Divergence;
 use divergence::result_digest::ResultDigest;
 use election_timer::ElectionTimer;
+use failover::Failover;
 use known_bugs::Bug;
 use log_cache::payloads::EntryPayloads;
 use log_cache::LogCache;
@@ -148,6 +150,7 @@ pub struct Core {
     /// machine has a cursor of its own, which may be behind (S14, two applied cursors).
     core_applied: u64,
     timer: ElectionTimer,
+    failover: Failover,
     payloads: EntryPayloads,
     /// Raft messages that could not be sent, as (peer, kind). They are kept until it is safe to notify raft.
     unsent: Vec<(NodeId, MessageType)>,
@@ -232,7 +235,8 @@ impl Core {
         let delayed = self.apply_delay.next_due().filter(|_| self.failed.is_none());
         let look = self.next_look_at_watched();
         let held = self.prepare.next_deadline().filter(|_| self.failed.is_none());
-        self.requests.next_deadline().into_iter().chain(held).chain(commit).chain(rest).chain(delayed).chain(look).min()
+        let campaign = self.next_failover_campaign();
+        [self.requests.next_deadline(), held, commit, rest, delayed, look, campaign].into_iter().flatten().min()
     }
 
     pub fn id(&self) -> NodeId {
@@ -332,6 +336,7 @@ impl Core {
                 self.commit_too_much();
             }
             self.campaign_alone();
+            self.drive_failover();
             self.note_role();
             self.found_cluster();
             self.raise_format();
@@ -357,6 +362,7 @@ impl Core {
             self.raise_format();
             self.begin_read_round();
             self.feed_machine();
+            self.end_graces_early();
             self.ask_machine();
             if self.send_own_commands() {
                 self.flush_proposals();

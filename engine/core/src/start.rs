@@ -261,6 +261,7 @@ impl Core {
             log_time: LogTime::new(newest_time_us, now),
             core_applied: log.cluster.index,
             timer,
+            failover: Default::default(),
             payloads: EntryPayloads::default(),
             unsent: Vec::new(),
             writes: PendingWrites::new(term, hard_state, log.cluster.index),

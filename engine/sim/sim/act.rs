@@ -170,6 +170,12 @@ pub enum Act {
         node: u64,
         both: bool,
     },
+    /// The connections between this node and these peers are reset, and new ones are refused for `long`.
+    Reset {
+        node: u64,
+        peers: Vec<u64>,
+        long: u64,
+    },
     /// The bulk messages of this node pass at `rate` bytes a millisecond on each stream, and at
     /// most `room` bytes wait on it.
     Narrow {
@@ -354,6 +360,7 @@ impl Act {
             | Act::PutBack { down: long, .. }
             | Act::CrashTwice { down: long, .. }
             | Act::Pause { long, .. }
+            | Act::Reset { long, .. }
             | Act::Narrow { long, .. }
             | Act::Hang { long, .. }
             | Act::Full { long, .. }

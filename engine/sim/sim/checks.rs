@@ -131,7 +131,10 @@ impl World {
             MessageType::MsgRequestVoteResponse if !message.reject => {
                 self.check_vote(at, message, message.to);
             }
-            MessageType::MsgRequestVote => self.check_vote(at, message, at.0),
+            MessageType::MsgRequestVote => {
+                self.check_vote(at, message, at.0);
+                self.check_election(message);
+            }
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
                 let host = self.hosts.get_mut(&at.0).expect("a running host");
                 let Some(life) = host.life.as_mut() else { return };

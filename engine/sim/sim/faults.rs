@@ -50,6 +50,13 @@ impl World {
         let leading = leader.unwrap_or(one);
         let act = match kind {
             Kind::Kill => Act::Crash { node: one, power: false, down: long },
+            Kind::KillLeader => Act::Crash { node: leading, power: false, down: long },
+            Kind::Reset => {
+                let node = if rng.chance(0.7) { leading } else { one };
+                let share = pick(rng, &[0.3, 0.3, 1.0]);
+                let peers = alive.iter().copied().filter(|id| *id != node && rng.chance(share)).collect();
+                Act::Reset { node, peers, long: if rng.chance(0.5) { 0 } else { long } }
+            }
             Kind::Close => Act::Close { node: one, down: long },
             Kind::PowerLoss => Act::Crash { node: any, power: true, down: long },
             Kind::KillThenPower => {
@@ -178,6 +185,7 @@ impl World {
             Act::Break { node, both } => {
                 self.break_streams(|from, to| from == node || (both && to == node), (0, 5 * MILLI));
             }
+            Act::Reset { node, peers, long } => self.reset(node, &peers, long),
             Act::Narrow { node, rate, room, long } => {
                 self.network.narrow.insert(node, Narrow { rate, room, until: now + long });
             }
@@ -288,6 +296,7 @@ impl World {
         self.network.cuts.clear();
         self.network.cut_leaders.clear();
         self.network.narrow.clear();
+        self.network.rejected.clear();
         self.network.break_snapshots = 0;
         // Some moves were asked for, but their outcome is unknown. Their operator makes sure that
         // both addresses answer.

@@ -16,6 +16,7 @@ use raftify_engine::{Error, ErrorCode};
 use super::checks::voters_of;
 use super::disk::{Disk, Image};
 use super::draws::skewed;
+use super::failover::Contact;
 use super::files::{self, Files};
 use super::lie::Lie;
 use super::machine::Machine;
@@ -88,6 +89,7 @@ pub struct Life {
     /// The streams that were accepted here: (peer, number).
     pub accepted: BTreeSet<(u64, u64)>,
     pub sending: BTreeMap<u64, u64>,
+    pub contact: Option<Contact>,
     poll_due: bool,
     deadline_due: bool,
     redial_due: bool,
@@ -244,6 +246,7 @@ impl World {
             streams: BTreeMap::new(),
             accepted: BTreeSet::new(),
             sending: BTreeMap::new(),
+            contact: None,
             poll_due: false,
             deadline_due: false,
             redial_due: false,
@@ -280,6 +283,9 @@ impl World {
         host.machine_fails = false;
         host.disk.hung_until = 0;
         host.disk.fails = false;
+        if power || host.life.is_some() {
+            self.network.closed_ports.remove(&id);
+        }
         let Some(life) = host.life.take() else { return };
         if self.profile.durable_machine {
             // `applied_index` is durable when it is returned (S7, commit at start). So it is never
@@ -291,7 +297,7 @@ impl World {
             format!("node {id} {} ({keep} of {in_flight} writes kept)", if power { "loses power" } else { "is killed" })
         });
         self.clients_lost(id, life.number);
-        self.break_streams(|_, peer| peer == id, (MILLI, 30 * MILLI));
+        self.end_streams_of(id, power);
     }
 
     pub fn wake(&mut self, at: Place) {
@@ -301,7 +307,7 @@ impl World {
         self.after(delay, Event::Poll(at));
     }
 
-    fn clock(&self, id: u64) -> (u64, u64) {
+    pub fn clock(&self, id: u64) -> (u64, u64) {
         let host = &self.hosts[&id];
         let now = (u128::from(self.now) * u128::from(host.rate) / 1000) as u64;
         (now, EPOCH + now + host.wall)

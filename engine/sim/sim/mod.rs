@@ -9,6 +9,7 @@ pub mod checks;
 pub mod clients;
 pub mod disk;
 pub mod draws;
+pub mod failover;
 pub mod faults;
 pub mod files;
 mod formats;

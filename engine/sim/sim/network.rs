@@ -23,6 +23,10 @@ pub struct Network {
     pub cuts: Vec<Cut>,
     /// The next nodes that are elected are cut off for these times.
     pub cut_leaders: Vec<u64>,
+    /// The nodes whose machines refuse connections while their process is down.
+    pub closed_ports: BTreeSet<u64>,
+    /// Links on which a firewall refuses connections, each until this time.
+    pub rejected: BTreeMap<(u64, u64), u64>,
     streams: u64,
     /// The nodes whose messages pass slowly.
     pub narrow: BTreeMap<u64, Narrow>,
@@ -132,10 +136,19 @@ impl World {
         }
         stream.dialling = true;
         stream.number = number;
+        let is_redial = stream.to_life != 0;
         let hello = life.core.hello(to);
         self.network.streams = number;
         let target = self.addrs.get(&addr).copied().unwrap_or(0);
         let delay = self.delay(at.0, target);
+        if self.is_refused(at.0, target) {
+            let round_trip = delay + self.delay(target, at.0);
+            let event = match is_redial && target == to {
+                true => Event::Refused { at, peer: to },
+                false => Event::DialFailed { at, peer: to },
+            };
+            return self.after(round_trip, event);
+        }
         match self.hosts.get(&target).and_then(|h| h.life.as_ref()).map(|l| (target, l.number)) {
             Some(place) if !self.is_cut(at.0, target) => {
                 self.after(delay, Event::Hello { from: at, to: place, stream: number, hello });
@@ -217,7 +230,10 @@ impl World {
         if life.streams.get(&peer).is_some_and(|s| s.open && s.number == number) {
             self.tell(|| format!("node {} loses its stream to {peer}", at.0));
             self.hang_up(at, peer);
-            self.dial_again(at, peer);
+            match self.profile.resets > 0.0 {
+                true => self.dial(at, peer),
+                false => self.dial_again(at, peer),
+            }
         }
     }
 
@@ -333,6 +349,10 @@ impl World {
             }
             return;
         }
+        if let PeerMessage::Raft(message) = &body {
+            self.note_contact(to, message);
+        }
+        let Some(life) = self.life(to) else { return };
         match body {
             PeerMessage::Raft(message) => life.core.receive(from, message),
             PeerMessage::Append(append) => life.core.receive(from, append.received()),

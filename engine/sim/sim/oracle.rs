@@ -66,6 +66,8 @@ pub struct Oracle {
     versions: Vec<Option<(u32, u32)>>,
     /// The newest library format that any node has activated.
     pub newest_format: u32,
+    /// The highest term for which a node has requested votes.
+    pub newest_election: u64,
     /// (index, node) → the taints of the states that were hashed there. A restarted node may hash an index again.
     pub taints: HashMap<(u64, u64), Vec<u64>>,
     command_at: HashMap<u64, u64>,

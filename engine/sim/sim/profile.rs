@@ -52,9 +52,13 @@ pub enum Kind {
     Jump,
     SlowMachine,
     FailMachine,
+    KillLeader,
+    /// Connections are reset, and perhaps refused for a while, although no process has died.
+    Reset,
 }
 
 impl Kind {
+    /// The faults of any run. [`Profile::draw_resets`] adds the others.
     pub const ALL: [Kind; 29] = [
         Kind::Kill,
         Kind::Close,
@@ -151,6 +155,13 @@ pub struct Profile {
     /// Whether states are compared, corrupted and repaired (S25, state digests; S26, repair).
     #[serde(default)]
     pub digests: bool,
+    /// The probability that the peers of a dying process see a reset, and are refused when they redial. With 0, nodes
+    /// also do not redial immediately, like a release without S31 (fast failover).
+    #[serde(default)]
+    pub resets: f64,
+    /// Whether a needless election is a violation (see [`super::failover`]).
+    #[serde(default)]
+    pub steady: bool,
     pub sabotage: Option<Sabotage>,
 
     // ---- for drawing a run; a script has its acts already
@@ -215,6 +226,8 @@ impl Profile {
             versions: 0,
             formats: 0,
             digests: false,
+            resets: 0.0,
+            steady: false,
             sabotage: None,
             client_every: 5 * MILLI,
             shares: [0; 4],
@@ -336,7 +349,36 @@ impl Profile {
             }
         }
         profile.digests = rng.chance(0.3);
+        profile.draw_resets(rng);
         profile
+    }
+
+    /// Draws the faults for S31 (fast failover), and makes a few runs steady.
+    fn draw_resets(&mut self, rng: &mut raftify_engine::core::Rng) {
+        self.resets = pick(rng, &[0.0, 0.5, 1.0, 1.0]);
+        for kind in [Kind::KillLeader, Kind::Reset] {
+            if self.resets > 0.0 && rng.chance(0.3) {
+                self.mix.push((kind, pick(rng, &[1, 2, 4])));
+            }
+        }
+        if self.nodes > 1 && rng.chance(0.05) {
+            let mut steady = Profile::quiet(self.nodes);
+            // Redials take up to 120 ms, which must not look like a silent leader.
+            steady.config.election_tick = 50;
+            *self = Profile {
+                learners: self.learners,
+                turmoil: self.turmoil,
+                client_every: self.client_every,
+                shares: [self.shares[0], 0, 0, 0],
+                sessions: self.sessions,
+                once: self.once,
+                resets: 1.0,
+                steady: true,
+                fault_every: pick(rng, &[50, 200, 600]) * MILLI,
+                mix: vec![(Kind::Reset, 1)],
+                ..steady
+            };
+        }
     }
 }
 

@@ -69,6 +69,10 @@ pub enum Event {
         at: Place,
         peer: u64,
     },
+    Refused {
+        at: Place,
+        peer: u64,
+    },
     Broken {
         at: Place,
         peer: u64,
@@ -168,6 +172,7 @@ impl Event {
             | Event::Dial { at, .. }
             | Event::Welcome { at, .. }
             | Event::DialFailed { at, .. }
+            | Event::Refused { at, .. }
             | Event::Broken { at, .. }
             | Event::SnapshotSent { at, .. } => Some(*at),
             Event::Hello { to, .. }
@@ -381,6 +386,7 @@ impl World {
             Event::Hello { from, to, stream, hello } => self.hello(from, to, stream, &hello),
             Event::Welcome { at, peer, stream, welcome } => self.welcome(at, peer, stream, &welcome),
             Event::DialFailed { at, peer } => self.dial_failed(at, peer),
+            Event::Refused { at, peer } => self.refused(at, peer),
             Event::Broken { at, peer, stream } => self.broken(at, peer, stream),
             Event::Deliver { from, to, stream, body } => self.deliver(from, to, stream, body),
             Event::DeliverBytes { from, to, stream, bytes } => self.deliver_bytes(from, to, stream, &bytes),

@@ -261,7 +261,7 @@ async fn until_final(
         let request = call.request(deadline, progress);
         tokio::select! {
             biased;
-            true = cluster.replaced(&addr, &request), if unreachable => {}
+            () = cluster.switched_from(&addr, &request), if unreachable => {}
             () = sleep(jitter(backoff)) => {}
         }
         backoff = backoff.saturating_mul(2).min(BACKOFF_MAX);

@@ -36,6 +36,12 @@ struct Node {
     stuck: Mutex<Option<Instant>>,
 }
 
+/// Whether a connection is not known to have ended. An idle one ends unnoticed when its node restarts, and trying it
+/// during a failover would count against a healthy node.
+fn is_usable(connection: &ClientConnection) -> bool {
+    connection.is_open() || !connection.has_stream()
+}
+
 impl Node {
     async fn connected(
         self: Arc<Self>,
@@ -47,7 +53,7 @@ impl Node {
     ) -> Result<(u64, ClientConnection)> {
         let begun = Instant::now();
         let mut channel = self.channel.lock().await;
-        if let Some(channel) = &*channel {
+        if let Some(channel) = channel.as_ref().filter(|(_, connection)| is_usable(connection)) {
             return Ok(channel.clone());
         }
         if let Some((_, why)) = lock(&self.failed).as_ref().filter(|(when, _)| *when >= begun) {
@@ -96,7 +102,7 @@ pub(super) struct Cluster {
     nodes: Mutex<HashMap<String, Arc<Node>>>,
     numbers: AtomicU64,
     /// Held while searching for the leader, so that only one search runs at a time. Stores the time of the last
-    /// search.
+    /// search, if it failed.
     pub(super) searching: tokio::sync::Mutex<Option<Instant>>,
     /// Notified when requests switch to another node.
     pub(super) moved: Notify,
@@ -232,7 +238,8 @@ impl Cluster {
     /// next one can still use the connection.
     pub(super) async fn channel(&self, addr: &str) -> Result<(u64, ClientConnection)> {
         let node = Arc::clone(lock(&self.nodes).entry(addr.to_owned()).or_default());
-        if let Some(made) = node.channel.try_lock().ok().and_then(|channel| channel.clone()) {
+        let made = node.channel.try_lock().ok().and_then(|channel| channel.clone());
+        if let Some(made) = made.filter(|(_, connection)| is_usable(connection)) {
             return Ok(made);
         }
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);

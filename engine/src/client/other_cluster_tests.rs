@@ -1,6 +1,6 @@
 //! Tests of a client that finds another cluster at some of its addresses.
 
-use super::tests::{applied, options, propose, scripted, scripted_at, soon, Asker, Line, Scripted};
+use super::tests::{answering, applied, options, propose, scripted, scripted_at, soon, Asker, Line, Scripted};
 use super::*;
 use crate::request::Request;
 use crate::sys::locks::lock;
@@ -89,10 +89,13 @@ fn a_client_says_at_once_that_its_cluster_was_founded_anew_or_restored() {
 #[test]
 fn a_client_follows_its_cluster_to_members_at_other_addresses() {
     in_runtime(async {
-        let (before, moved) = (
-            node(OURS, vec![applied(1)]).await,
-            node(OURS, vec![Some(Ok(Reply::Text("{}".into()))), applied(2)]).await,
-        );
+        let before = node(OURS, vec![applied(1)]).await;
+        let answer = |request: &Request| match request {
+            Request::Status => Some(Ok(Reply::Text("{}".into()))),
+            _ => applied(2),
+        };
+        let moved = answering("127.0.0.1:0", None, answer).await;
+        belongs(&moved, OURS, &[&moved]);
         belongs(&before, OURS, &[&before, &moved]);
         let mut asker = asker(&[&before]);
         assert_eq!(asker.ask(propose(), Timeout::Default).await, applied(1).unwrap());

@@ -79,6 +79,22 @@ impl Cluster {
         }
     }
 
+    /// Waits until requests go to a member other than the unreachable `addr`, and looks for one meanwhile.
+    pub(super) async fn switched_from(&self, addr: &str, request: &Request) {
+        let mut moved = self.moved.notified();
+        if self.replaced(addr, request).await {
+            return;
+        }
+        // Another request may be running the search.
+        loop {
+            moved.await;
+            moved = self.moved.notified();
+            if self.is_stuck(addr) && self.pick() != addr {
+                return;
+            }
+        }
+    }
+
     /// Looks for a member to replace the unreachable `addr`. Returns whether requests have switched to one.
     pub(super) async fn replaced(&self, addr: &str, request: &Request) -> bool {
         self.search(addr, request, |_| true).await
@@ -98,7 +114,8 @@ impl Cluster {
             good(leader.as_deref()).then_some(other)
         });
         let found = first(asked).await;
-        *last = Some(Instant::now());
+        // A search that succeeds avoids one more node, so repeating it soon cannot flood the cluster.
+        *last = found.is_none().then(Instant::now);
         let Some(found) = found else { return false };
         self.avoid(addr);
         self.follow(addr, found)

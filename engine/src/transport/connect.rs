@@ -86,7 +86,7 @@ fn said(first: &str, mut cause: Option<&(dyn std::error::Error + 'static)>) -> S
 impl Unreachable {
     fn at(addr: &str, error: &std::io::Error) -> Self {
         match handshake(error, Side::Dialled) {
-            Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}") },
+            Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}"), refused: false },
             None => format!("{addr}: {}", chain(error)).into(),
         }
     }
@@ -128,7 +128,11 @@ async fn open_socket(
     addr: &str,
     tls: Option<&Dialling>,
 ) -> Result<Socket, Unreachable> {
-    let connected = tcp.call(uri).await.map_err(|e| Unreachable::from(format!("{addr}: {}", chain(&e))))?;
+    let connected = tcp.call(uri).await.map_err(|e| {
+        let cause = e.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
+        let refused = cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::ConnectionRefused);
+        Unreachable { refused, ..format!("{addr}: {}", chain(&e)).into() }
+    })?;
     let tcp = Tcp::new(connected.into_inner());
     let Some(tls) = tls else { return Ok(Socket::plain(tcp)) };
     let shaken = TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp).await;

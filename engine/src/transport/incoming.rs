@@ -59,6 +59,11 @@ pub enum Incoming {
     },
     /// When the node's certificate expires, in seconds since 1970. Sent at startup and after each reload.
     CertificateExpiry(Option<u64>),
+    /// All streams to and from the peer have closed, and the address at which it was last reached has refused a
+    /// connection (S31, fast failover). No frame from those streams follows. Repeated for each refusal.
+    Refused {
+        peer: NodeId,
+    },
     /// A message for the log that belongs to no lane.
     Said {
         level: slog::Level,

@@ -45,6 +45,8 @@ pub(crate) mod host_names;
 mod incoming;
 mod listen;
 pub mod peer;
+#[cfg(test)]
+mod refusal_tests;
 mod rejection_log;
 pub mod rpc;
 pub(crate) mod sanitized_channel;
@@ -165,20 +167,12 @@ impl Transport {
                 None => {
                     let (target, _) = watch::channel(Target { addr: addr.clone(), dial: 0 });
                     let poke = self.local.shared.poke(*id);
-                    let lanes = Lane::ALL.map(|lane| {
-                        let slot = Slot::default();
-                        let local = Arc::clone(&self.local);
-                        let task = dial::keep_dialling(
-                            local,
-                            *id,
-                            lane,
-                            target.subscribe(),
-                            Arc::clone(&slot),
-                            Arc::clone(&poke),
-                        );
+                    let lanes = <[Slot; 2]>::default();
+                    for lane in Lane::ALL {
+                        let (local, poke) = (Arc::clone(&self.local), Arc::clone(&poke));
+                        let task = dial::keep_dialling(local, *id, lane, target.subscribe(), lanes.clone(), poke);
                         self.tasks.push(tokio::spawn(task));
-                        slot
-                    });
+                    }
                     self.tasks.retain(|task| !task.is_finished());
                     self.peers.insert(*id, Peer { target, lanes });
                 }

@@ -169,6 +169,12 @@ impl TransportShared {
         lock(&self.accepted).retain(|(id, _), _| *id != peer);
     }
 
+    /// Whether a lane that this peer has opened can still deliver frames.
+    pub fn has_lane_from(&self, peer: NodeId) -> bool {
+        let accepted = lock(&self.accepted);
+        Lane::ALL.iter().any(|lane| accepted.contains_key(&(peer, lane.kind())))
+    }
+
     pub fn poke(&self, peer: NodeId) -> Arc<Notify> {
         Arc::clone(lock(&self.pokes).entry(peer).or_default())
     }

@@ -9,11 +9,13 @@ use crate::error::ErrorCode;
 pub struct Unreachable {
     pub code: ErrorCode,
     pub reason: String,
+    /// Whether the host refused the TCP connection, as it does when no process listens on the port.
+    pub refused: bool,
 }
 
 impl From<String> for Unreachable {
     fn from(reason: String) -> Self {
-        Unreachable { code: ErrorCode::ConnectionFailed, reason }
+        Unreachable { code: ErrorCode::ConnectionFailed, reason, refused: false }
     }
 }
 

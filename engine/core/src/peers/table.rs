@@ -239,6 +239,9 @@ impl Core {
         }
         if !connected {
             self.unreachable(peer);
+            if known_bugs::on(Bug::TakesResetsForDeaths) {
+                self.connection_refused(peer);
+            }
         }
     }
 

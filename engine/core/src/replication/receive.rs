@@ -84,6 +84,9 @@ impl Core {
         if kind == MessageType::MsgReadIndex as i32 && self.answer_read_index(&message) {
             return;
         }
+        if kind == MessageType::MsgRequestPreVote as i32 {
+            return self.step_pre_vote(message);
+        }
         // The only possible error is a response from an unknown sender, which can be ignored.
         let _ = self.raw.step(message);
     }

@@ -8,7 +8,7 @@
 //!                        ├─ taken at (index, term) ───────────────► Appended; if the core has applied it already, the entry there decides
 //!                        ├─ held by the prepare step ─────────────► one of these, or a result, for each request
 //!                        ├─ no answer: lost with its stream ──────► outcome unknown, after a patience
-//!                        └─ the leader lost meanwhile ────────────► outcome unknown, after a grace (`Core::tick_requests`)
+//!                        └─ the leader lost meanwhile ────────────► outcome unknown, after a grace (`lost_leader`)
 //! ```
 //!
 //! A forward carries its number, the intended leader's term, and the start number of the leader process that

@@ -20,6 +20,7 @@ mod forward;
 #[cfg(test)]
 mod forward_tests;
 mod leader_transfer;
+mod lost_leader;
 pub(super) mod operation;
 pub(super) mod own_session;
 #[cfg(test)]
@@ -48,6 +49,7 @@ use crate::types::request::{Completion, Reply, Request, Ticket, Timeout, Token};
 use deadlines::Deadlines;
 use forward::SentForward;
 use leader_transfer::Transfer;
+use lost_leader::Grace;
 use operation::Operation;
 use own_session::{OnceCommand, OwnSession};
 use pending::{Pending, PendingRequests, RequestState};
@@ -59,7 +61,7 @@ pub(crate) const NOBODY: Token = Token::MAX;
 /// snapshot gets the same time.
 const SERVED: Duration = Duration::from_secs(600);
 
-fn micros(span: Duration) -> Micros {
+pub(crate) fn micros(span: Duration) -> Micros {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -70,7 +72,7 @@ pub(crate) struct Requests {
     pub unsent: VecDeque<u64>,
     /// The session of this node's own application.
     pub own: OwnSession,
-    /// Requests that were temporarily rejected. They are retried on the next tick.
+    /// Requests that were temporarily rejected. They are retried on the next tick, or with the next leader.
     pub later: Vec<u64>,
     /// Own requests whose entries are in the log: index → request.
     pub appended: BTreeMap<u64, u64>,
@@ -88,9 +90,8 @@ pub(crate) struct Requests {
     pub uncommitted_bytes: u64,
     /// When this node last knew a leader.
     pub led_at: Micros,
-    /// Grace periods after leader changes, as (end time, term). When one ends, requests that were sent to a
-    /// leader of that term or an earlier one fail.
-    pub graces: VecDeque<(Micros, u64)>,
+    /// Grace periods after leader changes, oldest first.
+    pub graces: VecDeque<Grace>,
     /// Membership changes waiting for the cluster to reach the requested state.
     pub goals: BTreeMap<u64, AwaitedGoals>,
     /// Requests that wait until this node is a member.
@@ -532,22 +533,6 @@ impl Core {
         }
     }
 
-    /// Starts a grace period for requests sent to a lost leader, during which they may still appear in the
-    /// log (S15, three outcomes). If the leader reappears in the same term, its grace period is cancelled, so
-    /// that the requests it has accepted since do not fail along with the earlier ones.
-    pub(crate) fn leader_changed(&mut self, lost: (u64, NodeId)) {
-        let (term, leader) = self.last_leader;
-        if leader != 0 {
-            self.requests.graces.retain(|(_, lost)| *lost != term);
-        }
-        if lost.1 != 0 && !self.requests.pending.is_empty() {
-            self.requests.graces.push_back((self.now.saturating_add(self.grace()), lost.0));
-        }
-        self.requests.uncommitted_bytes = 0;
-        self.own_session_changes_leader();
-        self.settle_transfers();
-    }
-
     pub(crate) fn tick_requests(&mut self) {
         if self.leader_id() != 0 {
             self.requests.led_at = self.now;
@@ -555,30 +540,7 @@ impl Core {
         let later = std::mem::take(&mut self.requests.later);
         self.requests.unsent.extend(later);
         self.requests.own.resume();
-        while self.requests.graces.front().is_some_and(|(at, _)| *at <= self.now) {
-            let Some((_, term)) = self.requests.graces.pop_front() else { break };
-            // An applied membership change does not fail here: it is still waiting to take effect. Nor does
-            // an at-most-once command, which is retried with the next leader.
-            let given_up: Vec<u64> = self
-                .requests
-                .pending
-                .iter()
-                .filter(|(_, p)| !matches!(p.operation, Operation::Once(_)))
-                .filter(|(_, p)| match p.state {
-                    RequestState::Forwarded { term: sent } => sent <= term,
-                    RequestState::Appended { term: at, committed: false, .. } => at <= term,
-                    _ => false,
-                })
-                .map(|(request, _)| request)
-                .collect();
-            for request in given_up {
-                let error = Error::unknown(
-                    ErrorCode::LeadershipLost,
-                    format!("the leader of term {term} was lost before it replied: the outcome is unknown"),
-                );
-                self.complete(request, Err(error.with_leader(self.leader_hint())));
-            }
-        }
+        self.end_overdue_graces();
         self.give_up_forwards();
         self.settle_transfers();
         self.tell_members_their_ids();

@@ -27,6 +27,8 @@ use crate::Core;
 struct Round {
     counter: u64,
     started: Micros,
+    /// Whether it began before this node knew of a commit in the leader's term. The leader may have dropped it.
+    is_early: bool,
     requests: Vec<u64>,
 }
 
@@ -100,6 +102,10 @@ impl Core {
     }
 
     pub(crate) fn begin_read_round(&mut self) {
+        if self.reads.rounds.iter().any(|round| round.is_early) && self.raw.raft.commit_to_current_term() {
+            let early = self.reads.rounds.extract_if(.., |round| round.is_early).collect();
+            self.retry_rounds(early);
+        }
         if self.reads.waiting.is_empty() || self.reads.rounds.len() >= ROUNDS || self.leader_id() == 0 {
             return;
         }
@@ -112,7 +118,8 @@ impl Core {
         self.reads.counter = self.reads.counter.saturating_add(1);
         let counter = self.reads.counter;
         let requests = std::mem::take(&mut self.reads.waiting);
-        self.reads.rounds.push(Round { counter, started: self.now, requests });
+        let is_early = !self.raw.raft.commit_to_current_term();
+        self.reads.rounds.push(Round { counter, started: self.now, is_early, requests });
         if known_bugs::on(Bug::ReadsWithoutAsking) && self.is_leader() {
             let commit = self.raw.raft.raft_log.committed;
             if let Some(round) = self.reads.rounds.pop() {

@@ -105,6 +105,14 @@ impl Driver {
                 }
             }
             Incoming::CertificateExpiry(time) => (self.core.certificate_expires, self.status_due) = (time, true),
+            Incoming::Refused { peer } => {
+                if self.core.positions().leader == peer {
+                    self.log(slog::Level::Info, "raft", || {
+                        format!("the leader, node {peer}, has closed its connections and refuses new ones")
+                    });
+                }
+                self.core.connection_refused(peer);
+            }
             Incoming::Said { level, message } => self.log(level, "transport", || message),
             Incoming::NotSent { to, items, .. } => self.not_sent(to, items),
             Incoming::SnapshotHeader { from, header, answer } => {

@@ -27,6 +27,9 @@ use crate::wire::{Hello, StreamKind, Verdict, Welcome, PROTOCOL_VERSION};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// How long after the end of a stream the peer is redialled without the usual backoff. A dying process may close its
+/// streams before its listener, so the first redial is not always refused (S31, fast failover).
+const QUICK_REDIALS: Duration = Duration::from_millis(50);
 /// Largest number of items in one lane's queue.
 const MAX_QUEUED: usize = 1 << 20;
 /// Largest number of bytes that a frame adds around its only item.
@@ -100,6 +103,26 @@ impl Backoff {
     }
 }
 
+/// The end of a stream that the peer had accepted.
+struct LostStream {
+    addr: String,
+    /// When the quick redials began. They begin at most once per [`BACKOFF_MAX`], so that a peer that accepts and
+    /// immediately disconnects is not dialled in a tight loop.
+    since: Instant,
+}
+
+impl LostStream {
+    fn new(addr: String, earlier: Option<LostStream>, now: Instant) -> Self {
+        let since = earlier.map(|lost| lost.since).filter(|since| now.duration_since(*since) <= BACKOFF_MAX);
+        LostStream { addr, since: since.unwrap_or(now) }
+    }
+
+    /// Returns the wait before the next quick redial, if there is one. It starts at zero and doubles.
+    fn quick_wait(&self, now: Instant) -> Option<Duration> {
+        Some(now.duration_since(self.since)).filter(|elapsed| *elapsed < QUICK_REDIALS)
+    }
+}
+
 /// Asks the driver whether to proceed with a peer that answered the handshake with `welcome`.
 pub async fn agree(shared: &TransportShared, peer: NodeId, kind: StreamKind, welcome: Welcome) -> Result<(), String> {
     let refused = match Verdict::try_from(welcome.verdict) {
@@ -116,15 +139,18 @@ pub async fn agree(shared: &TransportShared, peer: NodeId, kind: StreamKind, wel
     }
 }
 
-/// Keeps one lane to one peer connected until `target` is dropped or the node stops.
+/// Keeps one lane to one peer connected until `target` is dropped or the node stops. `lanes` are the peer's slots, in
+/// the order of [`Lane::ALL`].
 pub async fn keep_dialling(
     local: Arc<Local>,
     peer: NodeId,
     lane: Lane,
     mut target: watch::Receiver<Target>,
-    slot: Slot,
+    lanes: [Slot; 2],
     poke: Arc<Notify>,
 ) {
+    let ((Lane::Control, [slot, other_lane]) | (Lane::Bulk, [other_lane, slot])) = (lane, lanes);
+    let mut lost: Option<LostStream> = None;
     let shared = Arc::clone(&local.shared);
     let mut stop = shared.stop.clone();
     let mut backoff = Backoff::new();
@@ -148,15 +174,34 @@ pub async fn keep_dialling(
             }
             _ = stop.wait_for(|stop| *stop) => None,
         };
-        let over = end.is_none();
+        let (over, refused) = (end.is_none(), end.as_ref().is_some_and(|why| why.refused));
         let connected = finish(&shared, peer, lane, &slot, end.unwrap_or_else(|| "closing".into()));
         if over {
             return;
         }
-        failed = failed.wrapping_add(u32::from(!connected));
+        let now = Instant::now();
+        if connected {
+            lost = Some(LostStream::new(addr, lost, now));
+        } else if refused
+            && lost.as_ref().is_some_and(|lost| lost.addr == addr)
+            && lock(&other_lane).is_none()
+            && !shared.has_lane_from(peer)
+        {
+            let _ = shared.incoming.send(Incoming::Refused { peer });
+        }
+        let quick_wait = lost.as_ref().and_then(|lost| lost.quick_wait(now));
+        failed = failed.wrapping_add(u32::from(!connected && quick_wait.is_none()));
         backoff.ended(connected, begun.elapsed());
+        if quick_wait == Some(Duration::ZERO) {
+            // Even a sleep of zero lasts until the timer's next millisecond.
+            continue;
+        }
         tokio::select! {
-            _ = tokio::time::sleep(jitter(backoff.0)) => backoff.waited(),
+            _ = tokio::time::sleep(quick_wait.unwrap_or_else(|| jitter(backoff.0))) => {
+                if quick_wait.is_none() {
+                    backoff.waited();
+                }
+            }
             // The peer has dialled this node, so it can be reached.
             _ = poke.notified() => backoff = Backoff::new(),
             changed = target.changed() => match changed {
@@ -294,6 +339,18 @@ mod tests {
         let dialled = |elsewhere| (0..4).map(|failed| place("h:2", elsewhere, failed)).collect::<Vec<_>>();
         assert_eq!(dialled(Some(&elsewhere)), ["h:2", "new:2", "h:2", "new:2"]);
         assert_eq!(dialled(None), ["h:2"; 4]);
+    }
+
+    #[test]
+    fn s31_quick_redials_slow_down_and_begin_at_most_once_a_second() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let wait = |lost: &LostStream, millis| lost.quick_wait(at(millis)).map(|wait| wait.as_millis());
+        let first = LostStream::new("h:2".into(), None, start);
+        assert_eq!([0, 1, 32, 64].map(|millis| wait(&first, millis)), [Some(0), Some(1), Some(32), None]);
+        let second = LostStream::new("h:2".into(), Some(first), at(900));
+        assert_eq!(wait(&second, 900), None);
+        assert_eq!(wait(&LostStream::new("h:2".into(), Some(second), at(1001)), 1001), Some(0));
     }
 
     #[test]

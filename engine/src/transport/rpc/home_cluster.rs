@@ -117,7 +117,7 @@ impl ClientLink {
             // A client that has ended needs no news.
             let _ = self.heard.send(Heard::OtherCluster(reason.clone()));
         }
-        Err(Unreachable { code: ErrorCode::ClusterMismatch, reason })
+        Err(Unreachable { code: ErrorCode::ClusterMismatch, reason, refused: false })
     }
 }
 

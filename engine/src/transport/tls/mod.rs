@@ -89,9 +89,11 @@ pub struct Dialling {
 impl Dialling {
     /// Checks that the verified certificate of `addr` may act as a node (S32, roles).
     pub fn check_role(&self, addr: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<(), Unreachable> {
-        Identity::of(chain, self.require_role)
-            .check_node()
-            .map_err(|why| Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: its certificate {why}") })
+        Identity::of(chain, self.require_role).check_node().map_err(|why| Unreachable {
+            code: ErrorCode::Tls,
+            reason: format!("{addr}: its certificate {why}"),
+            refused: false,
+        })
     }
 
     /// Returns the name to verify in the certificate of `addr`.
@@ -99,6 +101,7 @@ impl Dialling {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
         self.name.clone().or_else(|| server_name(host)).ok_or_else(|| Unreachable {
             code: ErrorCode::Tls,
+            refused: false,
             reason: format!(
                 "{addr}: {host:?} is not a valid name for a certificate; set tls_server_name to a name in the \
                  node's certificate"

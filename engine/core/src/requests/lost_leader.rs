@@ -1,0 +1,113 @@
+//! What happens to pending requests when the leader changes (S15, three outcomes).
+//!
+//! A request that was sent to the lost leader gets a grace period, in which that leader may still reply, or the
+//! request may appear in the log. The period ends early once neither can happen (S31, fast failover).
+
+use super::operation::Operation;
+use super::pending::{Pending, RequestState};
+use super::Requests;
+use crate::clock::Micros;
+use crate::types::cluster::NodeId;
+use crate::types::error::{Error, ErrorCode};
+use crate::Core;
+
+/// A grace period. When it ends, requests that were sent to a leader of `term` or an earlier one fail.
+pub(crate) struct Grace {
+    end: Micros,
+    term: u64,
+    leader: NodeId,
+    /// False once that leader's streams have closed, and it has refused a connection.
+    may_reply: bool,
+}
+
+impl Requests {
+    pub(crate) fn expect_no_reply_from(&mut self, peer: NodeId) {
+        for grace in self.graces.iter_mut().filter(|grace| grace.leader == peer) {
+            grace.may_reply = false;
+        }
+    }
+}
+
+impl Core {
+    /// Starts a grace period for the lost leader, and releases the requests that wait for a new one. If the leader
+    /// reappears in the same term, its grace period is cancelled, so that the requests it has accepted since do not
+    /// fail along with the earlier ones.
+    pub(crate) fn leader_changed(&mut self, (lost_term, lost_leader): (u64, NodeId)) {
+        let (term, leader) = self.last_leader;
+        let end = self.now.saturating_add(self.grace());
+        let requests = &mut self.requests;
+        if leader != 0 {
+            requests.graces.retain(|grace| grace.term != term);
+            for request in std::mem::take(&mut requests.later).into_iter().rev() {
+                requests.unsent.push_front(request);
+            }
+            requests.own.resume();
+        }
+        if lost_leader != 0 && !requests.pending.is_empty() {
+            requests.graces.push_back(Grace { end, term: lost_term, leader: lost_leader, may_reply: true });
+        }
+        requests.uncommitted_bytes = 0;
+        self.own_session_changes_leader();
+        self.settle_transfers();
+    }
+
+    pub(super) fn end_overdue_graces(&mut self) {
+        while self.requests.graces.front().is_some_and(|grace| grace.end <= self.now) {
+            let Some(grace) = self.requests.graces.pop_front() else { break };
+            self.give_up_term(grace.term);
+        }
+    }
+
+    /// Ends the grace period of a leader that cannot reply, once an entry of a later term is applied. No entry of an
+    /// earlier term can follow that one.
+    pub(crate) fn end_graces_early(&mut self) {
+        if self.requests.graces.is_empty() {
+            return;
+        }
+        let Some(applied_term) = self.raw.store().known_term(self.applied()) else { return };
+        let is_over = |grace: &&Grace| !grace.may_reply && grace.term < applied_term;
+        let Some(term) = self.requests.graces.iter().filter(is_over).map(|grace| grace.term).max() else { return };
+        self.requests.graces.retain(|grace| grace.term > term);
+        // The new leader's log may not reach these indexes for a long time.
+        let is_overwritten = |request: &u64| match self.requests.pending.get(*request) {
+            // `own_session` retries these.
+            Some(Pending { operation: Operation::Once(_), .. }) => false,
+            Some(&Pending { state: RequestState::Appended { index, term: at, .. }, .. }) => {
+                at <= term && index > self.core_applied
+            }
+            _ => false,
+        };
+        let overwritten: Vec<u64> = self.requests.appended.values().copied().filter(is_overwritten).collect();
+        for request in overwritten {
+            let error =
+                Error::not_done(ErrorCode::LeadershipLost, "a new leader overwrote the entry; retry the request");
+            self.complete(request, Err(error.with_leader(self.leader_hint())));
+        }
+        self.give_up_term(term);
+    }
+
+    /// Fails the requests that were sent to a leader of this term or an earlier one. An applied membership change
+    /// does not fail here: it is still waiting to take effect. Nor does an at-most-once command, which is retried
+    /// with the next leader.
+    fn give_up_term(&mut self, term: u64) {
+        let given_up: Vec<u64> = self
+            .requests
+            .pending
+            .iter()
+            .filter(|(_, p)| !matches!(p.operation, Operation::Once(_)))
+            .filter(|(_, p)| match p.state {
+                RequestState::Forwarded { term: sent } => sent <= term,
+                RequestState::Appended { term: at, committed: false, .. } => at <= term,
+                _ => false,
+            })
+            .map(|(request, _)| request)
+            .collect();
+        for request in given_up {
+            let error = Error::unknown(
+                ErrorCode::LeadershipLost,
+                format!("the leader of term {term} was lost before it replied: the outcome is unknown"),
+            );
+            self.complete(request, Err(error.with_leader(self.leader_hint())));
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Resets, refused connections, and the check for needless elections (S31, fast failover).
+//!
+//! An election is *needless* if the leader is running, and a majority of the voters has been in uninterrupted
+//! contact with it. Lost messages, pauses and hung disks can cause one in any Raft cluster, so most runs only count
+//! them. In a *steady* run, whose only faults are resets, each one is a violation.
+
+use std::collections::BTreeSet;
+
+use raft::eraftpb::{Message, MessageType};
+
+use super::checks::voters_of;
+use super::world::{Event, Place, World, MILLI};
+
+/// A period in which a node has regularly heard from the leader of a term, and was not refused by it.
+#[derive(Clone, Copy)]
+pub struct Contact {
+    leader: u64,
+    term: u64,
+    since: u64,
+    last: u64,
+}
+
+impl World {
+    /// Ends the streams of a node whose process has died. The peers see a reset, and their redials are refused,
+    /// unless the machine has lost power or its network went away with the process.
+    pub fn end_streams_of(&mut self, id: u64, power: bool) {
+        let resets = self.profile.resets;
+        if !power && resets > 0.0 && self.draws.node(id).chance(resets) {
+            self.count("deaths with a reset");
+            self.network.closed_ports.insert(id);
+            self.break_streams(|_, peer| peer == id, (self.profile.delay.0, self.profile.delay.0 + 500));
+        } else {
+            self.count("deaths without a reset");
+            self.break_streams(|_, peer| peer == id, (MILLI, 30 * MILLI));
+        }
+    }
+
+    /// Resets the connections between `node` and `peers`, and refuses new ones for `long`, like a firewall.
+    pub fn reset(&mut self, node: u64, peers: &[u64], long: u64) {
+        self.count("resets without a death");
+        let links: BTreeSet<(u64, u64)> = peers.iter().flat_map(|peer| [(node, *peer), (*peer, node)]).collect();
+        self.break_streams(|from, to| links.contains(&(from, to)), (0, MILLI));
+        for link in links {
+            let until = self.network.rejected.entry(link).or_default();
+            *until = (self.now + long).max(*until);
+        }
+    }
+
+    /// Whether a dial from one node to another is refused now.
+    pub fn is_refused(&self, from: u64, to: u64) -> bool {
+        let is_closed = self.network.closed_ports.contains(&to) && self.place(to).is_none();
+        let is_rejected = self.network.rejected.get(&(from, to)).is_some_and(|until| self.now < *until);
+        (is_closed || is_rejected) && !self.is_cut(from, to) && !self.is_cut(to, from)
+    }
+
+    /// Tells a node that its redial was refused. Like the real transport, it reports this only once the streams
+    /// from that peer have ended too.
+    pub fn refused(&mut self, at: Place, peer: u64) {
+        self.tell(|| format!("node {} is refused by {peer}", at.0));
+        let (now, wall) = self.clock(at.0);
+        let Some(life) = self.life(at) else { return };
+        life.accepted.retain(|(from, _)| *from != peer);
+        life.contact.take_if(|contact| contact.leader == peer);
+        let by_leader = life.core.positions().leader == peer;
+        life.core.begin_turn(now, wall);
+        life.core.connection_refused(peer);
+        if by_leader {
+            self.count("redials that a leader refused");
+        }
+        self.wake(at);
+        self.after(0, Event::DialFailed { at, peer });
+    }
+
+    /// The longest silence that does not interrupt a [`Contact`], and the time after which one counts.
+    fn contact_span(&self) -> u64 {
+        self.profile.config.election_timeout().as_micros() as u64 / 2
+    }
+
+    /// Records that a node has received this message.
+    pub fn note_contact(&mut self, at: Place, message: &Message) {
+        if ![MessageType::MsgHeartbeat as i32, MessageType::MsgAppend as i32].contains(&message.msg_type) {
+            return;
+        }
+        let (now, span) = (self.now, self.contact_span());
+        let Some(life) = self.life(at).filter(|life| life.core.term() <= message.term) else { return };
+        let earlier = life.contact.filter(|contact| contact.term == message.term && now - contact.last < span);
+        let since = earlier.map_or(now, |contact| contact.since);
+        life.contact = Some(Contact { leader: message.from, term: message.term, since, last: now });
+    }
+
+    /// Counts the election that a vote request starts, and checks whether it is needless.
+    pub fn check_election(&mut self, request: &Message) {
+        if request.term <= self.oracle.newest_election {
+            return;
+        }
+        self.oracle.newest_election = request.term;
+        let span = self.contact_span();
+        let is_in_contact = |id: &u64| {
+            let contact = self.hosts.get(id).and_then(|host| host.life.as_ref()?.contact);
+            contact.is_some_and(|c| c.term + 1 == request.term && self.now - c.last < span && self.now - c.since > span)
+        };
+        let cores = self.hosts.values().filter_map(|host| Some(&host.life.as_ref()?.core));
+        let needless = cores.filter(|core| core.is_leader() && core.term() + 1 == request.term).any(|leader| {
+            voters_of(leader)
+                .iter()
+                .filter(|half| !half.is_empty())
+                .all(|half| half.iter().filter(|id| **id == leader.id() || is_in_contact(id)).count() > half.len() / 2)
+        });
+        assert!(
+            !(needless && self.profile.steady),
+            "VIOLATION: node {} starts an election for term {}, although a majority reaches the leader (S31)",
+            request.from,
+            request.term
+        );
+        self.count(match (request.context == raft::CAMPAIGN_TRANSFER, needless) {
+            (true, _) => "elections for a transfer",
+            (false, false) => "elections that were needed",
+            (false, true) if self.profile.config.pre_vote && self.profile.config.check_quorum => "needless elections",
+            (false, true) => "needless elections without pre_vote or check_quorum",
+        });
+    }
+}
