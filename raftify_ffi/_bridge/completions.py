@@ -104,7 +104,7 @@ class Waiters:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        #: Futures on the home loop, or proxies for several of them.
+        #: Futures on the home loop, or proxies for several of them or for a blocked thread.
         self.pending: dict[int, Any] = {}
         #: The futures of other event loops.
         self.foreign: dict[int, Future] = {}
@@ -224,9 +224,9 @@ class Waiters:
             # Another thread may concurrently remove a rejected request.
             if (future := self.foreign.pop(token, None)) is not None:
                 in_loop(future.get_loop(), [(future, None, error())])
-        while self.pending:
-            _, waiter = self.pending.popitem()
-            if not self._loop.is_closed() and not waiter.done():
+        for token in list(self.pending):
+            waiter = self.pending.pop(token, None)
+            if waiter is not None and not self._loop.is_closed() and not waiter.done():
                 waiter.set_exception(error())
         for batch in list(self.batches.values()):
             batch.failed = True

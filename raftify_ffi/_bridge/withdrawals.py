@@ -29,6 +29,11 @@ class Withdrawals:
         with self._lock:
             self._pending.setdefault(withdraw, set()).add(waiter)
 
+    def are_flushed(self) -> bool:
+        """Whether the library knows of every cancellation that was added."""
+        with self._lock:
+            return not self._pending
+
     def flush(self) -> None:
         with self._lock:
             while self._pending:

@@ -1,7 +1,7 @@
 """`connect_blocking`: a synchronous client, for code without an event loop.
 
 It runs a `RaftServiceClient` on an event loop in a background thread. Each process has its own thread, so a forked
-child starts with a new connection and a new session.
+child starts with a new connection and a new session. Most commands bypass that loop (`direct_calls.py`).
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
+from .direct_calls import call_method, propose
 from .loop_thread import LoopThread, closed
 
 T = TypeVar("T")
@@ -68,6 +69,10 @@ class BlockingClient:
         weakref.finalize(self, _end, self._threads).atexit = False
 
     def _run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+        return self._thread(what).call(work)
+
+    def _thread(self, what: str) -> LoopThread[RaftServiceClient]:
+        """Returns this process's thread for a call, or raises if the call is not possible."""
         refuse_inside_store(what)
         if not self._allow_in_event_loop:
             _refuse_inside_loop(what)
@@ -78,7 +83,7 @@ class BlockingClient:
             _refuse_green_threads()
             # If several threads race here, all use the `LoopThread` that is stored first. The others never start.
             thread = self._threads.setdefault(os.getpid(), LoopThread(self._new()))
-        return thread.call(work)
+        return thread
 
     # ---- shutdown
     # --------------------------------------------------------------------------------------------------------
@@ -108,23 +113,22 @@ class BlockingClient:
         Commands always use a session, so they are applied at most once even if they are retried. The arguments and
         errors are those of `Raft.call`.
         """
-        return self._run("call()", lambda client: client.call(method, *args, **kwargs))
+        return call_method(self._thread("call()"), method, args, kwargs, DEFAULT, None)  # type: ignore[no-any-return]
 
     def within(self, timeout: Duration | None) -> BlockingWithin:
         """Sets the deadline for a call, in seconds or None for no limit: `client.within(2.0).call(…)`."""
         milliseconds(timeout)
-        return BlockingWithin(self._run, timeout)
+        return BlockingWithin(self, timeout, None)
 
     def at(self, *path: object) -> BlockingAt:
         """Selects a part of the cluster's `Replicated` class:
         `client.at("queues", "mail").call(Queue.put, "a letter")`.
         """
-        Path(path)  # validates the path
-        return BlockingAt(self._run, path)
+        return BlockingAt(self, path)
 
     def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
         """Replicates a command, and returns the result of `apply` on the leader."""
-        return self._run("propose()", lambda client: client.propose(data, timeout=timeout))
+        return propose(self._thread("propose()"), data, timeout)
 
     @overload
     def propose_many(
@@ -240,42 +244,42 @@ class BlockingClient:
 class BlockingWithin:
     """Makes calls with a deadline: `client.within(2.0).call(…)`."""
 
-    __slots__ = ("_run", "_timeout")
+    __slots__ = ("_client", "_path", "_timeout")
 
-    def __init__(self, run: Run, timeout: Duration | None) -> None:
-        self._run = run
+    def __init__(self, client: BlockingClient, timeout: Duration | None, path: Path | None) -> None:
+        self._client = client
         self._timeout = timeout
+        self._path = path
 
     def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return self._run("call()", lambda client: client.within(self._timeout).call(method, *args, **kwargs))
+        thread = self._client._thread("call()")
+        return call_method(thread, method, args, kwargs, self._timeout, self._path)  # type: ignore[no-any-return]
 
 
 class BlockingAt:
     """A part of a cluster's state: `client.at("queues", "mail").call(Queue.put, …)`."""
 
-    __slots__ = ("_path", "_run")
+    __slots__ = ("_client", "_names", "_path")
 
-    def __init__(self, run: Run, path: tuple[object, ...]) -> None:
-        self._run = run
-        self._path = path
-
-    def _run_there(self, what: str, work: Callable[[Any], Awaitable[T]]) -> T:
-        """Like `Run`, but passes `work` the part, which has the same methods as the client."""
-        return self._run(what, lambda client: work(client.at(*self._path)))
+    def __init__(self, client: BlockingClient, path: tuple[object, ...]) -> None:
+        self._client = client
+        self._names = path
+        self._path = Path(path)
 
     def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of the part, like `BlockingClient.call`."""
-        return self._run_there("call()", lambda part: part.call(method, *args, **kwargs))  # type: ignore[no-any-return]
+        thread = self._client._thread("call()")
+        return call_method(thread, method, args, kwargs, DEFAULT, self._path)  # type: ignore[no-any-return]
 
     def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]:
         """Watches a query of the part, like `BlockingClient.watch`."""
-        question_of(what, args, kwargs, path=Path(self._path))  # validates the arguments
-        return BlockingWatch(self._run, lambda client: client.at(*self._path).watch(what, *args, **kwargs))
+        question_of(what, args, kwargs, path=self._path)  # validates the arguments
+        return BlockingWatch(self._client._run, lambda client: client.at(*self._names).watch(what, *args, **kwargs))
 
     def within(self, timeout: Duration | None) -> BlockingWithin:
         """Sets the deadline for a call, like `BlockingClient.within`."""
         milliseconds(timeout)
-        return BlockingWithin(self._run_there, timeout)
+        return BlockingWithin(self._client, timeout, self._path)
 
 
 class BlockingMembers:

@@ -36,7 +36,8 @@ async def call_command(
     path: Path | None,
 ) -> Any:
     """Calls a command from a client."""
-    route, begun, refusal = client._routes.of(method, path), time.monotonic(), None
+    route = client._routes.known(method, path) or client._routes.choose(method, path)
+    begun, refusal = time.monotonic(), None
     try:
         data = route.encode(arguments, named)
     except InvalidArgument:

@@ -5,6 +5,7 @@ Invariants:
 - Every call completes, even if the thread exits meanwhile. A caller registers its call before checking that calls are
   still accepted, and the thread stops accepting calls before checking which ones remain.
 - Outcomes are only set on this thread.
+- An interrupted call is in `cancelled` from before its caller continues until its task has ended.
 - A forked child does not have the thread, and must not touch its objects, because the event loop shares its file
   descriptors with the parent.
 """
@@ -42,12 +43,11 @@ _living: set[LoopThread[Any]] = set()
 
 
 class ThreadCall(Generic[T]):
-    """A call that another thread waits for."""
+    """A call that another thread waits for. It gets its outcome from a task, or like a future."""
 
-    __slots__ = ("_end", "_error", "_given_up", "_is_over", "_result", "_task", "_work")
+    __slots__ = ("_end", "_error", "_given_up", "_is_over", "_result", "_task")
 
-    def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
-        self._work = work
+    def __init__(self) -> None:
         #: The lock that the caller waits for. It is held until there is an outcome.
         self._end = threading.Lock()
         self._end.acquire()
@@ -71,11 +71,14 @@ class ThreadCall(Generic[T]):
         finally:
             del error  # its traceback holds this frame
 
-    def give_up(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Cancels the call, because its caller has stopped waiting. Does nothing if it has finished."""
+    def give_up(self, loop: asyncio.AbstractEventLoop, cancelled: set[ThreadCall[Any]]) -> None:
+        """Cancels the call, because its caller has stopped waiting. It stays in `cancelled` until its task has ended.
+        Does nothing if it has finished.
+        """
         self._given_up = True
         if not self._is_over:
-            tell(loop, self._cancel)
+            cancelled.add(self)
+            tell(loop, self._cancel, cancelled)
 
     def leave_waiting(self) -> None:
         """Makes the caller block forever."""
@@ -83,25 +86,33 @@ class ThreadCall(Generic[T]):
 
     # ---- on the loop's thread --------------------------------------------------------------------------
 
-    def begin(self) -> None:
+    def begin(self, work: Callable[[], Awaitable[T]]) -> None:
         if not self._given_up:
-            self._task = asyncio.get_running_loop().create_task(self._run())
+            self._task = asyncio.get_running_loop().create_task(self._run(work))
             self._task.add_done_callback(self._take)
 
-    async def _run(self) -> T:
-        return await self._work()
+    async def _run(self, work: Callable[[], Awaitable[T]]) -> T:
+        return await work()
 
     def _take(self, task: asyncio.Task[T]) -> None:
         self._task = None  # its exception holds the caller's frame, which holds this object
         if task.cancelled():
-            self.fail(closed(None))
+            self.set_exception(closed(None))
         elif (error := task.exception()) is not None:
-            self.fail(error)
-        elif not self._is_over:
-            self._result = task.result()
+            self.set_exception(error)
+        else:
+            self.set_result(task.result())
+
+    def done(self) -> bool:
+        return self._is_over
+
+    def set_result(self, result: T) -> None:
+        """Completes the call. Does nothing if it has finished."""
+        if not self._is_over:
+            self._result = result
             self._wake()
 
-    def fail(self, error: BaseException) -> None:
+    def set_exception(self, error: BaseException) -> None:
         """Fails the call with this error. Does nothing if it has finished."""
         if not self._is_over:
             self._error = error
@@ -111,9 +122,12 @@ class ThreadCall(Generic[T]):
         self._is_over = True
         self._end.release()
 
-    def _cancel(self) -> None:
-        if self._task is not None:
+    def _cancel(self, cancelled: set[ThreadCall[Any]]) -> None:
+        if self._task is None:
+            cancelled.discard(self)
+        else:
             self._task.cancel()
+            self._task.add_done_callback(lambda _: cancelled.discard(self))
 
 
 def closed(committed: bool | None) -> Closed:
@@ -126,13 +140,15 @@ class LoopThread(Generic[C]):
     """
 
     def __init__(self, subject: C) -> None:
-        self._subject = subject
+        self.subject = subject
         self._pid = os.getpid()
         #: Guards startup. It is reentrant, because a signal handler may make a call.
         self._starting = threading.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._calls: set[ThreadCall[Any]] = set()
+        #: The calls that were interrupted, and whose tasks have not yet handled the cancellation.
+        self.cancelled: set[ThreadCall[Any]] = set()
         self._takes_calls = True
         self._end_was_asked: Latch[None] = Latch()
         self._program_ends = False
@@ -144,17 +160,31 @@ class LoopThread(Generic[C]):
         interrupted, the work is cancelled.
         """
         loop = self._started()
-        call: ThreadCall[T] = ThreadCall(partial(work, self._subject))
-        self._calls.add(call)
+        call: ThreadCall[T] = ThreadCall()
         try:
+            return self.wait_for(call, self._schedule, loop, call, work)
+        finally:
+            call.give_up(loop, self.cancelled)
+
+    def _schedule(
+        self, loop: asyncio.AbstractEventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]
+    ) -> None:
+        if not tell(loop, self._begin, call, work):
+            raise closed(False)
+
+    def wait_for(self, call: ThreadCall[T], start: Callable[..., None], *arguments: Any) -> T:
+        """Calls `start(*arguments)`, and waits until the event loop has given `call` its outcome or has ended."""
+        try:
+            self._calls.add(call)
             if self._program_ends and threading.current_thread().daemon:
                 call.leave_waiting()
-            elif not self._takes_calls or not tell(loop, self._begin, call):
+            elif self._takes_calls:
+                start(*arguments)
+            else:
                 raise closed(False)
             return call.outcome()
         finally:
             self._calls.discard(call)
-            call.give_up(loop)
 
     def _started(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
@@ -208,9 +238,9 @@ class LoopThread(Generic[C]):
         if tasks:
             await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
 
-    def _begin(self, call: ThreadCall[Any]) -> None:
+    def _begin(self, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
         if self._takes_calls:
-            call.begin()
+            call.begin(partial(work, self.subject))
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         try:
@@ -219,13 +249,13 @@ class LoopThread(Generic[C]):
         finally:
             self._takes_calls = False
             for call in list(self._calls):
-                call.fail(closed(None))
+                call.set_exception(closed(None))
             loop.close()
             _living.discard(self)
 
     async def _serve(self) -> None:
         await self._end_was_asked.wait()
-        await self._subject.close()
+        await self.subject.close()
         self._takes_calls = False
         # Closing has ended whatever the calls were waiting for, so their tasks need only a few loop iterations.
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:

@@ -52,7 +52,7 @@ class Route:
 
 
 class Routes:
-    """The routes of a client's recent commands. Any thread may use them: a lost update only repeats a lookup."""
+    """The routes of a client's recent commands. Other threads than that of its event loop may only call `known`."""
 
     __slots__ = ("_recent", "_versions")
 
@@ -61,14 +61,19 @@ class Routes:
         self._versions = versions
         self._recent = Recent()
 
-    def of(self, method: Method[Any, Any, Any], path: Path | None) -> Route:
-        """Returns the route for a call's first attempt. Raises `InvalidArgument` if the method is not a command."""
+    def known(self, method: Method[Any, Any, Any], path: Path | None) -> Route | None:
+        """Returns the route of an earlier call, unless the cluster has reported another version since."""
         try:
             route: Route | None = self._recent.get(method if path is None else (method, path.data))
         except TypeError:
-            route = None  # unhashable, such as the result of calling the method by mistake
-        if route is None or (route.interface is not None and route.reported != self._versions.get(route.cls)):
-            self.keep(route := self._choose(method, path))
+            return None  # unhashable, such as the result of calling the method by mistake
+        if route is not None and route.interface is not None and route.reported != self._versions.get(route.cls):
+            return None
+        return route
+
+    def choose(self, method: Method[Any, Any, Any], path: Path | None) -> Route:
+        """Returns the route for a first call, and keeps it. Raises `InvalidArgument` if the method is not a command."""
+        self.keep(route := self._choose(method, path))
         return route
 
     def keep(self, route: Route) -> None:

@@ -34,6 +34,8 @@ _COLLECTIONS: Final = (*_SEQUENCES, *SETS)
 #: The `tzinfo` and `fold` of times for which `==` is enough.
 _PLAIN_ZONES: Final = ((None, 0), (timezone.utc, 0))
 _zone_of: Final = attrgetter("tzinfo", "fold")
+#: The keys and values of a dict up to this size are compared as one column, which saves most of the calls.
+_MAX_SMALL_DICT_ITEMS: Final = 8
 _MISSING: Final[Any] = dataclasses.MISSING
 
 T = TypeVar("T")
@@ -62,6 +64,8 @@ def identical(value: Any, decoded: Any) -> bool:
         return False
     if kind is list:
         return _identical(value, decoded)
+    if kind is dict and len(value) <= _MAX_SMALL_DICT_ITEMS:
+        return _identical([*value, *value.values()], [*decoded, *decoded.values()]) if value else not decoded
     return _identical([value], [decoded]) if kind in _SCALARS else _identical_of(kind, [value], [decoded])
 
 

@@ -12,20 +12,25 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 from ..._client.blocking import BlockingClient
 from ..._client.client import RaftServiceClient
+from ..._client.direct_calls import call_method
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from ..._replicated.calls import Path
+from ..._replicated.methods import Method, P
 
 if TYPE_CHECKING:
     from .._connect import Shared
 
 T = TypeVar("T")
 H = TypeVar("H")
+
+_MIN_CALLS_TO_BATCH: Final = 4
 
 
 class Runner:
@@ -36,6 +41,7 @@ class Runner:
         self._make = make
         #: A `Shared` that never connects. It is only used to validate arguments.
         self.checker = make(client._new())
+        self._paths: dict[str, Path] = {}
         #: By process id, because a forked child has its own client.
         self._shared: dict[int, Shared] = {}
         #: The deadline set by `within`.
@@ -52,6 +58,19 @@ class Runner:
             return work(shared if self._limit is DEFAULT else shared.within(self._limit))
 
         return self._client._run(what, there)
+
+    def call(self, what: str, part: str, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Calls one command of the part that has this name in `SharedState`. This is faster than `run`, because it needs
+        no task on the event loop."""
+        if (path := self._paths.get(part)) is None:
+            path = self._paths[part] = Path(self.checker._paths.get(part, (part,)))
+        return call_method(self._client._thread(what), method, args, kwargs, self._limit, path)  # type: ignore[no-any-return]
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether enough threads are making calls for batching to pay off. Only calls through `run` are batched."""
+        thread = self._client._threads.get(os.getpid())
+        return thread is not None and len(thread._calls) >= _MIN_CALLS_TO_BATCH
 
     def within(self, timeout: Duration | None) -> Runner:
         """Returns a runner for the same client that gives each call a deadline."""
@@ -120,7 +139,8 @@ class BlockingHandle(Generic[H]):
     """The base class of blocking handles. `make` creates the corresponding async handle."""
 
     def __init__(self, runner: Runner, make: Callable[[Shared], H]) -> None:
-        make(runner.checker)  # raises if an argument is wrong
+        #: An async handle that never connects. Creating it validates the arguments.
+        self._checker = make(runner.checker)
         self._runner = runner
         self._make = make
 

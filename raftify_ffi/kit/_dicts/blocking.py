@@ -9,6 +9,7 @@ from ..._client.blocking_watch import BlockingWatch
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.values import Span
 from .handles import Change, Contents, Dict, Entry, Transaction
+from .state import Dicts
 
 T = TypeVar("T")
 
@@ -26,7 +27,10 @@ class BlockingDict(BlockingHandle[Dict]):
 
     def set(self, key: str, value: Any, *, ttl: Span | None = None, if_version: int | None = None) -> int:
         """Sets a key, and returns its new version."""
-        return self._run("set()", lambda one: one.set(key, value, ttl=ttl, if_version=if_version))
+        if if_version is not None or self._runner.is_busy:
+            return self._run("set()", lambda one: one.set(key, value, ttl=ttl, if_version=if_version))
+        values, ttls = self._checker._write_of(key, value, ttl)
+        return self._runner.call("set()", "dicts", Dicts.write, self._checker.name, values, {}, ttls)
 
     def delete(self, key: str, *, if_version: int | None = None) -> None:
         """Deletes a key if it exists."""

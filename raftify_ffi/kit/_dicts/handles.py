@@ -89,8 +89,12 @@ class Dict:
         """
         if if_version is not None:
             return await self._write({key: value}, {key: if_version}, ttl)
+        return await self._calls.write(self._at, self._write_of(key, value, ttl))
+
+    def _write_of(self, key: str, value: Any, ttl: Span | None) -> Write:
+        """Validates and encodes the arguments of `set`."""
         values: dict[str, bytes | None] = {text_of("dict key", key): written(repr(key), value)}
-        return await self._calls.write(self._at, Write(values, {} if ttl is None else {key: time_of("ttl", ttl)}))
+        return Write(values, {} if ttl is None else {key: time_of("ttl", ttl)})
 
     async def delete(self, key: str, *, if_version: int | None = None) -> None:
         """Deletes a key if it exists. `if_version` works as in `set`."""
