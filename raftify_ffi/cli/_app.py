@@ -110,6 +110,12 @@ _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.te
     help="Name in the nodes' certificates, if it differs from the host in their addresses.",
 )
 @click.option(
+    "--tls-require-role",
+    is_flag=True,
+    envvar="RAFTIFY_TLS_REQUIRE_ROLE",
+    help="Reject certificates that have no role.",
+)
+@click.option(
     "--version",
     is_flag=True,
     is_eager=True,
@@ -125,6 +131,7 @@ def app(
     tls_key: str | None,
     tls_ca: str | None,
     tls_server_name: str | None,
+    tls_require_role: bool,
 ) -> None:
     """Inspect and manage raftify_ffi clusters.
 
@@ -138,6 +145,7 @@ def app(
     state = context.ensure_object(dict)
     state["debug"] = debug
     state["tls"] = {"cert": tls_cert, "key": tls_key, "ca": tls_ca, "server_name": tls_server_name}
+    state["tls"]["require_role"] = tls_require_role
 
 
 def execute(args: Sequence[str]) -> int:
@@ -185,6 +193,8 @@ def _usage_hint(error: click.UsageError) -> str:
     text = error.format_message()
     if isinstance(error, click.NoSuchOption) and error.option_name in _cluster.TLS_OPTIONS:
         return f"; put it before the command: {PROGRAM} {error.option_name} FILE {context.info_name} …"
+    if isinstance(error, click.NoSuchOption) and error.option_name == "--tls-require-role":
+        return f"; put it before the command: {PROGRAM} {error.option_name} {context.info_name} …"
     if isinstance(error, click.MissingParameter):
         return _endpoints.hint(context.find_root().obj, error)
     if isinstance(context.command, click.Group):

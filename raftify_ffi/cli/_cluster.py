@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -51,12 +52,21 @@ def split_addrs(values: Sequence[str]) -> list[str]:
 TLS_OPTIONS = {"--tls-cert": "cert", "--tls-key": "key", "--tls-ca": "ca", "--tls-server-name": "server_name"}
 
 
-def chosen_tls() -> TlsConfig | None:
-    """Returns the certificates that the URL, the --tls options or the environment name, in that order, or None."""
-    if (url := _endpoints.chosen_url()) is not None and url.tls is not None:
-        return url.tls
+def chosen_tls(default: TlsConfig | None = None) -> TlsConfig | None:
+    """Returns the certificates that the URL, the --tls options or the environment name, in that order."""
     context = click.get_current_context(silent=True)
-    named: dict[str, str | None] = (context.find_root().obj or {}).get("tls", {}) if context else {}
+    named: dict[str, Any] = (context.find_root().obj or {}).get("tls", {}) if context else {}
+    url = _endpoints.chosen_url()
+    tls = (url.tls if url else None) or _tls_of_options(named) or default
+    # Other certificates must not lift a restriction of the configuration file.
+    if not named.get("require_role") and not (default and default.require_role):
+        return tls
+    if tls is None:
+        raise CliError("--tls-require-role needs TLS; add --tls-cert, --tls-key and --tls-ca", ExitCode.USAGE)
+    return dataclasses.replace(tls, require_role=True)
+
+
+def _tls_of_options(named: Mapping[str, Any]) -> TlsConfig | None:
     given = {name: named[name] for name in TLS_OPTIONS.values() if named.get(name)}
     if not given:
         return None

@@ -87,7 +87,7 @@ def _serve(
         raise CliError(f"{file}: {error.strerror}; check the path", ExitCode.USAGE) from None
     if log_dir is not None:
         config.log_dir = log_dir
-    config.tls = _cluster.chosen_tls() or config.tls
+    config.tls = _cluster.chosen_tls(config.tls)
     if not peers and not config.initial_peers:
         _check_default_peers(config.log_dir, node_id)
         peers = (_DEFAULT_PEERS,)
