@@ -141,16 +141,18 @@ class Node:
         directory: Path,
         options: Iterable[str] = (),
         label: str = "node",
+        python: str | None = None,
     ) -> None:
-        """Starts the node. Its stderr goes to `OUT/LABEL-ID.err`."""
+        """Starts the node. Its stderr goes to `OUT/LABEL-ID.err`. `python` overrides `BENCH_PYTHON`."""
         self.id = node_id
         directory.mkdir(parents=True, exist_ok=True)
         OUT.mkdir(exist_ok=True)
         self._log = (OUT / f"{label}-{node_id}.err").open("w")
         command = [str(driver / "node"), "--id", str(node_id), "--peers", peers, "--dir", str(directory), *options]
         self.begun = time.perf_counter()
+        env = None if python is None else {**os.environ, "BENCH_PYTHON": python}
         self._process = subprocess.Popen(
-            command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._log, text=True
+            command, cwd=directory, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._log, text=True
         )
         self._lines: queue.Queue[str | None] = queue.Queue()
         #: Every line of the node that is one word.

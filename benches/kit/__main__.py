@@ -5,6 +5,8 @@ each, in alternating windows.
 
 A service is raftify, etcd or redis. Ours and etcd have three nodes, Redis has one. Each syncs a write
 before it answers. The figures are those of `make bench`, for each use of the service.
+
+If BENCH_OLDER_PYTHON names a Python that has another release of raftify_ffi, inserts are also measured on that release.
 """
 
 from __future__ import annotations
@@ -43,6 +45,8 @@ OWN = {"insert": "sql", "propose": "store"}
 NODES = {"raftify": 3, "sql": 3, "store": 3, "etcd": 3, "redis": 1}
 #: The program of each other service. Where there is none, the service is left out.
 PROGRAMS = {"etcd": "etcd", "redis": "redis-server"}
+#: The side that runs `sql` on the release in BENCH_OLDER_PYTHON.
+OLDER = "older release"
 
 
 class Server(Node):
@@ -53,16 +57,18 @@ class Server(Node):
         super().stop()
 
 
-def start(service: str) -> Side:
+def start(name: str) -> Side:
     """Starts the nodes of a service and a program that uses them."""
+    service, python = ("sql", os.path.abspath(os.environ["BENCH_OLDER_PYTHON"])) if name == OLDER else (name, None)
+    label = name.replace(" ", "-")
     peers = ",".join(f"{i}=127.0.0.1:{port}" for i, port in enumerate(free_pairs(NODES[service]), 1))
-    folder, directory = HERE / "kit", DATA / service
+    folder, directory = HERE / "kit", DATA / label
     nodes: list[Node] = []
-    side = Side(service, nodes, 1, peers)
+    side = Side(name, nodes, 1, peers)
     try:
         for i in range(1, NODES[service] + 1):
-            nodes.append(Server(folder / service, i, peers, directory / str(i), label=service))
-        side.client = Node(folder / "client", 0, peers, directory / "client", [service], f"{service}-client")
+            nodes.append(Server(folder / service, i, peers, directory / str(i), label=label, python=python))
+        side.client = Node(folder / "client", 0, peers, directory / "client", [service], f"{label}-client", python)
         side.client.hear_word("READY", START_TIMEOUT)
     except BaseException:
         side.stop()
@@ -74,7 +80,8 @@ def rows_of(sides: list[Side], work: str, inflight: int) -> list[Row]:
     if work == "blocking":
         wanted = BLOCKING_ROWS
     else:
-        wanted = [("raftify_ffi", OWN.get(work, "raftify"), work), *((name, name, work) for name in PROGRAMS)]
+        others = [OLDER, *PROGRAMS] if work == "insert" else PROGRAMS
+        wanted = [("raftify_ffi", OWN.get(work, "raftify"), work), *((name, name, work) for name in others)]
     return [
         Row(name, side, partial("{} {} {} {} {}".format, command, PAYLOAD, inflight), by_client=True)
         for name, cluster, command in wanted
@@ -128,6 +135,8 @@ def main() -> int:
         ours = [OWN.get(work, "raftify") for work in args.only] + (["store"] if "blocking" in args.only else [])
         at = services.index("raftify")
         services[at : at + 1] = dict.fromkeys(ours)
+    if "sql" in services and os.environ.get("BENCH_OLDER_PYTHON"):
+        services.append(OLDER)
     # The servers would keep running if this process exited without running its `finally`.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("bench: terminated"))
     shutil.rmtree(DATA, ignore_errors=True)
