@@ -164,14 +164,14 @@ class Applier:
         wake = self._wake
         idle = wake is not None and not wake.done() and not self._step.going_on
         idle = idle and self._plain and not self.turns.reading and not self._held
-        if not (idle and type(request) is ApplyRequest and self._begin(request, turn)):
+        if not (idle and type(request) in (ApplyRequest, PrepareRequest) and self._begin(request, turn)):
             self._requests.append(request)
             self._wake_up()
         # Increment last: an exception above (Ctrl-C) may have prevented the request from being served.
         self._next += 1
 
-    def _begin(self, request: ApplyRequest, turn: int) -> bool:
-        """Applies the batch eagerly, until it finishes or suspends. Returns False if it was not started.
+    def _begin(self, request: Request, turn: int) -> bool:
+        """Applies or prepares the batch eagerly, until it finishes or suspends. Returns False if it was not started.
 
         Called only while the task is idle and no other request is queued.
         """
@@ -179,10 +179,10 @@ class Applier:
             self._turn = turn
             self.turns.begin()
         try:
-            if self._step.run(self._apply_batch, request):
+            if self._step.run(self._apply_batch if type(request) is ApplyRequest else self._serve, request):
                 self._on_progress()
             elif self._step.half_way:
-                self._plain = not self.turns.busy
+                self._plain = not self.turns.busy or self._methods.apply_all is not None  # it suspends only at times
                 self._wake_up()
             else:
                 return False
