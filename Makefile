@@ -261,6 +261,7 @@ test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## test r
 .PHONY: test-integrations test-integrations-quick
 test-integrations: $(INSTALLED) ## SQLAlchemy's dialect suite and ORM tests, from its source distribution, against a database node
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
+	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations --asyncio
 
 test-integrations-quick: $(INSTALLED) ## the slice of test-integrations that `make test` runs
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations test/dialect/test_suite.py test/orm/test_transaction.py \

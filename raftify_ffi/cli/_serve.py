@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -106,17 +107,32 @@ def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:
     own = f"node-{node_id}"
     parent = Path(expand_path("log_dir", log_dir, holding=own))
     directory = parent / f"sql-{node_id}"
-    if not sql and directory.exists():
+    is_used = any((parent / own).glob("*"))
+    # A restored or recovered node has no database file yet.
+    holds_sql = directory.exists() or (is_used and _holds_sql(parent / own))
+    if holds_sql and not sql:
         raise CliError(f"{parent} holds an SQL node; add --sql, or use another --log-dir", ExitCode.USAGE)
-    if sql and not directory.exists():
-        if any((parent / own).glob("*")):
-            raise CliError(
-                f"{parent / own} was not created with --sql; use another --log-dir, or if you restored it from a backup "
-                f"of an SQL cluster, create the directory {directory}",
-                ExitCode.USAGE,
-            )
-        directory.mkdir(mode=0o700, parents=True)
+    if sql and is_used and not holds_sql:
+        raise CliError(f"{parent / own} was not created with --sql; omit it, or use another --log-dir", ExitCode.USAGE)
+    if sql:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     return directory / "data.db"
+
+
+def _holds_sql(directory: Path) -> bool:
+    """Returns whether a node's snapshot is an SQLite database, or else whether its log has SQL commands."""
+    from .._ffi.log_inspection import inspect
+    from ..kit._sqlite.format import is_sql_command
+
+    try:
+        for path in directory.glob("snapshots/*.snapshot"):
+            with path.open("rb") as file:
+                # The state follows the header, its checksum, and the first chunk's length and checksum.
+                file.seek(int.from_bytes(file.read(16)[12:], "little") + 12, os.SEEK_CUR)
+                return file.read(16) == b"SQLite format 3\0"
+        return any(is_sql_command(bytes.fromhex(entry["data"])) for entry in inspect(directory, limit=100)["entries"])
+    except (OSError, StorageError):
+        return False
 
 
 def _local_members(nodes: Mapping[int, str], node_id: int) -> int:

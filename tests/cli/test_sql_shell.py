@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import shutil
 import sqlite3
@@ -12,11 +13,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from cluster import free_addrs, one_node
 from skips import need
-from sql_nodes import CLI, drop_all, serve
+from sql_nodes import CLI, drop_all, node, serve
 from terminals import in_terminal
 
-from raftify_ffi import dbapi
+from raftify_ffi import dbapi, kit
 from raftify_ffi.cli import _app, _sql_dumps
 from raftify_ffi.cli._exit import ExitCode
 
@@ -162,10 +164,29 @@ def test_the_shell_has_transactions_ctrl_c_and_history(
 
 
 def test_serve_rejects_the_directory_of_the_other_kind_of_node(
-    addr: str, node_directory: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    sql: Sql, addr: str, node_directory: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert _app.execute(["serve", "--peers", f"1={addr}", "--log-dir", str(node_directory / "logs")]) == ExitCode.USAGE
     assert "add --sql" in capsys.readouterr().err
-    shutil.copytree(node_directory / "logs" / "node-1", tmp_path / "node-1")
-    assert _app.execute(["serve", "--sql", "--peers", f"1={addr}", "--log-dir", str(tmp_path)]) == ExitCode.USAGE
+    shutil.copytree(node_directory / "logs" / "node-1", tmp_path / "node-1")  # a log without its database file
+    assert _app.execute(["serve", "--peers", f"1={addr}", "--log-dir", str(tmp_path)]) == ExitCode.USAGE
+    assert "add --sql" in capsys.readouterr().err
+
+    async def use_kit() -> None:
+        async with one_node(tmp_path / "kit", kit.SharedState()) as raft, kit.on(raft) as shared:
+            await shared.dict("settings").set("key", 1)
+
+    asyncio.run(use_kit())
+    assert (
+        _app.execute(["serve", "--sql", "--peers", f"1={addr}", "--log-dir", str(tmp_path / "kit")]) == ExitCode.USAGE
+    )
     assert "was not created with --sql" in capsys.readouterr().err
+
+
+def test_serve_starts_on_a_restored_backup(sql: Sql, addr: str, tmp_path: Path) -> None:
+    assert sql("CREATE TABLE t AS SELECT 7 AS v")[0] == 0
+    backup, (new,) = str(tmp_path / "backup"), free_addrs(1)
+    assert _app.execute(["snapshot", "save", "--timeout=60", addr, backup]) == 0
+    assert _app.execute(["snapshot", "restore", backup, "--peers", f"1={new}", "--into", str(tmp_path / "logs")]) == 0
+    with node(tmp_path, 1, [new]), closing(dbapi.connect(f"raftify://{new}", timeout=60)) as db:
+        assert db.execute("SELECT v FROM t").fetchall() == [(7,)]

@@ -85,6 +85,32 @@ def test_the_write_lock_is_taken_at_the_first_write(db: dbapi.Connection, addr: 
         assert other.execute("SELECT * FROM t").fetchall() == [(1, "other")]
 
 
+@pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT s"])
+def test_reads_after_begin_see_a_snapshot_and_take_no_lock(db: dbapi.Connection, addr: str, begin: str) -> None:
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=60, isolation_level=None)) as other:
+        db.execute(begin)
+        assert db.execute("SELECT v FROM t").fetchall() == []
+        other.execute("INSERT INTO t VALUES (1, 'other')")
+        with pytest.raises(sqlite3.OperationalError, match="no such table"):
+            db.execute("SELECT * FROM missing")
+        with pytest.raises(sqlite3.OperationalError, match="database is locked") as stale:
+            db.execute("INSERT INTO t VALUES (2, 'lost update')")
+        assert stale.value.sqlite_errorname == "SQLITE_BUSY_SNAPSHOT" and stale.value.committed is False
+        assert db.execute("SELECT v FROM t").fetchall() == []
+        db.rollback()
+        db.execute(begin)
+        assert db.execute("SELECT v FROM t").fetchall() == [("other",)]
+        db.execute("INSERT INTO t VALUES (2, 'mine')")
+        db.commit()
+        assert other.execute("SELECT v FROM t").fetchall() == [("other",), ("mine",)]
+
+
+def test_last_insert_rowid_outlives_its_transaction(db: dbapi.Connection) -> None:
+    db.executescript("INSERT INTO t VALUES (41, 'parent'); INSERT INTO t (v) VALUES (last_insert_rowid());")
+    assert db.execute("SELECT v, last_insert_rowid() FROM t WHERE id = 42").fetchall() == [(41, 42)]
+    assert not db.in_transaction
+
+
 def test_the_rest_of_a_lost_transaction_cannot_commit(db: dbapi.Connection, addr: str) -> None:
     endless = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
     with closing(dbapi.connect(f"raftify://{addr}?timeout=60&statement_timeout=1")) as other:

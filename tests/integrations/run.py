@@ -1,12 +1,14 @@
 """Runs SQLAlchemy's own test suites against a node of `raftify_cli serve --sql`.
 
-    python tests/integrations/run.py DIRECTORY [PYTEST_ARGUMENT]...
+    python tests/integrations/run.py DIRECTORY [--asyncio | --sqlite3] [PYTEST_ARGUMENT]...
 
-The suites come from the source distribution that requirements.txt pins, which is unpacked in DIRECTORY.
+The suites come from the source distribution that requirements.txt pins, which is unpacked in DIRECTORY. `--asyncio` uses
+the asyncio dialect. `--sqlite3` runs the unmodified suites on a local file instead, for comparison.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import shutil
@@ -42,13 +44,20 @@ def sources(directory: Path) -> Path:
 
 def main(directory: str, *arguments: str) -> int:
     root = sources(Path(directory).resolve())
-    (root / "test.cfg").write_text("[sqla_testing]\nrequirement_cls = sqlalchemy_requirements:Requirements\n")
-    paths = [] if any(argument.startswith("test/") for argument in arguments) else SUITES
-    with tempfile.TemporaryDirectory() as work, serve(Path(work)) as addr:
-        command = [sys.executable, "-m", "pytest", "-qq", "-p", "sqlalchemy_plugin", "-p", "no:cacheprovider", "-rfE"]
-        command += [f"--dburi=sqlite+raftify://{addr}"]
+    is_baseline = "--sqlite3" in arguments
+    requirements = "test.requirements:DefaultRequirements" if is_baseline else "sqlalchemy_requirements:Requirements"
+    (root / "test.cfg").write_text(f"[sqla_testing]\nrequirement_cls = {requirements}\n")
+    command = [sys.executable, "-m", "pytest", "-qq", "-p", "no:cacheprovider", "-rfE"]
+    command += [] if any(argument.startswith("test/") for argument in arguments) else SUITES
+    command += [argument for argument in arguments if argument != "--sqlite3"]
+    with contextlib.ExitStack() as stack:
+        work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        if is_baseline:
+            command += ["--db=sqlite_file"]
+        else:
+            command += ["-p", "sqlalchemy_plugin", f"--dburi=sqlite+raftify://{stack.enter_context(serve(work))}"]
         environment = {**os.environ, "PYTHONPATH": str(HERE), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-        return subprocess.run([*command, *paths, *arguments], cwd=root, env=environment, check=False).returncode
+        return subprocess.run(command, cwd=root, env=environment, check=False).returncode
 
 
 if __name__ == "__main__":

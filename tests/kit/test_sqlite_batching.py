@@ -146,7 +146,7 @@ class Answering:
         self._abandoned = AbandonedBatches()
         self.config = type("Config", (), {"request_timeout": 5.0})()
 
-    async def _propose_once(self, command: bytes, timeout: Any) -> bytes:
+    async def _propose_once(self, command: bytes, timeout: Any, after_abandoned: bool) -> bytes:
         count = len(read_command(command))
         self.sent.append(max(1, count - 1))
         self.timeouts.append(timeout)

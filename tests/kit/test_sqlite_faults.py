@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -13,14 +12,21 @@ from cluster import one_node
 from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
-from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
+from raftify_ffi import RaftTimeout, Refused
+from raftify_ffi._model.prepare import WAIT
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import Action, read_answers, with_header, write_request, write_statement
+from raftify_ffi.kit._sqlite.format import (
+    NOT_PREPARED,
+    Action,
+    read_answers,
+    with_header,
+    write_request,
+    write_statement,
+)
+from raftify_ffi.kit._sqlite.leader import Leader
 
 TIMEOUT_S = 120.0
 BEGIN = write_request(b"id", 1, Action.BEGIN)
-#: The number of commands that a client session may send after its oldest unanswered one.
-SESSION_WINDOW = 1024
 
 
 @pytest.fixture
@@ -104,21 +110,80 @@ async def test_an_explain_that_depends_on_the_node_is_not_logged(db: Alone, sql:
     assert setting == [(0,)]
 
 
-async def test_a_transaction_does_not_wait_for_writers_of_its_own_client(tmp_path: Path) -> None:
-    store = SqliteStore(tmp_path / "data.db", idle_timeout=TIMEOUT_S)
-    async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
-        db = SqliteStore.on(client)
+@pytest.mark.parametrize("format", [1, 2])
+async def test_a_command_that_an_older_leader_logged_is_harmless_anywhere_in_the_log(
+    db: Alone, tmp_path: Path, format: int
+) -> None:
+    """It is rejected in format 2, and runs by the old rules if the log gives it format 1."""
+    insert = "INSERT INTO t VALUES ('prepared')"
+    await db.run("CREATE TABLE t (v)")
+    for _ in range(3):
+        await db.run(insert)
+    unprepared = [write_statement("INSERT INTO t VALUES ('old')", ()), BEGIN, b"\xc1E\x00", b""]
+    for at in range(1, len(db.log) + 1):
+        found = []
+        for is_leader in (False, True):
+            async with opened(tmp_path / f"{at}-{is_leader}.db") as node:
+                if is_leader or format == 1:  # one by one, with uncommitted work in between
+                    outcomes = await node.replay(*db.log[:at])
+                    if is_leader:
+                        await node.prepare(write_statement(insert, ()))
+                    node.format = format
+                    for command in unprepared:
+                        outcomes += await node.replay(command)
+                    node.format = 2
+                    await node.restart()
+                    outcomes += await node.replay(*db.log[at:], db.log[-1])
+                else:
+                    outcomes = await node.replay(*db.log[:at], *unprepared, *db.log[at:], db.log[-1])
+                found.append((list(map(str, outcomes)), node.rows()))
+                assert len(outcomes) == len(db.log) + len(unprepared) + 1
+                assert await node.ask("SELECT count(*) FROM t WHERE v = 'old'") == [(format == 1,)]
+                if format == 2:
+                    assert [one.code for one in outcomes[at : at + 4]] == [NOT_PREPARED] * 4
+        assert found[0] == found[1]
+
+
+async def test_a_write_that_an_older_leader_logged_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
+        db = SqliteStore.on(raft)
         await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S / 4) as tx:
-            writers = [
-                asyncio.create_task(db.execute("INSERT INTO t VALUES (?)", [n], timeout=TIMEOUT_S)) for n in range(3)
-            ]
-            for _ in range(SESSION_WINDOW + 1):
-                await tx.query("SELECT 1", timeout=TIMEOUT_S / 4)
-            writers.pop().cancel()  # later writes of this client wait for its batch
-            await tx.execute("INSERT INTO t VALUES ('first')")
-        await asyncio.gather(*writers)
-        assert await db.query("SELECT v FROM t LIMIT 3") == [("first",), (0,), (1,)]
+
+        def log_unchanged(_: Leader, batch: Any) -> list[bytes]:
+            monkeypatch.undo()
+            return [proposal.command for proposal in batch.proposals]
+
+        monkeypatch.setattr(Leader, "prepare", log_unchanged)
+        assert (await db.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)).lastrowid == 1
+        assert await db.query("SELECT * FROM t", timeout=TIMEOUT_S) == [(1,)]
+
+
+@pytest.mark.parametrize(
+    ("sql", "parameters"),
+    [
+        ("INSERT INTO t VALUES (1), (2) RETURNING zeroblob(9000000)", ()),
+        ("WITH c AS (SELECT $a(() ) INSERT INTO t VALUES (1)", {"a(()": 1}),  # it is mistaken for a read
+    ],
+)
+async def test_a_statement_that_is_rejected_after_its_changes_ends_the_transaction(
+    db: Alone, sql: str, parameters: Any
+) -> None:
+    await db.run("CREATE TABLE t (v)")
+    run = write_request(b"id", 2, Action.RUN, write_statement(sql, parameters))
+    _, rejected, commit = await db.propose(BEGIN, run, write_request(b"id", 3, Action.COMMIT))
+    assert not rejected.data["in_transaction"] and "rolled back" in str(commit)
+    assert await db.run("SELECT * FROM t") == [[]]
+
+
+async def test_heartbeats_keep_the_lock_of_a_transaction(db: Alone) -> None:
+    await db.propose(BEGIN)
+    tx, write = db.store._opened.leader._open, write_statement("CREATE TABLE t (v)", ())
+    tx.heartbeat_deadline = 0
+    assert (await db.prepare(write, write_request(b"id", 0, Action.HEARTBEAT)))[0] is WAIT
+    assert await db.prepare(write) == [WAIT]
+    tx.heartbeat_deadline = 0
+    assert type((await db.propose(write))[0]) is bytes
+    assert "no heartbeat" in str((await db.propose(write_request(b"id", 2, Action.COMMIT)))[0])
 
 
 async def test_a_repeated_commit_reports_the_outcome_of_the_first(

@@ -20,16 +20,15 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from ..._client.abandoned_batches import AbandonedBatches
-from ..._client.client import RaftServiceClient
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout, milliseconds, seconds
 from .._common.batcher import ByName
-from .format import Rows, joined, read_answers, with_header
+from .format import NOT_PREPARED, Begin, Rows, joined, read_answers, with_header
+from .transactions import SqlTransaction, default_timeout
+from .write_gate import WriteGate, remaining
 
 if TYPE_CHECKING:
-    from ..._node.raft import Raft
-
-    Cluster = Raft[Any] | RaftServiceClient
+    from .transactions import Cluster
 
 _CHANGES: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
 #: Matches SQL that may return rows, or read the last row id or the number of changes. A comment could hide either.
@@ -61,6 +60,7 @@ class SqlCalls:
         #: fail, batching them first is wasted work.
         self._unbatched = 0
         self._after_failure = _MIN_UNBATCHED
+        self.gate = WriteGate()
 
     def run(
         self, cluster: Cluster, texts: Sequence[str], command: bytes, timeout: Timeout
@@ -68,17 +68,17 @@ class SqlCalls:
         """Runs a command whose statements have these SQL texts, and returns the result of each."""
         if self._unbatched or not texts or not all(map(_may_share, texts)):
             self._unbatched = max(0, self._unbatched - 1)
-            return _run_alone(cluster, command, len(texts), timeout)
+            return self._run_alone(cluster, command, len(texts), timeout)
         together = self._shared.of(milliseconds(timeout))
         return together.ask(_Sent(cluster, command, len(texts), timeout), len(command))
 
     async def _send(self, _: int, commands: list[_Sent]) -> Sequence[Sequence[Rows]]:
         cluster, timeout = commands[0].cluster, commands[0].timeout
         if len(commands) == 1:
-            return [await _run_alone(cluster, commands[0].data, commands[0].count, timeout)]
+            return [await self._run_alone(cluster, commands[0].data, commands[0].count, timeout)]
         begun = time.monotonic()
         try:
-            answer = await cluster._propose_once(joined([(one.data, one.count) for one in commands]), timeout)
+            answer = await self._propose(cluster, joined([(one.data, one.count) for one in commands]), timeout)
         except Refused as error:
             if str(error).startswith("database is locked"):
                 error.retryable = True  # so that every caller gets it
@@ -86,9 +86,8 @@ class SqlCalls:
             self._unbatched = self._after_failure
             self._after_failure = min(2 * self._after_failure, _MAX_UNBATCHED)
             limit = seconds(timeout, default_timeout(cluster))
-            if limit is not None:
-                for one in commands:
-                    one.timeout = max(0.0, begun + limit - time.monotonic())
+            for one in commands:
+                one.timeout = remaining(limit, begun)
             raise
         self._after_failure = max(self._after_failure // 2, _MIN_UNBATCHED)
         rows = read_answers(answer)[1:]
@@ -97,14 +96,31 @@ class SqlCalls:
         left = iter(rows)
         return [list(islice(left, one.count)) for one in commands]
 
+    async def _run_alone(self, cluster: Cluster, command: bytes, count: int, timeout: Timeout) -> list[Rows]:
+        begun = time.monotonic()
+        try:
+            return read_answers(await self._propose(cluster, with_header(command, count), timeout))[1:]
+        except Refused as error:
+            if error.code != NOT_PREPARED:
+                if isinstance(error.data, dict) and "statement" in error.data:
+                    error.data["statement"] -= 1  # the header
+                raise
+        return await self._run_alone(
+            cluster, command, count, remaining(seconds(timeout, default_timeout(cluster)), begun)
+        )
 
-async def _run_alone(cluster: Cluster, command: bytes, count: int, timeout: Timeout) -> list[Rows]:
-    try:
-        return read_answers(await cluster._propose_once(with_header(command, count), timeout))[1:]
-    except Refused as error:
-        if isinstance(error.data, dict) and "statement" in error.data:
-            error.data["statement"] -= 1  # the header
-        raise
+    async def _propose(self, cluster: Cluster, command: bytes, timeout: Timeout) -> bytes:
+        gate = self.gate
+        if cluster._abandoned:  # not inside the gate, where the abandoned batch could be waiting for this one
+            timeout = await cluster._abandoned.wait(seconds(timeout, default_timeout(cluster)))
+        if gate.wants_locking_writes:
+            return await SqlTransaction(cluster, gate, Begin(), timeout)._write(command)
+        if not gate.try_enter(False):
+            timeout = await gate.enter(False, seconds(timeout, default_timeout(cluster)))
+        try:
+            return await cluster._propose_once(command, timeout, after_abandoned=False)
+        finally:
+            gate.leave()
 
 
 #: The `SqlCalls` of each node or client. They hold no reference to it.
@@ -115,11 +131,6 @@ def calls_of(cluster: Cluster) -> SqlCalls:
     """Returns the `SqlCalls` that all `Database` objects of a node or client share."""
     found = _CALLS.get(cluster)
     return _CALLS.setdefault(cluster, SqlCalls(cluster._abandoned)) if found is None else found
-
-
-def default_timeout(cluster: Cluster) -> float:
-    """Returns the default deadline of a call, in seconds."""
-    return cluster._timeout if isinstance(cluster, RaftServiceClient) else cluster.config.request_timeout
 
 
 @lru_cache(maxsize=1024)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import random
 from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -12,13 +11,12 @@ from ..._client.blocking import BlockingClient
 from ..._client.blocking_watch import BlockingWatch
 from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, InvalidConfig, Refused
-from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._model.watch import Plain
-from .calls import calls_of, default_timeout
-from .format import Parameters, Rows, read_rows, write_command, write_query, write_statement
+from .calls import calls_of
+from .format import Begin, Parameters, Rows, read_rows, write_command, write_query, write_statement
 from .scripts import located_statements, naming_lines
-from .transactions import BlockingSqlTransaction, SqlTransaction
+from .transactions import BlockingSqlTransaction, SqlTransaction, ask_stale, default_timeout
 
 if TYPE_CHECKING:
     from ..._node.raft import Raft
@@ -81,7 +79,7 @@ class Database:
             foreign_keys: Whether foreign keys are enforced. Turn them off to rebuild a table.
             timeout: The deadline for getting the write lock, and for the commit.
         """
-        return SqlTransaction(self._cluster, foreign_keys, timeout)
+        return SqlTransaction(self._cluster, self._calls.gate, Begin(bool(foreign_keys)), timeout)
 
     async def query(
         self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
@@ -99,9 +97,7 @@ class Database:
         if level != "stale":
             raise InvalidArgument(f'level={level!r}: the levels are "linearizable" and "stale"')
         if isinstance(self._cluster, RaftServiceClient):
-            # A request that includes a previous answer gets a different one without a round trip to the leader.
-            other = Answer(b"", 0, random.getrandbits(64))
-            return read_rows((await self._cluster._ask(asked, other, timeout)).data)
+            return read_rows(await ask_stale(self._cluster, asked, timeout))
         return read_rows(await self._ask_here(self._cluster, asked, limit))
 
     async def _ask_here(self, raft: Raft[Any], asked: bytes, limit: float | None) -> bytes:
@@ -187,7 +183,9 @@ class BlockingDatabase:
 
     def begin(self, *, foreign_keys: bool = True, timeout: Timeout = DEFAULT) -> BlockingSqlTransaction:
         """Begins an interactive transaction: `with db.begin() as tx:`."""
-        return BlockingSqlTransaction(self._client, foreign_keys, timeout)
+        return BlockingSqlTransaction(
+            self._client, lambda client: Database(client).begin(foreign_keys=foreign_keys, timeout=timeout)
+        )
 
     def query(
         self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT

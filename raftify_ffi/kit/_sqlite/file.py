@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -78,6 +79,12 @@ def page_damage(db: sqlite3.Connection) -> str:
     return found if found.startswith(("*** in database", "database disk image")) else ""
 
 
+def used_bytes(db: sqlite3.Connection) -> int:
+    """Returns the size of the pages that are in use."""
+    ((pages,),), ((free,),) = db.execute("PRAGMA page_count"), db.execute("PRAGMA freelist_count")
+    return int(pages - free) * _PAGE_BYTES
+
+
 def create_private(path: Path) -> None:
     """Creates an empty file that only its owner can access, unless the file exists. SQLite gives the write-ahead
     log and the shared-memory file the permissions of the database."""
@@ -95,6 +102,8 @@ class DatabaseFile:
         self.path = path
         #: The index of the last command that is in the file.
         self.applied = 0
+        #: The data has not changed since this index. It is raised before a change becomes visible to readers.
+        self.changed_at = 0
         #: The version of the store in which that command was applied.
         self.version = max(versions)
         self._versions = versions
@@ -164,6 +173,7 @@ class DatabaseFile:
                 self._empty()
             return
         self.applied, self.version, written = row
+        self.changed_at = self.applied
         if self._versions.get(self.version) != written:
             raise WrongDirectory(
                 f"{self.path} was written by SQLite {written}, and this program has SQLite {sqlite}. To upgrade SQLite, "
@@ -213,11 +223,6 @@ class DatabaseFile:
         self.db.execute(BUSY_TIMEOUT_PRAGMA)
         self._keep_write_lock()
 
-    def used_bytes(self) -> int:
-        """Returns the size of the pages that are in use."""
-        ((pages,),), ((free,),) = self.db.execute("PRAGMA page_count"), self.db.execute("PRAGMA freelist_count")
-        return int(pages - free) * _PAGE_BYTES
-
     # ---- transactions ------------------------------------------------------------------------------------------------
 
     def _read_data_version(self) -> int:
@@ -232,8 +237,8 @@ class DatabaseFile:
             self.db.execute(f"DELETE FROM {PLACE}")
             self.db.execute("COMMIT")
             raise WrongDirectory(
-                f"{self.path}: another program has written to this file, so it may differ from those of the other nodes; restart the node, "
-                "which rebuilds the file",
+                f"{self.path}: another program has written to this file, so it may differ from the other nodes' files; "
+                "restart the node, which rebuilds the file",
                 path=str(self.path),
             )
 
@@ -243,8 +248,18 @@ class DatabaseFile:
         self.db.execute(_RECORD_INDEX, (index, version, self._versions[version]))
         self.is_reset = True
 
+    def set_last_row_id(self, row_id: int) -> None:
+        """Sets the connection's `last_insert_rowid()` to a value other than 0."""
+        self.db.execute(f"INSERT INTO {PLACE} (id) VALUES (?)", (row_id,))
+        self.db.execute(f"DELETE FROM {PLACE} WHERE id = ?", (row_id,))
+        self.is_reset = False
+
     def commit(self, index: int, version: int) -> None:
         """Commits the open transaction, in which everything up to this index was applied."""
+        self.changed_at = index
+        self._commit(index, version)
+
+    def _commit(self, index: int, version: int) -> None:
         self.place(index, version)
         self.db.execute("COMMIT")
         self.applied, self.version = index, version
@@ -265,6 +280,7 @@ class DatabaseFile:
         """Ends the open transaction, which must have no changes, while a block writes to the file by other means."""
         if self.db.in_transaction:
             self.db.execute("ROLLBACK")
+        self.changed_at = sys.maxsize
         yield
         self._data_version = self._read_data_version()
         self.begin()
@@ -273,13 +289,14 @@ class DatabaseFile:
         """Reads the applied index after the file's contents were replaced. A file without any commit has none."""
         row = self.db.execute(f"SELECT applied, version FROM {PLACE}").fetchone()
         self.applied, self.version = row or (0, self.version)
+        self.changed_at = self.applied
 
     def reached(self, index: int) -> None:
         """Records that the store has applied everything up to this index. The last entries may have been rejected
         commands, or not commands at all."""
         if index > self.applied:
             self.begin()
-            self.commit(index, self.version)
+            self._commit(index, self.version)
 
     def close(self) -> None:
         self.db.close()

@@ -11,8 +11,9 @@ Parameters are an array, or a map if they are named. A command that batches seve
 followed by all their statements. Any other command starts with `HEADER`, which never runs. In library format 2, the
 answers to both have `lastrowid` as a fourth item. Older clients send neither, and get three items.
 
-In format 2, the log holds an `Entry` in place of the command, and interactive transactions send a `Request`. Both
-start with a byte that MessagePack never uses.
+In format 2, the log holds an `Entry` in place of the command, and interactive transactions send a `Request`. A
+connection's query is a `SessionQuery`, and another query cancels SQL by its id. All of these start with a byte that
+MessagePack never uses.
 """
 
 from __future__ import annotations
@@ -58,6 +59,15 @@ HEADER: Final = "--2"
 NO_RESULTS: Final = b"\x90"
 _ENTRY_PREFIX: Final = b"\xc1E"
 _REQUEST_PREFIX: Final = b"\xc1T"
+_SESSION_QUERY_PREFIX: Final = b"\xc1Q"
+#: Followed by the id of a transaction or a `SessionQuery`.
+CANCEL_PREFIX: Final = b"\xc1X"
+ID_BYTES: Final = 16
+
+#: The error code for a command that an older leader logged after format 2 was activated. It is safe to retry.
+NOT_PREPARED: Final = "raftify.sql_not_prepared"
+#: How the refusal of a malformed query begins, in older releases too.
+NO_QUERY: Final = "that is no query for an SqliteStore"
 
 _COMMAND: Final = msgpack.Decoder(list[list[Any]])
 _QUERY: Final = msgpack.Decoder(tuple[str, list[Any] | dict[str, Any], float | None])
@@ -90,6 +100,8 @@ class Entry(msgspec.Struct, array_like=True):
     #: Whether it must not share an SQLite transaction with other entries.
     is_alone: bool = False
     is_interactive: bool = False
+    #: The value of `last_insert_rowid()` at its start.
+    last_row_id: int = 0
 
 
 class Action(enum.IntEnum):
@@ -97,6 +109,19 @@ class Action(enum.IntEnum):
     RUN = 2
     COMMIT = 3
     ROLLBACK = 4
+    #: Tells the leader that the client is alive.
+    HEARTBEAT = 5
+    #: Releases the lock, and runs a command as its own transaction before any other writer.
+    WRITE = 6
+
+
+class Begin(msgspec.Struct, array_like=True):
+    """The options of an interactive transaction."""
+
+    foreign_keys: bool = True
+    last_row_id: int = 0
+    #: The log index of the state that it has already read. It cannot begin if the data has changed since.
+    read_index: int | None = None
 
 
 class Request(msgspec.Struct, array_like=True):
@@ -106,11 +131,24 @@ class Request(msgspec.Struct, array_like=True):
     number: int
     action: Action
     command: bytes
-    foreign_keys: bool
+    begin: Begin | None = None
+
+
+class SessionQuery(msgspec.Struct, array_like=True):
+    """A query that can be cancelled. In a read transaction, its answer has a log index as a third item."""
+
+    id: bytes
+    sql: str
+    parameters: list[Any] | dict[str, Any]
+    seconds: float | None
+    #: Whether it belongs to the read transaction with this id, and the log index of that transaction's first read.
+    in_transaction: bool = False
+    read_index: int | None = None
 
 
 _ENTRY: Final = msgpack.Decoder(Entry)
 _REQUEST: Final = msgpack.Decoder(Request)
+_SESSION_QUERY: Final = msgpack.Decoder(SessionQuery)
 
 
 class Rows(list[tuple[Any, ...]]):
@@ -234,12 +272,20 @@ def with_header(command: bytes, count: int) -> bytes:
     return joined([(command, count)], _HEADER_BYTES)
 
 
-def write_request(id: bytes, number: int, action: Action, command: bytes = b"", foreign_keys: bool = True) -> bytes:
-    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, foreign_keys))
+def write_request(id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None) -> bytes:
+    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin))
 
 
 def write_query(sql: Any, parameters: Any, seconds: float | None) -> bytes:
     return _encoded((_sql(sql), _parameters(parameters), seconds))
+
+
+def write_session_query(
+    id: bytes, sql: Any, parameters: Any, seconds: float, in_transaction: bool = False, read_index: int | None = None
+) -> bytes:
+    return _SESSION_QUERY_PREFIX + _encoded(
+        (id, _sql(sql), _parameters(parameters), seconds, in_transaction, read_index)
+    )
 
 
 def read_answers(answer: bytes) -> list[Rows]:
@@ -254,6 +300,11 @@ def read_rows(answer: bytes) -> Rows:
     return Rows(map(tuple, rows), columns)
 
 
+def read_indexed_rows(answer: bytes) -> tuple[Rows, int]:
+    columns, rows, index = msgpack.decode(answer)
+    return Rows(map(tuple, rows), columns), index
+
+
 # ---- read by nodes ---------------------------------------------------------------------------------------------------
 
 
@@ -265,14 +316,12 @@ def read_request(command: bytes) -> Request | None:
         return None
 
 
-def is_entry(data: bytes) -> bool:
-    return data.startswith(_ENTRY_PREFIX)
-
-
-def read_entry(data: bytes) -> Entry:
-    if not is_entry(data):
-        raise Refused("the command was logged without having run on the leader", code="sqlite3.ProgrammingError")
-    return _ENTRY.decode(memoryview(data)[2:])
+def read_entry(data: bytes) -> Entry | None:
+    """Decodes an entry. Returns None for any other bytes."""
+    try:
+        return _ENTRY.decode(memoryview(data)[2:]) if data.startswith(_ENTRY_PREFIX) else None
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return None
 
 
 def read_command(command: bytes) -> list[list[Any]]:
@@ -290,6 +339,14 @@ def read_command(command: bytes) -> list[list[Any]]:
         for row in statement[1:]:
             check_parameters(row)
     return statements
+
+
+def is_sql_command(data: bytes) -> bool:
+    """Returns whether a log entry holds SQL, in either library format."""
+    try:
+        return read_entry(data) is not None or bool(read_command(data))
+    except Refused:
+        return False
 
 
 def _are_usual(statements: list[list[Any]]) -> bool:
@@ -324,16 +381,19 @@ def check_parameters(row: Any) -> None:
         )
 
 
-def read_query(query: bytes) -> tuple[str, list[Any] | dict[str, Any], float | None]:
+def read_query(data: bytes) -> SessionQuery:
+    """Decodes a query of either form. The plain one has an empty id."""
     try:
-        found = _QUERY.decode(query)
+        if data.startswith(_SESSION_QUERY_PREFIX):
+            query = _SESSION_QUERY.decode(memoryview(data)[2:])
+        else:
+            query = SessionQuery(b"", *_QUERY.decode(data))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise Refused(
-            f"that is no query for an SqliteStore ({error}); use SqliteStore.on(…).query(…), or raftify_cli sql",
-            code="sqlite3.ProgrammingError",
+            f"{NO_QUERY} ({error}); use SqliteStore.on(…).query(…), or raftify_cli sql", code="sqlite3.ProgrammingError"
         ) from None
-    check_parameters(found[1])
-    return found
+    check_parameters(query.parameters)
+    return query
 
 
 # ---- written by nodes ------------------------------------------------------------------------------------------------
@@ -364,6 +424,25 @@ class EncodedRows:
                 self.rows.append(msgspec.Raw(encoded))
         finally:
             cursor.close()  # an unfinished statement would lock its tables
+
+
+def database_locked() -> Refused:
+    return Refused(
+        "database is locked: another transaction held the write lock until the deadline; retry, or pass a larger timeout=",
+        code="sqlite3.OperationalError",
+        data={"sqlite_errorcode": 5, "sqlite_errorname": "SQLITE_BUSY"},
+        committed=False,
+    )
+
+
+def stale_snapshot() -> Refused:
+    return Refused(
+        "database is locked: another connection has written since this transaction first read; roll back and retry, or "
+        "use BEGIN IMMEDIATE",
+        code="sqlite3.OperationalError",
+        data={"sqlite_errorcode": 517, "sqlite_errorname": "SQLITE_BUSY_SNAPSHOT"},
+        committed=False,
+    )
 
 
 def refusal_of(error: Exception) -> Refused:

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from ..._model.store import Applied
 from ..._replicated.random import EntryRandom
+from .regexp import regexp
 
 #: The date functions, with the positions of their time arguments. An omitted time defaults to now.
 _DATES: Final = {
@@ -64,6 +65,8 @@ def _is_built_in(name: str, count: int) -> bool:
 class Functions:
     """The functions of the write connection."""
 
+    _has_regexp = True
+
     def __init__(self, db: sqlite3.Connection) -> None:
         #: Why a function raised. SQLite does not pass on an exception's message.
         self.refused = ""
@@ -81,6 +84,8 @@ class Functions:
         db.create_function("randomblob", 1, partial(self._checked, self._random_blob))
         for name, counts in _NODE_FUNCTIONS.items():
             self._define(db, name, counts, partial(self._refuse, name))
+        if self._has_regexp:
+            db.create_function("regexp", 2, partial(self._checked, regexp))
 
     def _define(self, db: sqlite3.Connection, name: str, counts: tuple[int, ...], function: Callable[..., Any]) -> None:
         """Replaces exactly the built-in forms, so that a schema is valid here only if it is on other connections."""
@@ -135,6 +140,8 @@ class Functions:
 
 class Format1Functions(Functions):
     """The functions as library format 1 defined them."""
+
+    _has_regexp = False
 
     def _define(self, db: sqlite3.Connection, name: str, counts: tuple[int, ...], function: Callable[..., Any]) -> None:
         db.create_function(name, -1, partial(self._checked, function))

@@ -26,21 +26,24 @@ from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
 from ..._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
 from .controls import check_command, check_in_transaction
-from .file import is_local_damage, says_damaged
+from .file import is_local_damage, says_damaged, used_bytes
 from .format import (
     NO_RESULTS,
     Action,
+    Begin,
     Call,
     Entry,
     Request,
+    database_locked,
     read_command,
     read_request,
     refusal_of,
+    stale_snapshot,
     write_entry,
 )
 from .limits import Budget, LimitExceeded, WriteLimits
 from .plans import LOOP_TIME_LIMIT_S
-from .statements import LastRowId, Statements
+from .statements import LeftChanges, Statements
 from .syntax import Kind, classify
 from .writer import MAX_LOOP_BATCH_BYTES, Writer
 
@@ -63,9 +66,12 @@ class OpenTransaction:
     """The interactive transaction that holds the write lock."""
 
     id: bytes
-    foreign_keys: bool
+    options: Begin
     statements: Statements
+    #: When it is rolled back unless it runs a statement, and when another writer may take the lock unless the client
+    #: sends anything. Both are infinite until the batch with its latest request ends.
     idle_deadline: float = math.inf
+    heartbeat_deadline: float = math.inf
     #: The number of its last request, and the verdict for a retry of it.
     number: int = 1
     verdict: Verdict = _DONE
@@ -148,7 +154,7 @@ class Leader:
             batch.wake()
         else:
             deadlines = [one.deadline - _LOCK_TIMEOUT_MARGIN_S for one in waiting if one.deadline is not None]
-            wake_at = min(self._open.idle_deadline, self._wake_at, *deadlines)
+            wake_at = min(self._open.idle_deadline, self._open.heartbeat_deadline, self._wake_at, *deadlines)
             self.stop_timer()
             self._wake_at = wake_at
             self._timer = asyncio.get_running_loop().call_later(wake_at - time.monotonic(), self._wake, batch)
@@ -162,14 +168,24 @@ class Leader:
         writer, started = self._writer, time.monotonic()
         requests = [read_request(proposal.command) for proposal in batch.proposals]
         tx = self._open
-        if tx is not None and started >= tx.idle_deadline and all(one is None or one.id != tx.id for one in requests):
-            self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
-        elif tx is None and writer.is_dirty:
-            writer.roll_back()
+        if tx is None:
+            if writer.is_dirty:
+                writer.roll_back()
+        elif any(one is not None and one.id == tx.id for one in requests):
+            tx.heartbeat_deadline = math.inf
+        elif started >= tx.idle_deadline:
+            self._abort_idle()
+        elif started >= tx.heartbeat_deadline:
+            self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
         verdicts: list[Verdict] = []
         must_wait = batch.waiting > 0
         for proposal, request in zip(batch.proposals, requests):
             verdict: Verdict
+            has_turn = False
+            if request is not None and request.action is Action.WRITE:
+                if has_turn := self._open is not None and self._open.id == request.id:
+                    self._abort("it has ended")
+                proposal, request = Proposal(request.command, proposal.deadline), None
             if request is not None and not self._needs_lock(request):
                 verdict = self._continue(request, proposal, batch)
                 must_wait |= type(verdict) is bytes
@@ -177,18 +193,19 @@ class Leader:
                 is_late = (
                     proposal.deadline is not None and time.monotonic() >= proposal.deadline - _LOCK_TIMEOUT_MARGIN_S
                 )
-                verdict = _locked() if is_late else WAIT
-            elif must_wait or (request is not None and writer.prepared):
+                verdict = database_locked() if is_late else WAIT
+            elif (must_wait and not has_turn) or (request is not None and writer.prepared):
                 verdict = WAIT
             elif request is not None:
                 verdict = self._begin(request)
             else:
                 verdict, is_last = self._write(proposal, batch)
-                must_wait = is_last or time.monotonic() - started > _BATCH_TIME_LIMIT_S
+                must_wait |= is_last or time.monotonic() - started > _BATCH_TIME_LIMIT_S
             must_wait |= verdict is WAIT
             verdicts.append(verdict)
-        if self._open is not None and self._open.idle_deadline == math.inf:
-            self._open.idle_deadline = time.monotonic() + self._limits.idle_timeout
+        if (tx := self._open) is not None:
+            tx.idle_deadline = min(tx.idle_deadline, time.monotonic() + self._limits.idle_timeout)
+            tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
         return verdicts
 
     # ---- running SQL -------------------------------------------------------------------------------------------------
@@ -210,9 +227,11 @@ class Leader:
     def _within(self, budget: Budget, is_crowded: bool = False) -> Iterator[None]:
         """Enforces the limits on a block. `is_crowded` stops it early, because other writes wait for its batch."""
         writer, file = self._writer, self._writer.file
-        size, written, started = file.used_bytes(), budget.written, time.monotonic()
+        size, written, started = used_bytes(file.db), budget.written, time.monotonic()
 
         def check() -> str:
+            if self._open is not None and self._open.id in writer.watchdog.cancelled:
+                return "was cancelled"
             if (
                 writer.closing
                 or self.is_interrupted
@@ -227,7 +246,7 @@ class Leader:
             except _SQL_ERRORS:
                 if not watch.reason:
                     raise
-        if reason := watch.reason or budget.exceeded(written + file.used_bytes() - size):
+        if reason := watch.reason or budget.exceeded(written + used_bytes(file.db) - size):
             raise LimitExceeded(f"the write was rolled back, because it {reason}")
 
     def _rejection(self, statements: Statements, error: Exception, in_transaction: bool = False) -> Refused:
@@ -311,10 +330,13 @@ class Leader:
         return request.action is Action.BEGIN and not is_known
 
     def _begin(self, request: Request) -> Verdict:
-        statements = self._writer.begin(request.foreign_keys)
+        options = request.begin or Begin()
+        if options.read_index is not None and self._writer.file.changed_at > options.read_index:
+            return stale_snapshot()
+        statements = self._writer.begin(options.foreign_keys)
         self._writer.limit_values(self._limits.max_value_bytes)
-        statements.begin_write(is_interactive=True)
-        self._open = OpenTransaction(request.id, request.foreign_keys, statements)
+        statements.begin_write(is_interactive=True, last_row_id=options.last_row_id)
+        self._open = OpenTransaction(request.id, options, statements)
         return self._open.verdict
 
     def _end(self, reason: str, id: bytes | None = None) -> None:
@@ -329,6 +351,9 @@ class Leader:
         self._end(reason)
         self._writer.roll_back()
 
+    def _abort_idle(self) -> None:
+        self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
+
     def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         tx = self._open
         if request.action is Action.ROLLBACK:
@@ -337,16 +362,18 @@ class Leader:
             self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
             return Reply(NO_RESULTS)
         if tx is not None and tx.id == request.id:
-            if request.number <= tx.number:
+            if request.number <= tx.number and request.action is not Action.HEARTBEAT:
                 return tx.verdict
-            if request.number > tx.number + 1:  # a delayed copy of its BEGIN has opened it again, without its changes
+            if time.monotonic() >= tx.idle_deadline:
+                self._abort_idle()
+            elif request.action is Action.HEARTBEAT:
+                return _DONE
+            elif request.number > tx.number + 1:  # a delayed copy of its BEGIN has reopened it, without its changes
                 self._abort(_LEADER_CHANGED)
-            elif time.monotonic() < tx.idle_deadline:
+            else:
                 tx.number, tx.idle_deadline = request.number, math.inf
                 tx.verdict = self._step(tx, request, proposal, batch)
                 return tx.verdict
-            else:
-                self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
         reason = self._ended.get(request.id, _LEADER_CHANGED)
         return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")
 
@@ -358,7 +385,7 @@ class Leader:
         is_verifying = False
         try:
             command = read_command(request.command) if request.action is Action.RUN else []
-            check_in_transaction(command, tx.foreign_keys)
+            check_in_transaction(command, tx.options.foreign_keys)
             if any(classify(sql).kind is not Kind.READ for sql, *_ in command):
                 if batch.full and not _frees_space(command):
                     self._abort("the database has reached its quota")
@@ -382,11 +409,14 @@ class Leader:
                 self._abort("it changed nothing")
                 return Reply(NO_RESULTS)
             entry = self._entry(statements, tx.calls)
-            entry.foreign_keys, entry.is_alone, entry.is_interactive = tx.foreign_keys, True, True
+            entry.foreign_keys, entry.last_row_id = tx.options.foreign_keys, tx.options.last_row_id
+            entry.is_alone = entry.is_interactive = True
             is_verifying = True
             self._verify(statements, entry)
         except _SQL_ERRORS as error:
-            is_fatal = is_verifying or isinstance(error, (LimitExceeded, LastRowId, MemoryError, OverflowError))
+            is_fatal = is_verifying or isinstance(error, (LimitExceeded, LeftChanges, MemoryError, OverflowError))
+            # A write with too many rows in its `RETURNING` clause has already made its changes.
+            is_fatal |= call is not None and isinstance(error, Refused) and error.code == "sqlite3.DataError"
             if is_fatal or is_of_this_node(error) or not writer.file.db.in_transaction:
                 self._abort("a statement failed")
             elif call is not None:
@@ -394,14 +424,6 @@ class Leader:
             return self._rejection(statements, error, self._open is not None)
         self._end("its commit did not reach the log")
         return self._accept(entry, NO_RESULTS)
-
-
-def _locked() -> Refused:
-    return Refused(
-        "database is locked: another transaction held the write lock until the deadline; retry, or pass a larger timeout=",
-        code="sqlite3.OperationalError",
-        data={"sqlite_errorcode": 5, "sqlite_errorname": "SQLITE_BUSY"},
-    )
 
 
 def _frees_space(command: list[list[Any]]) -> bool:

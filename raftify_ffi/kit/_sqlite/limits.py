@@ -23,9 +23,12 @@ from typing import Final
 from ..._errors import InvalidConfig, Refused
 from ..._util.threads import start_daemon
 
+#: How often the client of an open transaction tells the leader that it is alive.
+HEARTBEAT_INTERVAL_S: Final = 1.0
 _POLL_INTERVAL_S: Final = 0.01
 #: The watchdog thread exits after this many polls with nothing to watch.
 _MAX_IDLE_POLLS: Final = 20
+_MAX_CANCELLED_IDS: Final = 1024
 _SQLITE_LIMIT_LENGTH: Final = 0
 #: SQLite's own limit on the size of a value.
 MAX_VALUE_BYTES: Final = 1_000_000_000
@@ -49,6 +52,11 @@ class WriteLimits:
                 raise InvalidConfig(f"{name} must be {wanted}, not {value!r}", field=name, value=value)
 
     @property
+    def heartbeat_timeout(self) -> float:
+        """How many seconds a transaction keeps a contended write lock without any sign of life from its client."""
+        return max(self.idle_timeout / 3, 3 * HEARTBEAT_INTERVAL_S)
+
+    @property
     def max_value_bytes(self) -> int:
         """The limit for one value or row. SQLite cannot be interrupted while it builds one, and makes a few copies."""
         return min(max(self.max_write_memory // 4, 1 << 20), MAX_VALUE_BYTES)
@@ -62,7 +70,7 @@ class LimitExceeded(Refused):
 
 
 def limit_values(db: sqlite3.Connection, size: int) -> None:
-    """WriteLimits the size of a string, blob or row."""
+    """Limits the size of a string, blob or row."""
     if sys.version_info >= (3, 11):
         db.setlimit(_SQLITE_LIMIT_LENGTH, size)
     elif sys.implementation.name == "cpython":
@@ -146,6 +154,13 @@ class Watchdog:
         self._lock = threading.Lock()
         self._watches: set[RunningSql] = set()
         self._running = False
+        #: The ids of the transactions and queries that were cancelled last. Their SQL may not have started yet.
+        self.cancelled: dict[bytes, None] = {}
+
+    def cancel(self, id: bytes) -> None:
+        self.cancelled[id] = None
+        if len(self.cancelled) > _MAX_CANCELLED_IDS:
+            del self.cancelled[next(iter(self.cancelled))]
 
     @contextlib.contextmanager
     def watching(self, db: sqlite3.Connection, check: Callable[[], str]) -> Iterator[RunningSql]:

@@ -2,6 +2,9 @@
 
 A query first runs on a thread, under the authorizer and the watchdog. If it was quick there and its plan allows it
 (`plans.py`), later runs use the event loop, and return to a thread if they fail or take too long.
+
+A read transaction keeps its own connection, which goes on seeing one state. If that connection is gone, or is on
+another node, a new one can replace it as long as the data has not changed.
 """
 
 from __future__ import annotations
@@ -12,24 +15,24 @@ import sqlite3
 import time
 from collections.abc import Awaitable
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
-from .file import BUSY_TIMEOUT_PRAGMA, connect
-from .format import EncodedRows, read_query, refusal_of
+from .file import BUSY_TIMEOUT_PRAGMA, DatabaseFile, connect
+from .format import CANCEL_PREFIX, ID_BYTES, EncodedRows, SessionQuery, read_query, refusal_of, stale_snapshot
 from .limits import Watchdog, WriteLimits, limit_values, resident_bytes
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
-from .rules import CHANGES, QueryRules
+from .rules import CHANGES, PLACE, QueryRules
 from .syntax import classify, with_numbered_parameters
 from .workers import Workers
 
 #: The most that a node can send.
 _MAX_RESULT_BYTES: Final = (64 << 20) - 4096
 _MAX_THREADS: Final = 8
+_MAX_READ_TRANSACTIONS: Final = 128
 _MAX_KNOWN_QUERIES: Final = 4096
 _MAX_KNOWN_SQL_LENGTH: Final = 16_384
 
@@ -44,28 +47,39 @@ class KnownQuery(NamedTuple):
     tables: frozenset[str] | None
 
 
-def _rows(db: sqlite3.Connection, sql: str, parameters: Any) -> bytes:
+class Reader(NamedTuple):
+    """A connection for queries on threads."""
+
+    db: sqlite3.Connection
+    rules: QueryRules
+    #: In a read transaction, the log index of the state that it sees.
+    read_index: int | None = None
+
+
+def _rows(db: sqlite3.Connection, sql: str, parameters: Any, read_index: int | None = None) -> bytes:
     cursor = db.execute(
         sql if type(parameters) is dict or not parameters else with_numbered_parameters(sql), parameters
     )
     columns = [name for name, *_ in cursor.description or ()]
     rows = EncodedRows(_MAX_RESULT_BYTES)
     rows.take(cursor)
-    return msgpack.encode((columns, rows.rows))
+    return msgpack.encode((columns, rows.rows) if read_index is None else (columns, rows.rows, read_index))
 
 
 class Queries:
     """Answers the queries of one node."""
 
-    def __init__(self, path: Path, limits: WriteLimits, watchdog: Watchdog, workers: Workers) -> None:
-        self._path = path
+    def __init__(self, file: DatabaseFile, limits: WriteLimits, watchdog: Watchdog, workers: Workers) -> None:
+        self._file = file
         self._limits = limits
         self._watchdog = watchdog
         self._workers = workers
         self._threads = asyncio.Semaphore(_MAX_THREADS)
         #: The connection of the event loop. It has no authorizer, because it only repeats queries that have passed one.
         self._loop_db: sqlite3.Connection | None = None
-        self._idle: list[tuple[sqlite3.Connection, QueryRules]] = []
+        self._idle: list[Reader] = []
+        #: The read transactions that are between queries, oldest first, each with the timer that ends it.
+        self._transactions: dict[bytes, tuple[Reader, asyncio.TimerHandle]] = {}
         #: Replaced when the schema changes.
         self._known: dict[str, KnownQuery] = {}
         self._closing = False
@@ -76,76 +90,143 @@ class Queries:
 
     def schema_changed(self) -> None:
         """Closes the idle connections, because pragmas would describe the schema that they have cached."""
-        for db, _ in self._idle:
-            db.close()
+        for reader in self._idle:
+            reader.db.close()
         if self._loop_db is not None:
             self._loop_db.close()
         self._known, self._idle, self._loop_db = {}, [], None
 
     def _connect(self) -> sqlite3.Connection:
-        db = connect(self._path)
+        db = connect(self._file.path)
         db.executescript(f"PRAGMA query_only = ON; PRAGMA foreign_keys = ON; {BUSY_TIMEOUT_PRAGMA}")
         limit_values(db, max(self._limits.max_value_bytes, _MAX_RESULT_BYTES))
         return db
 
     def answer(self, data: bytes) -> bytes | Awaitable[bytes]:
-        sql, parameters, seconds = read_query(data)
-        known = self._known.get(sql)
-        if known is not None and known.is_quick:
+        if data.startswith(CANCEL_PREFIX):
+            id = data[len(CANCEL_PREFIX) :][:ID_BYTES]
+            self._watchdog.cancel(id)
+            self._end_transaction(id)
+            return b""
+        query = read_query(data)
+        known = self._known.get(query.sql)
+        if known is not None and known.is_quick and not query.in_transaction:
             try:
                 self._loop_db = self._loop_db or self._connect()
                 limit_time(self._loop_db, time.monotonic() + LOOP_TIME_LIMIT_S)
-                return _rows(self._loop_db, sql, parameters)
+                return _rows(self._loop_db, query.sql, query.parameters)
             except sqlite3.Error:
-                self._known[sql] = known._replace(is_quick=False)
-        return self._answer_later(sql, parameters, math.inf if seconds is None else time.monotonic() + seconds)
+                self._known[query.sql] = known._replace(is_quick=False)
+        deadline = math.inf if query.seconds is None else time.monotonic() + query.seconds
+        return (self._answer_in_transaction if query.in_transaction else self._answer_later)(query, deadline)
 
-    async def _answer_later(self, sql: str, parameters: Any, deadline: float) -> bytes:
+    async def _answer_later(self, query: SessionQuery, deadline: float) -> bytes:
         async with self._threads:
             known = self._known
             reader = self._idle.pop() if self._idle else None
-            answer, found, reader = await self._workers.run(
-                partial(self._answer_on_thread, reader, sql, parameters, deadline)
-            )
+            answer, found, reader = await self._workers.run(partial(self._answer_on_thread, reader, query, deadline))
         if known is self._known and not self._closing:
             self._idle.append(reader)
             if len(known) >= _MAX_KNOWN_QUERIES:
                 del known[next(iter(known))]
-            if len(sql) <= _MAX_KNOWN_SQL_LENGTH:
-                known[sql] = found
+            if len(query.sql) <= _MAX_KNOWN_SQL_LENGTH:
+                known[query.sql] = found
         else:
-            reader[0].close()
+            reader.db.close()
         return answer
 
     def _answer_on_thread(
-        self, reader: tuple[sqlite3.Connection, QueryRules] | None, sql: str, parameters: Any, deadline: float
-    ) -> tuple[bytes, KnownQuery, tuple[sqlite3.Connection, QueryRules]]:
-        db, rules = reader or ((new := self._connect()), QueryRules(new))
+        self, reader: Reader | None, query: SessionQuery, deadline: float
+    ) -> tuple[bytes, KnownQuery, Reader]:
+        reader = reader or Reader((new := self._connect()), QueryRules(new))
+        try:
+            started = time.thread_time()
+            answer = self._run(reader, query, deadline)
+            is_quick = time.thread_time() - started < LOOP_TIME_LIMIT_S / 2
+            known = self._known.get(query.sql) or _inspect(reader.db, query.sql, query.parameters)
+            return answer, known._replace(is_quick=is_quick and known.has_quick_plan), reader
+        except BaseException:
+            reader.db.close()
+            raise
+
+    def _run(self, reader: Reader, query: SessionQuery, deadline: float) -> bytes:
         most_memory = resident_bytes() + self._limits.max_write_memory + 2 * _MAX_RESULT_BYTES
 
         def check() -> str:
+            if query.id and query.id in self._watchdog.cancelled:
+                return "the query was cancelled"
             if self._closing or time.monotonic() > deadline:
                 return "the query was not answered before its deadline"
             return "the query needs too much memory; ask for less" if resident_bytes() > most_memory else ""
 
-        try:
-            with self._watchdog.watching(db, check) as watch:
-                started = time.thread_time()
-                try:
-                    answer = _rows(db, sql, parameters)
-                except (sqlite3.Error, sqlite3.Warning) as error:
-                    raise _error_of_query(error, rules, watch.reason) from None
-            is_quick = time.thread_time() - started < LOOP_TIME_LIMIT_S / 2
-            known = self._known.get(sql) or _inspect(db, sql, parameters)
-            return answer, known._replace(is_quick=is_quick and known.has_quick_plan), (db, rules)
-        except BaseException:
-            db.close()
-            raise
+        with self._watchdog.watching(reader.db, check) as watch:
+            try:
+                return _rows(reader.db, query.sql, query.parameters, reader.read_index)
+            except (sqlite3.Error, sqlite3.Warning) as error:
+                raise _error_of_query(error, reader.rules, watch.reason) from None
 
     def close(self) -> None:
         """Interrupts all queries."""
         self._closing = True
         self.schema_changed()
+        self.end_transactions()
+
+    # ---- read transactions -------------------------------------------------------------------------------------------
+
+    async def _answer_in_transaction(self, query: SessionQuery, deadline: float) -> bytes:
+        reader = self._take_transaction(query.id)
+
+        def run() -> tuple[Reader, bytes | Refused]:
+            own = reader or self._begin_transaction(query.read_index)
+            try:
+                return own, self._run(own, query, deadline)
+            except Refused as error:
+                return own, error
+            except BaseException:
+                own.db.close()
+                raise
+
+        async with self._threads:
+            reader, answer = await self._workers.run(run)
+        # SQLite ends a transaction after some errors.
+        if self._closing or query.id in self._watchdog.cancelled or not reader.db.in_transaction:
+            reader.db.close()
+        else:
+            self._end_transaction(query.id)  # a retry of the query may have begun another
+            if len(self._transactions) >= _MAX_READ_TRANSACTIONS:
+                self._end_transaction(next(iter(self._transactions)))
+            timer = asyncio.get_running_loop().call_later(self._limits.idle_timeout, self._end_transaction, query.id)
+            self._transactions[query.id] = reader, timer
+        if isinstance(answer, Refused):
+            raise answer
+        return answer
+
+    def _begin_transaction(self, read_index: int | None) -> Reader:
+        db = self._connect()
+        try:
+            db.execute("BEGIN")
+            ((applied,),) = db.execute(f"SELECT ifnull(max(applied), 0) FROM {PLACE}").fetchall()
+            if read_index is not None and self._file.changed_at > read_index:
+                raise stale_snapshot()
+        except BaseException:
+            db.close()
+            raise
+        return Reader(db, QueryRules(db), applied)
+
+    def _take_transaction(self, id: bytes) -> Reader | None:
+        if id not in self._transactions:
+            return None
+        reader, timer = self._transactions.pop(id)
+        timer.cancel()
+        return reader
+
+    def _end_transaction(self, id: bytes) -> None:
+        if (reader := self._take_transaction(id)) is not None:
+            reader.db.close()
+
+    def end_transactions(self) -> None:
+        for id in list(self._transactions):
+            self._end_transaction(id)
 
 
 def _inspect(db: sqlite3.Connection, sql: str, parameters: Any) -> KnownQuery:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from typing import Final
+from typing import Any, Final
 
 from ..._errors import Refused
+from .regexp import regexp
 from .syntax import SETTING_PRAGMAS, STORED_PRAGMAS
 
 #: The library's own table in the database.
@@ -156,7 +157,15 @@ class QueryRules:
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._refused: Refused | None = None
+        db.create_function("regexp", 2, self._regexp)
         db.set_authorizer(self._authorize)
+
+    def _regexp(self, pattern: Any, value: Any) -> bool | None:
+        try:
+            return regexp(pattern, value)
+        except ValueError as error:  # SQLite does not pass on its message
+            self._refused = Refused(str(error), code="sqlite3.NotSupportedError")
+            raise
 
     def taken(self) -> Refused | None:
         """Returns and clears the error that rejected the last statement, if any."""

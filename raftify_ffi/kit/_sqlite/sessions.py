@@ -3,8 +3,8 @@
 The DB-API module and the SQL shell pass every statement through a `Session`, including `BEGIN` and `COMMIT`.
 
 - Outside a transaction, a read is a linearizable query and takes no lock.
-- A transaction takes the write lock at its first statement, so everything in it is serializable. An implicit one
-  begins with a write, as in `sqlite3`.
+- A transaction takes the write lock at its first write. Its earlier reads see one snapshot on a node. As in SQLite, it
+  cannot write once that snapshot is out of date, so it is serializable.
 - If the cluster ends a transaction, every statement fails until the caller ends it too. The rest of its statements can
   therefore never commit on their own.
 """
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -25,10 +26,22 @@ from ..._client.loop_thread import LoopThread
 from ..._errors import Refused
 from ..._model.reentrancy import refuse_inside_store
 from ..._model.tls import TlsConfig
+from .calls import calls_of
 from .database import Database
-from .format import Parameters, Rows
+from .dumps import quoted
+from .format import (
+    ID_BYTES,
+    NO_QUERY,
+    Begin,
+    Parameters,
+    Rows,
+    read_indexed_rows,
+    read_rows,
+    write_query,
+    write_session_query,
+)
 from .syntax import SETTING_PRAGMAS, Kind, classify, words_of
-from .transactions import SqlTransaction
+from .transactions import SqlTransaction, cancel_sql
 
 T = TypeVar("T")
 
@@ -44,6 +57,10 @@ _TUNING: Final = frozenset(
     )
 )
 _QUOTES: Final = "'\"`[]"
+#: Matches the words of a valid savepoint statement whose name is simple.
+_SAVEPOINT: Final = re.compile(
+    r"""(?:SAVEPOINT|(?:RELEASE|ROLLBACK (?:TRANSACTION )?TO)(?: SAVEPOINT)?) (["'`]?)[A-Z_]\w*\1""", re.ASCII
+)
 
 
 @dataclass
@@ -73,8 +90,11 @@ class Session:
         self.last_row_id = 0
         #: The open transaction, once it has the write lock.
         self._tx: SqlTransaction | None = None
-        #: The savepoints of a transaction that `SAVEPOINT` began. Releasing the first one commits it.
+        #: The id and log index of the snapshot that it reads until then.
+        self._snapshot: tuple[bytes, int] | None = None
+        #: The names of its savepoints, and whether releasing the first one commits it.
         self._savepoints: list[str] = []
+        self._began_with_savepoint = False
         self._one_at_a_time = asyncio.Lock()
 
     async def execute(self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False) -> Rows:
@@ -97,10 +117,11 @@ class Session:
                 return answer
             if kind is Kind.SAVEPOINT:
                 return await self._savepoint(sql, verb)
+            # Only the write connection can have this session's last row id.
+            if kind is Kind.READ and self._tx is None and "last_insert_rowid" not in sql.lower():
+                return await self._query(sql, rows[0])
             if self.in_transaction or (begins and kind is Kind.WRITE):
                 return await self._run(sql, rows)
-            if kind is Kind.READ:
-                return await self.db.query(sql, rows[0], timeout=self.settings.statement_timeout)
             try:
                 result = await self._run(sql, rows)
                 await self._commit()
@@ -124,13 +145,49 @@ class Session:
         finally:
             await self._client.close()
 
+    async def _query(self, sql: str, parameters: Parameters) -> Rows:
+        timeout = self.settings.statement_timeout
+        id, read_index = self._snapshot or (os.urandom(ID_BYTES), None)
+        query = write_session_query(id, sql, parameters, timeout, self.in_transaction, read_index)
+        known_index = 0
+        if self.in_transaction and read_index is None:
+            # The snapshot will include this index. A node's file can record a lower one than the leader's.
+            known_index = (await self._client._ask(write_query("SELECT 1", (), timeout), None, timeout)).index
+        try:
+            answer = await self._client._ask(query, None, timeout)
+        except asyncio.CancelledError:
+            if read_index is not None:  # a node rejects later queries with a cancelled id
+                self._snapshot = os.urandom(ID_BYTES), read_index
+            await cancel_sql(self._client, id)
+            raise
+        except Refused as error:
+            if not str(error).startswith(NO_QUERY):
+                raise
+            # The node runs an older release.
+            if self.in_transaction:
+                return await self._run(sql, [parameters])
+            return await self.db.query(sql, parameters, timeout=timeout)
+        if not self.in_transaction:
+            return read_rows(answer.data)
+        found, index = read_indexed_rows(answer.data)
+        self._snapshot = self._snapshot or (id, max(index, known_index))
+        return found
+
+    async def _end_snapshot(self) -> None:
+        snapshot, self._snapshot = self._snapshot, None
+        if snapshot is not None:
+            await cancel_sql(self._client, snapshot[0])
+
     async def _locked(self) -> SqlTransaction:
         if self._tx is None:
             flags, timeout = self.settings.flags, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
-            self._tx = await self.db.begin(foreign_keys="foreign_keys" in flags, timeout=timeout)
-            self.in_transaction = True
-            for name in sorted(flags.intersection(SETTING_PRAGMAS)):
-                await self._tx.execute(f"PRAGMA {name} = ON")
+            options = Begin("foreign_keys" in flags, self.last_row_id, self._snapshot and self._snapshot[1])
+            tx = await SqlTransaction(self._client, calls_of(self._client).gate, options, timeout)
+            pending = [f"PRAGMA {name} = ON" for name in sorted(flags.intersection(SETTING_PRAGMAS))]
+            pending += [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
+            self._tx, self.in_transaction = tx, True
+            if pending:
+                await tx.executescript(";".join(pending), timeout=self.settings.statement_timeout)
         elif not self._tx.active:
             raise _error("the transaction was rolled back after an earlier error; end it with a rollback, and retry it")
         return self._tx
@@ -157,25 +214,35 @@ class Session:
 
     async def _rollback(self) -> None:
         tx, self._tx, self._savepoints, self.in_transaction = self._tx, None, [], False
-        if tx is not None:
-            self.settings.flags.discard("defer_foreign_keys")
-            await tx.rollback()
+        self._began_with_savepoint = False
+        try:
+            if tx is not None:
+                self.settings.flags.discard("defer_foreign_keys")
+                await tx.rollback()
+        finally:
+            await self._end_snapshot()
 
     async def _savepoint(self, sql: str, verb: str) -> Rows:
-        name, was_open = list(words_of(sql))[-1].strip(_QUOTES), self.in_transaction
-        names = self._savepoints
-        if verb == "RELEASE" and names[:1] == [name] and names.count(name) == 1:
+        words = list(words_of(sql))
+        name, names, was_open = words[-1].strip(_QUOTES), self._savepoints, self.in_transaction
+        if verb == "RELEASE" and self._began_with_savepoint and names[:1] == [name] and names.count(name) == 1:
             await self._commit()
             return Rows()
-        try:
-            await self._run(sql, [()])
-        except BaseException:
-            if not was_open:
-                await self._rollback()
-            raise
+        # Before the first write, savepoints are only recorded. SQLite judges anything unusual.
+        if (
+            self._tx is not None
+            or not _SAVEPOINT.fullmatch(" ".join(words))
+            or (verb != "SAVEPOINT" and name not in names)
+        ):
+            try:
+                await self._run(sql, [()])
+            except BaseException:
+                if not was_open:
+                    await self._rollback()
+                raise
         if verb == "SAVEPOINT":
-            if names or not was_open:
-                names.append(name)
+            names.append(name)
+            self.in_transaction, self._began_with_savepoint = True, self._began_with_savepoint or not was_open
         elif name in names:
             latest = len(names) - 1 - names[::-1].index(name)
             del names[latest + (verb == "ROLLBACK") :]

@@ -44,6 +44,8 @@ _SHADOW_SUFFIXES: Final = frozenset(
 _ONE_ROW: Final = re.compile(
     r"""INSERT\s+INTO\s+[\w"]+\s*\(([\w\s,"]*)\)\s*VALUES\s*\([^()'"`[]*\);?""", re.IGNORECASE | re.ASCII
 )
+_REPLACE: Final = re.compile(r"\breplace\b", re.IGNORECASE | re.ASCII)
+_UPDATE: Final = re.compile(r"\bupdate\b", re.IGNORECASE | re.ASCII)
 _ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 #: The column names, rows, rowcount and lastrowid of a statement.
@@ -51,8 +53,8 @@ Answer = tuple[list[str], list[Any], int, int | None]
 _NO_ANSWER: Final[Answer] = [], [], 0, None
 
 
-class LastRowId(Refused):
-    """A statement has used the largest row id. Its changes are still there."""
+class LeftChanges(Refused):
+    """A statement is rejected after it has run. Its changes are still there, so its transaction must be rolled back."""
 
 
 class Known:
@@ -66,8 +68,8 @@ class Known:
         # The prefix keeps it apart from prepared statements that passed other rules.
         self.sql = prefix + text
         self.for_sequence = prefix + with_numbered_parameters(text)
-        self.replaces = "replace" in text.lower()
-        self.updates = "update" in text.lower()
+        self.replaces = _REPLACE.search(text) is not None
+        self.updates = _UPDATE.search(text) is not None
         #: Whether `sqlite3` counts the rows that it changes.
         self.is_counted = False
         #: Whether `_appends_one_row` is known to hold.
@@ -129,10 +131,12 @@ class Statements:
                 return False
         return not self.defers
 
-    def begin_write(self, *, is_interactive: bool = False) -> None:
+    def begin_write(self, *, is_interactive: bool = False, last_row_id: int = 0) -> None:
         """Resets `last_insert_rowid()`, `changes()` and the checksum."""
         if not self._file.is_reset:
             self._file.place(self._file.applied, self._file.version)
+        if last_row_id:
+            self._file.set_last_row_id(last_row_id)
         self.check, self.may_be_random, self._is_interactive = 0, False, is_interactive
 
     def run(self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True) -> bytes:
@@ -154,6 +158,8 @@ class Statements:
             self.rules.effects, self._file.is_reset = None, False
             if logged and self._db.in_transaction:
                 self._end_call()
+            elif not logged and self._db.total_changes != changes:
+                raise LeftChanges("the statement looks like a read, but it writes", code="sqlite3.NotSupportedError")
         if not self._is_interactive and first not in (HEADER, SHARED):  # an older client
             result = msgpack.encode([answer[:3] for answer in answers])
         else:
@@ -334,7 +340,7 @@ class Statements:
                 continue
             ((largest,),) = self._db.execute(query).fetchall()
             if largest == MAX_ROW_ID:
-                raise LastRowId(
+                raise LeftChanges(
                     f"{MAX_ROW_ID} is the last row id, after which SQLite chooses random ones; use a smaller id",
                     code="sqlite3.NotSupportedError",
                 )

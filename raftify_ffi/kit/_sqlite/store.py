@@ -25,7 +25,7 @@ from .copies import Copy, remove_copies, restore
 from .database import BlockingDatabase, Database
 from .digests import DIGEST_VERSION, SqlDigests
 from .file import DatabaseFile
-from .format import HEADER, is_entry, read_command, read_entry
+from .format import HEADER, read_command, read_entry
 from .leader import Leader
 from .limits import WriteLimits
 from .queries import Queries
@@ -135,7 +135,8 @@ class SqliteStore:
 
         `raftify_cli debug persisted --decode raftify_ffi.kit:SqliteStore` uses this.
         """
-        commands = [call.command for call in read_entry(command).calls] if is_entry(command) else [command]
+        entry = read_entry(command)
+        commands = [command] if entry is None else [call.command for call in entry.calls]
         return [statement for one in commands for statement in read_command(one) if statement != [HEADER]]
 
     def query(self, data: bytes) -> bytes | Awaitable[bytes]:
@@ -210,7 +211,7 @@ class OpenDatabase:
         self.digests = SqlDigests(file.path)
         self.writer = Writer(file, self._committed)
         self.leader = Leader(self.writer, limits)
-        self.queries = watches.queries = Queries(file.path, limits, self.writer.watchdog, self.writer.workers)
+        self.queries = watches.queries = Queries(file, limits, self.writer.watchdog, self.writer.workers)
         self._watches = watches
         #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
         self._is_filled = asyncio.Event()
@@ -239,6 +240,7 @@ class OpenDatabase:
 
     async def restore(self, pieces: Any) -> None:
         await self.digests.abandon_slice()
+        self.queries.end_transactions()
         if not self.file.applied:
             self._is_filled.clear()
         try:

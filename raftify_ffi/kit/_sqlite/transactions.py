@@ -2,6 +2,8 @@
 
 Requests are numbered and sent one at a time. If a request's outcome is unknown, the transaction is abandoned, so it can
 never commit with a statement that its caller saw fail.
+
+Only the request that is logged goes through the client's session (`write_gate.py`). The others are safe to repeat.
 """
 
 from __future__ import annotations
@@ -9,24 +11,71 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import random
 import time
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ..._errors import InvalidArgument, RaftError, RaftTimeout, Refused
+from ..._client.client import RaftServiceClient
+from ..._errors import Closed, InvalidArgument, RaftError, RaftTimeout, Refused
+from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
-from .calls import default_timeout
-from .format import Action, Parameters, Rows, read_answers, write_command, write_request, write_statement
+from ..._util.cancel_scope import within_seconds
+from .format import (
+    CANCEL_PREFIX,
+    ID_BYTES,
+    Action,
+    Begin,
+    Parameters,
+    Rows,
+    read_answers,
+    write_command,
+    write_request,
+    write_statement,
+)
+from .limits import HEARTBEAT_INTERVAL_S
 from .scripts import located_statements, naming_lines
+from .write_gate import WriteGate, remaining
 
 if TYPE_CHECKING:
     from ..._client.blocking import BlockingClient
-    from .calls import Cluster
+    from ..._node.raft import Raft
+
+    Cluster = Raft[Any] | RaftServiceClient
 
 T = TypeVar("T")
 
 #: How long to try to tell the leader about a rollback. Otherwise its idle timeout ends the transaction.
 _ROLLBACK_TIMEOUT_S: Final = 2.0
+_LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
+
+
+def default_timeout(cluster: Cluster) -> float:
+    """Returns the default deadline of a call, in seconds."""
+    return cluster._timeout if isinstance(cluster, RaftServiceClient) else cluster.config.request_timeout
+
+
+async def ask_stale(cluster: Cluster, query: bytes, timeout: Timeout) -> bytes:
+    """Sends a query that includes a random previous answer. A node then answers it without asking the leader."""
+    return (await cluster._ask(query, Answer(b"", 0, random.getrandbits(64)), timeout)).data
+
+
+async def cancel_sql(cluster: Cluster, id: bytes) -> None:
+    """Tries to stop the SQL with this id, on the node that answers this client's queries."""
+    with contextlib.suppress(RaftError):
+        await ask_stale(cluster, CANCEL_PREFIX + id, _ROLLBACK_TIMEOUT_S)
+
+
+async def _cancel_on_leader(cluster: Cluster, id: bytes) -> None:
+    """Tries to stop a transaction's running statement. A request would wait for it, so this sends a query."""
+    await cancel_sql(cluster, id)  # the leader's own address may be unreachable from here
+    if isinstance(cluster, RaftServiceClient):
+        status, tls = await cluster.status(), cluster._tls
+    else:
+        status, tls = cluster.status, cluster.config.tls
+    peer = status.peers.get(status.leader_id or 0)
+    async with RaftServiceClient.connect(status.addr if peer is None else peer.addr, tls=tls) as leader:
+        await cancel_sql(leader, id)
 
 
 class SqlTransaction:
@@ -36,12 +85,13 @@ class SqlTransaction:
     call `commit` or `rollback` yourself.
     """
 
-    def __init__(self, cluster: Cluster, foreign_keys: bool, timeout: Timeout) -> None:
+    def __init__(self, cluster: Cluster, gate: WriteGate, options: Begin, timeout: Timeout) -> None:
         milliseconds(timeout)
         self._cluster = cluster
-        self._foreign_keys = bool(foreign_keys)
+        self._gate = gate
+        self._options = options
         self._timeout = timeout
-        self._id = os.urandom(16)
+        self._id = os.urandom(ID_BYTES)
         self._requests = 0
         self._active = False
         #: Whether the caller has called `commit` or `rollback`.
@@ -49,6 +99,9 @@ class SqlTransaction:
         #: The outcome so far. None if that of the commit is unknown.
         self._committed: bool | None = False
         self._one_at_a_time = asyncio.Lock()
+        #: Whether the gate has admitted it.
+        self._is_admitted = False
+        self._heartbeats: asyncio.Task[None] | None = None
 
     @property
     def active(self) -> bool:
@@ -59,13 +112,24 @@ class SqlTransaction:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> SqlTransaction:
-        if self._requests:
-            return self
-        self._active = True
+        if not self._requests:
+            self._gate.transactions.add(self._id)
+            await self._begin()
+            self._heartbeats = asyncio.create_task(self._send_heartbeats())
+            self._heartbeats.add_done_callback(lambda _: self._leave_gate())
+        return self
+
+    async def _begin(self) -> None:
+        limit = seconds(self._timeout, default_timeout(self._cluster))
         try:
-            await self._send(Action.BEGIN, b"", self._timeout)
-        except Refused as error:
-            if error.code != "sqlite3.ProgrammingError":
+            if self._cluster._abandoned and self._id in self._gate.transactions:  # a single write has waited already
+                limit = await self._cluster._abandoned.wait(limit)
+            limit = await self._gate.enter(True, limit)
+            self._active = self._is_admitted = True
+            await self._send(Action.BEGIN, b"", limit)
+        except BaseException as error:
+            self._end()
+            if not isinstance(error, Refused) or error.code != "sqlite3.ProgrammingError":
                 raise
             raise Refused(
                 "begin() needs library format 2, which starts once every member is upgraded and connected; until then, "
@@ -73,7 +137,43 @@ class SqlTransaction:
                 code="sqlite3.NotSupportedError",
                 committed=False,
             ) from None
-        return self
+
+    async def _write(self, command: bytes) -> bytes:
+        """Waits for the write lock, and then runs a command as its own transaction."""
+        limit, started = seconds(self._timeout, default_timeout(self._cluster)), time.monotonic()
+        try:
+            await self._begin()
+        except Refused as error:
+            if error.code != "sqlite3.NotSupportedError":
+                raise
+            return await self._cluster._propose_once(command, remaining(limit, started))  # format 1 has no lock
+        try:
+            return await self._send(Action.WRITE, command, remaining(limit, started))
+        finally:
+            self._end()
+
+    async def _send_heartbeats(self) -> None:
+        """Runs until the transaction ends, here or on the leader."""
+        while True:
+            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+            try:
+                await self._cluster.propose(write_request(self._id, 0, Action.HEARTBEAT), timeout=_ROLLBACK_TIMEOUT_S)
+            except (Refused, Closed):
+                return
+            except RaftError:
+                pass
+
+    def _end(self) -> None:
+        self._active = False
+        if self._heartbeats is not None:
+            self._heartbeats.cancel()
+        self._leave_gate()
+
+    def _leave_gate(self) -> None:
+        self._gate.transactions.discard(self._id)
+        if self._is_admitted:
+            self._is_admitted = False
+            self._gate.leave()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
@@ -84,7 +184,7 @@ class SqlTransaction:
 
     async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement. If SQLite rejects it, the transaction normally stays open, as in `sqlite3`."""
-        return (await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0]
+        return read_answers(await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0]
 
     async def query(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
         """Returns the rows of a statement, including this transaction's own changes."""
@@ -92,46 +192,52 @@ class SqlTransaction:
 
     async def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters."""
-        return (await self._send(Action.RUN, write_command([(sql, rows)]), timeout))[0]
+        return read_answers(await self._send(Action.RUN, write_command([(sql, rows)]), timeout))[0]
 
     async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
         """Runs the statements of a script in this transaction, and stops at the first error."""
         statements = located_statements(script)
         with naming_lines(statements):
-            return await self._send(Action.RUN, write_command((sql, [()]) for _, sql in statements), timeout)
+            command = write_command((sql, [()]) for _, sql in statements)
+            return read_answers(await self._send(Action.RUN, command, timeout))
 
     async def commit(self, *, timeout: Timeout = DEFAULT) -> None:
         """Commits the transaction. If this raises, the error's `committed` is the outcome."""
         await self._send(Action.COMMIT, b"", self._timeout if timeout is DEFAULT else timeout)
-        self._active, self._finished, self._committed = False, True, True
+        self._finished = self._committed = True
+        self._end()
 
     async def rollback(self) -> None:
         """Rolls the transaction back. Does nothing if it has ended."""
         self._finished = True
         if self._active:
-            await self._abandon()
+            await self._abandon(is_running=self._one_at_a_time.locked())
 
-    async def _abandon(self) -> None:
+    async def _abandon(self, *, is_running: bool = False) -> None:
         self._active = False
-        with contextlib.suppress(RaftError):
-            await self._propose(Action.ROLLBACK, write_request(self._id, 0, Action.ROLLBACK), _ROLLBACK_TIMEOUT_S)
+        try:
+            if is_running:
+                with contextlib.suppress(RaftError, asyncio.TimeoutError):
+                    await within_seconds(_ROLLBACK_TIMEOUT_S, _cancel_on_leader(self._cluster, self._id))
+            with contextlib.suppress(RaftError):
+                await self._propose(Action.ROLLBACK, write_request(self._id, 0, Action.ROLLBACK), _ROLLBACK_TIMEOUT_S)
+        finally:
+            self._end()
 
     async def _propose(self, action: Action, request: bytes, timeout: Timeout) -> bytes:
-        """Sends a request. Once the transaction has the write lock, it must not queue behind this client's other writes,
-        because those wait for the lock."""
+        """Sends a request. If the outcome of one outside the session is unknown, the session retries it."""
         cluster = self._cluster
-        if action in (Action.RUN, Action.ROLLBACK):
-            # A waiting write holds back the client session's window. These requests are safe to repeat without one.
+        if action not in _LOGGED_ACTIONS:
             limit, started = seconds(timeout, default_timeout(cluster)), time.monotonic()
             try:
                 return await cluster.propose(request, timeout=timeout)
             except RaftError as error:
                 if error.committed is not None or isinstance(error, RaftTimeout):
                     raise
-            timeout = None if limit is None else max(0.0, started + limit - time.monotonic())
-        return await cluster._propose_once(request, timeout, after_abandoned=action is Action.BEGIN)
+            timeout = remaining(limit, started)
+        return await cluster._propose_once(request, timeout, after_abandoned=False)
 
-    async def _send(self, action: Action, command: bytes, timeout: Timeout) -> list[Rows]:
+    async def _send(self, action: Action, command: bytes, timeout: Timeout) -> bytes:
         milliseconds(timeout)
         async with self._one_at_a_time:
             if not self._requests and action is not Action.BEGIN:
@@ -142,27 +248,29 @@ class SqlTransaction:
                 refused.committed = self._committed if action is Action.COMMIT else False
                 raise refused
             self._requests += 1
-            request = write_request(self._id, self._requests, action, command, self._foreign_keys)
+            options = self._options if action is Action.BEGIN else None
+            request = write_request(self._id, self._requests, action, command, options)
             try:
-                return read_answers(await self._propose(action, request, timeout))
+                return await self._propose(action, request, timeout)
             except Refused as error:
-                self._active = isinstance(error.data, dict) and bool(error.data.get("in_transaction"))
+                if not (isinstance(error.data, dict) and error.data.get("in_transaction")):
+                    self._end()
                 raise
             except (RaftError, asyncio.CancelledError) as error:
-                if action is Action.COMMIT:
+                if action in _LOGGED_ACTIONS:
                     self._committed = error.committed if isinstance(error, RaftError) else None
                 elif isinstance(error, RaftError):
                     error.committed = False
-                await self._abandon()
+                await self._abandon(is_running=action is Action.RUN and not isinstance(error, RaftError))
                 raise
 
 
 class BlockingSqlTransaction:
     """The synchronous version of `SqlTransaction`. `BlockingDatabase.begin` returns it."""
 
-    def __init__(self, client: BlockingClient, foreign_keys: bool, timeout: Timeout) -> None:
+    def __init__(self, client: BlockingClient, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
         self._client = client
-        self._tx = client._run("begin()", lambda inner: SqlTransaction(inner, foreign_keys, timeout).__aenter__())
+        self._tx = client._run("begin()", lambda inner: begin(inner).__aenter__())
 
     def _run(self, what: str, work: Callable[[], Awaitable[T]]) -> T:
         return self._client._run(what, lambda _: work())

@@ -28,7 +28,7 @@ class Watches:
         if self._count >= _MAX_WATCHES:
             self._tokens, self._count, self._written = {}, 0, None
         try:
-            same = self._tokens.setdefault(read_query(data)[0], {})
+            same = self._tokens.setdefault(read_query(data).sql, {})
         except Refused:
             return  # it can only fail
         self._count += data not in same

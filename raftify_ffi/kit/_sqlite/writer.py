@@ -4,6 +4,7 @@ Invariants:
 - Only committed entries are committed to the file, together with their index.
 - An entry has succeeded on the leader, so a failure to apply it is a local fault. A different result is not: it becomes
   the entry's outcome, which the nodes compare (S17).
+- In format 2, a command that is not an `Entry` is rejected without running. Only a leader of an older release logs one.
 - Each write begins with the same state of the connection. A connection caches the schema and the planner's statistics,
   so it is replaced after every attempt to change them.
 - A failure on the event loop is never a result. The work is rolled back, and repeated on a thread.
@@ -24,8 +25,8 @@ from ..._errors import Closed, Refused, WrongDirectory
 from ..._model.store import Applied
 from .checkpoints import Checkpoints
 from .commit_check import CommitCheck
-from .file import DatabaseFile
-from .format import NO_RESULTS, Entry, is_entry, read_entry
+from .file import DatabaseFile, connect, used_bytes
+from .format import NO_RESULTS, NOT_PREPARED, Entry, read_entry
 from .format1 import Format1
 from .limits import MAX_VALUE_BYTES, Watchdog, limit_values
 from .plans import LOOP_TIME_LIMIT_S, limit_time
@@ -56,8 +57,10 @@ class Writer:
         self.watchdog = Watchdog()
         self.workers = Workers()
         self.closing = False
-        #: The size of the committed data. Measuring it needs a thread, so it can miss the latest small writes.
-        self.size_bytes = file.used_bytes()
+        #: The size of the committed data. It can miss the latest small writes.
+        self.size_bytes = used_bytes(file.db)
+        #: Measures it on the event loop, where the write connection would call its authorizer.
+        self._size_reader: sqlite3.Connection | None = None
         self._unmeasured_bytes = 0
         self._measure_at = 0.0
         self._on_commit = on_commit
@@ -149,7 +152,9 @@ class Writer:
             self._statements.functions.close()
         if self._format1 is not None:
             self._format1.close()
-        self._statements = self._format1 = None
+        if self._size_reader is not None:
+            self._size_reader.close()
+        self._statements = self._format1 = self._size_reader = None
 
     def limit_values(self, size: int) -> None:
         self.statements.functions.max_blob_bytes = size
@@ -177,8 +182,8 @@ class Writer:
         self._statements.written = set()
         self._checkpoints.written()
 
-    def _measure(self) -> None:
-        self.size_bytes = self.file.used_bytes()
+    def _measure(self, db: sqlite3.Connection) -> None:
+        self.size_bytes = used_bytes(db)
         self._unmeasured_bytes, self._measure_at = 0, time.monotonic() + _MEASURE_INTERVAL_S
 
     def reached(self, index: int) -> None:
@@ -192,7 +197,7 @@ class Writer:
         self.roll_back()
         self._reconnect()
         self._checkpoints.exclusively(restore)
-        self._measure()
+        self._measure(self.file.db)
 
     def close(self) -> None:
         """Interrupts any running SQL, and closes the file. Blocks on disk I/O."""
@@ -219,8 +224,8 @@ class Writer:
         return [entry for entry, _ in self.prepared] == [entry for entry, _ in commands]
 
     def _apply_on_loop(self, commands: Sequence[Command], outcomes: list[Outcome]) -> bool:
-        self._unmeasured_bytes += sum(len(data) for data, _ in commands)
-        if self._unmeasured_bytes > MAX_LOOP_BATCH_BYTES or time.monotonic() > self._measure_at:
+        size = sum(len(data) for data, _ in commands)
+        if size > MAX_LOOP_BATCH_BYTES:
             return False
         if self.is_dirty:
             if not (self._is_small and self._is_prepared(commands)):
@@ -229,8 +234,8 @@ class Writer:
         else:
             if commands[0][1].format < 2:
                 return False
-            entries = [read_entry(data) for data, _ in commands if is_entry(data)]
-            if len(entries) < len(commands) or any(entry.is_alone for entry in entries):
+            entries = [entry for data, _ in commands if (entry := read_entry(data)) is not None and not entry.is_alone]
+            if len(entries) < len(commands):
                 return False
             decoded = [entry.calls[0].statements() for entry in entries]
             deadline = time.monotonic() + LOOP_TIME_LIMIT_S
@@ -247,6 +252,11 @@ class Writer:
                 return False
             outcomes += replayed
         self._commit(commands[-1][1])
+        self._unmeasured_bytes += size
+        if self._unmeasured_bytes > MAX_LOOP_BATCH_BYTES or time.monotonic() > self._measure_at:
+            with contextlib.suppress(sqlite3.Error):
+                self._size_reader = self._size_reader or connect(self.file.path, timeout=0)
+                self._measure(self._size_reader)
         return True
 
     async def _apply_later(self, commands: Sequence[Command]) -> Outcomes:
@@ -264,7 +274,7 @@ class Writer:
                     self.roll_back()
                 (self._apply_format1 if commands[0][1].format < 2 else self._replay_all)(commands, outcomes)
             with contextlib.suppress(sqlite3.Error):
-                self._measure()
+                self._measure(self.file.db)
         except Exception as error:
             with contextlib.suppress(sqlite3.Error):
                 self.roll_back()
@@ -297,6 +307,9 @@ class Writer:
 
     def _replay_all(self, commands: Sequence[Command], outcomes: list[Outcome]) -> None:
         for run in _transactions(commands):
+            if not run:
+                outcomes.append(_not_prepared())
+                continue
             statements = self.begin(run[0][0].foreign_keys)
             with self._interruptible():
                 found = [self.replay(statements, entry) for entry, _ in run]
@@ -306,7 +319,7 @@ class Writer:
     def replay(self, statements: Statements, entry: Entry, decoded: list[list[Any]] | None = None) -> Outcome:
         """Runs an entry in the open transaction, and returns its outcome."""
         self.limit_values(entry.max_value_bytes)
-        statements.begin_write(is_interactive=entry.is_interactive)
+        statements.begin_write(is_interactive=entry.is_interactive, last_row_id=entry.last_row_id)
         result, differs = b"", False
         for call in entry.calls:
             try:
@@ -334,12 +347,24 @@ class Writer:
 
 
 def _transactions(commands: Sequence[Command]) -> Iterator[list[tuple[Entry, Applied]]]:
-    """Groups the entries that can share a transaction."""
+    """Groups the entries that can share a transaction. An empty group stands for a command that is not an entry."""
     run: list[tuple[Entry, Applied]] = []
     for data, applied in commands:
         entry = read_entry(data)
-        if run and (entry.is_alone or run[-1][0].is_alone):
+        if run and (entry is None or entry.is_alone or run[-1][0].is_alone):
             yield run
             run = []
-        run.append((entry, applied))
-    yield run
+        if entry is None:
+            yield []
+        else:
+            run.append((entry, applied))
+    if run:
+        yield run
+
+
+def _not_prepared() -> Refused:
+    return Refused(
+        "the write had no effect, because a leader of an older release logged it while the cluster was being upgraded; "
+        "retry it",
+        code=NOT_PREPARED,
+    )

@@ -1,0 +1,92 @@
+"""The `REGEXP` operator, compared with `re`. `SQL_SEEDS=100` tries more patterns."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import warnings
+from pathlib import Path
+
+import pytest
+from sqlite_store import copied, opened
+
+from raftify_ffi import Refused
+from raftify_ffi.kit._sqlite.regexp import regexp
+
+TOKENS = [
+    *"aabbAé1_ \n.^$||*+?()[]-{},",
+    *[
+        "(a|b)",
+        "(?:ab*)",
+        "(?P<n>a?)",
+        "[a-c]",
+        "[^a]",
+        "[\\d_]",
+        "[]a]",
+        "[^\\W]",
+        "{2}",
+        "{1,2}",
+        "{,2}",
+        "{2,}",
+        "*?",
+    ],
+    *(f"\\{name}" for name in ("d", "D", "w", "W", "s", "S", "b", "B", "A", "Z", "n", ".", "x41", "u00c9")),
+]
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+def test_generated_patterns_match_as_in_re(seed: int) -> None:
+    choices, compared = random.Random(seed), 0
+    for _ in range(500):
+        pattern = choices.choice(["", "", "(?i)", "(?m)", "(?is)"]) + "".join(
+            choices.choices(TOKENS, k=choices.randint(0, 6))
+        )
+        try:
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore", FutureWarning)
+                expected = re.compile(pattern)
+        except re.error:
+            continue
+        # Before Python 3.14, \B does not match an empty string.
+        texts = ["".join(choices.choices("aabAÉé1_ \n.-]{", k=choices.randint("\\B" in pattern, 6))) for _ in range(10)]
+        try:
+            found = [regexp(pattern, text) for text in texts]
+        except ValueError:
+            assert re.search(r"[*+?}]\+|\(\?[^:P]|\[.*\\b", pattern, re.DOTALL), "only these forms are unsupported"
+        else:
+            compared += 1
+            assert found == [expected.search(text) is not None for text in texts], (pattern, texts)
+    assert compared > 200
+
+
+@pytest.mark.parametrize(
+    ("pattern", "reason"),
+    [
+        (r"(a)\1", "unsupported escape"),
+        ("a(?=b)", "unsupported syntax"),
+        ("(a", "unbalanced"),
+        ("[a", "incomplete"),
+        ("[b-a]", "invalid range"),
+        ("((){9999}){9999}", "too large"),
+        ("(" * 99, "nested too deeply"),
+        ("(a?){3000}b", "steps"),
+    ],
+)
+def test_an_unsupported_or_expensive_pattern_is_rejected(pattern: str, reason: str) -> None:
+    with pytest.raises(ValueError, match=reason):
+        regexp(pattern, "a" * 1000)
+
+
+async def test_regexp_works_in_queries_and_writes_from_format_2(tmp_path: Path) -> None:
+    async with opened(tmp_path / "data.db") as db:
+        db.format = 1
+        assert "no such function" in str((await db.run("SELECT 'a' REGEXP 'a'"))[0])
+        db.format = 2
+        await db.run("CREATE TABLE t (v CHECK (v REGEXP '^a+!?$'))")
+        added, rejected = await db.run(f"INSERT INTO t VALUES ('{'a' * 99}!'), (NULL)", "INSERT INTO t VALUES ('b')")
+        assert added == [] and "CHECK" in str(rejected)
+        assert await db.ask("SELECT v REGEXP '^(a+)+$' FROM t") == [(0,), (None,)]
+        with pytest.raises(Refused, match="unbalanced"):
+            await db.ask("SELECT v REGEXP '(' FROM t")
+        assert await copied(db) and db.rows()

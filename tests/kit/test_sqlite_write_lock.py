@@ -1,0 +1,143 @@
+"""The write lock is released promptly: by a commit with other writers waiting, a cancellation, or a client's death."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import one_node
+from processes import Process
+
+from raftify_ffi import RaftServiceClient, Refused
+from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import transactions
+from raftify_ffi.kit._sqlite.limits import WriteLimits
+from raftify_ffi.testing import RaftClusters
+
+TIMEOUT_S = 120.0
+#: Longer than any test, so that no timeout can release the lock.
+NEVER_S = 3600.0
+#: The number of commands that a session may send after its oldest unanswered one.
+SESSION_WINDOW = 1024
+ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n) SELECT count(*) FROM n"
+HOLDER = """
+import sys
+from raftify_ffi import dbapi
+db = dbapi.connect("raftify://" + sys.argv[1], timeout=120)
+db.execute("INSERT INTO t VALUES ('killed')")
+print("holding", flush=True)
+input()
+"""
+
+
+@pytest.mark.parametrize(("from_client", "writers"), [(True, SESSION_WINDOW + 10), (False, 3)])
+async def test_a_commit_passes_the_waiting_and_cancelled_writes_of_its_own_client(
+    tmp_path: Path, from_client: bool, writers: int
+) -> None:
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
+    async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
+        db = SqliteStore.on(client if from_client else raft)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        async with db.begin(timeout=TIMEOUT_S / 4) as tx:
+            unbatched = "INSERT INTO t VALUES (?) RETURNING v"
+            waiting = [asyncio.create_task(db.execute(unbatched, [n], timeout=TIMEOUT_S)) for n in range(writers)]
+            await tx.execute("INSERT INTO t VALUES ('first')", timeout=TIMEOUT_S)
+            cancelled = waiting.pop()
+            cancelled.cancel()
+            await asyncio.wait([cancelled])
+        expected = [(n,) for n in range(writers - 1)]
+        assert [rows[0] for rows in await asyncio.gather(*waiting)] == expected
+        assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == [("first",), *expected]
+
+
+async def test_a_write_that_waits_for_its_own_client_keeps_its_place_before_other_clients(tmp_path: Path) -> None:
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
+    async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
+        db, other = SqliteStore.on(client), SqliteStore.on(raft)
+        await other.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        async with db.begin(timeout=TIMEOUT_S) as tx:
+            waiting = []
+            for number, handle in enumerate((db, other, db)):
+                waiting.append(
+                    asyncio.create_task(handle.execute("INSERT INTO t VALUES (?)", [number], timeout=TIMEOUT_S))
+                )
+                for _ in range(2):  # the write has reached the leader before the second statement
+                    await tx.query("SELECT 1", timeout=TIMEOUT_S)
+        assert [rows.lastrowid for rows in await asyncio.gather(*waiting)] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_mixed_writers_with_cancellations_never_block_each_other(tmp_path: Path, seed: int) -> None:
+    choices = random.Random(seed)
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
+        db = SqliteStore.on(raft)
+        await db.execute("CREATE TABLE t (v UNIQUE, rows_before)", timeout=TIMEOUT_S)
+
+        async def write(number: int, kind: int) -> int:
+            if kind:
+                sql = "INSERT INTO t SELECT ?, count(*) FROM t" + " RETURNING v" * (kind - 1)
+                await db.execute(sql, [number], timeout=TIMEOUT_S)
+                return number
+            async with db.begin(timeout=TIMEOUT_S) as tx:
+                ((count,),) = await tx.query("SELECT count(*) FROM t", timeout=TIMEOUT_S)
+                await tx.execute("INSERT INTO t VALUES (?, ?)", [number, count], timeout=TIMEOUT_S)
+            return number
+
+        tasks: list[asyncio.Task[Any]] = []
+        for number in range(80):
+            tasks.append(asyncio.create_task(write(number, choices.randrange(3))))
+            if choices.random() < 0.3:
+                await asyncio.wait([choices.choice(tasks)])
+            if choices.random() < 0.3:
+                choices.choice(tasks[-6:]).cancel()
+        await asyncio.wait(tasks)
+        await write(80, 1)
+        rows = await db.query("SELECT * FROM t ORDER BY rowid", timeout=TIMEOUT_S)
+        assert {task.result() for task in tasks if not task.cancelled()} <= {number for number, _ in rows}
+        assert [count for _, count in rows] == list(range(len(rows)))
+        assert not db._calls.gate.transactions and not db._calls.gate._admitted
+
+
+async def test_cancelling_a_statement_stops_it_on_the_leader(
+    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transactions, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    cluster = await raft_cluster(
+        lambda node_id: SqliteStore(tmp_path / f"{node_id}.db", write_timeout=NEVER_S, idle_timeout=NEVER_S)
+    )
+    follower = next(node for node in cluster.nodes if node is not cluster.leader)
+    async with RaftServiceClient.connect(cluster.addrs[follower.id]) as client:
+        for db in (SqliteStore.on(client), SqliteStore.on(follower.raft)):
+            tx = await db.begin(timeout=TIMEOUT_S)
+            running = asyncio.create_task(tx.execute(f"CREATE TABLE t AS {ENDLESS}", timeout=NEVER_S))
+            while not cluster.leader.raft.store._opened.writer.watchdog._watches:
+                await asyncio.sleep(0.01)
+            running.cancel()
+            assert await db.execute("SELECT name FROM sqlite_master WHERE name = 't'", timeout=TIMEOUT_S) == []
+            await asyncio.wait([running])
+
+
+async def test_the_transaction_of_a_killed_client_is_rolled_back_before_its_idle_timeout(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(WriteLimits, "heartbeat_timeout", 1.5)
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
+        db = SqliteStore.on(raft)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        with Process([sys.executable, "-c", HOLDER, raft.addr], tmp_path) as holder:
+            await asyncio.to_thread(holder.wait_for_line, "holding", TIMEOUT_S)
+            holder.kill()
+        await db.execute("INSERT INTO t VALUES ('next')", timeout=TIMEOUT_S)
+        assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == [("next",)]
+
+
+async def test_heartbeats_do_not_keep_an_idle_transaction_open(tmp_path: Path) -> None:
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=1.5)) as raft:
+        tx = await SqliteStore.on(raft).begin(timeout=TIMEOUT_S)
+        await tx._heartbeats
+        with pytest.raises(Refused, match="idle_timeout"):
+            await tx.commit()
