@@ -113,7 +113,7 @@ pub struct Machine {
     pub frees_space: FreesSpaceFn,
     /// Optional: with it the members compare their states in the background. Hashes the slice of the state
     /// that `cursor` names, and changes nothing. Give the result with raftify_digest_write, and return 0. On
-    /// any other number the node is left out of the pass, and goes on. All pointers are borrowed for the call.
+    /// any other number the node is left out of the pass, and continues. All pointers are borrowed for the call.
     pub digest: DigestFn,
 }
 

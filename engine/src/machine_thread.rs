@@ -56,7 +56,7 @@ pub trait StateMachine: Send {
     }
 
     /// Hashes the slice of the state at `cursor`, and changes nothing. After an error text the node is left out
-    /// of the pass and goes on. It is called only for a node with the setting `digest_version`.
+    /// of the pass and continues. It is called only for a node with the setting `digest_version`.
     fn digest(&mut self, _cursor: &[u8]) -> Result<SliceDigest, String> {
         Err("this state machine computes no digests".into())
     }

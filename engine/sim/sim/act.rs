@@ -202,7 +202,7 @@ pub enum Act {
         by: u64,
         long: u64,
     },
-    /// The next sync fails: the node stops for good (S10, stop after a failed write), and is
+    /// The next sync fails: the node stops permanently (S10, stop after a failed write), and is
     /// started again after `down`.
     FailSync {
         node: u64,
@@ -215,7 +215,7 @@ pub enum Act {
         long: u64,
         stops: bool,
     },
-    /// A bit of the log turns. The node stops for good when it reads that bit.
+    /// A bit of the log turns. The node stops permanently when it reads that bit.
     Flip {
         node: u64,
     },

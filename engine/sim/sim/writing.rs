@@ -86,7 +86,7 @@ impl World {
         }
         let Some(life) = host.life.as_mut() else { return };
         if host.disk.fails {
-            // The node stops for good (S10, stop after a failed write). The writes in flight
+            // The node stops permanently (S10, stop after a failed write). The writes in flight
             // may be on the disk or not.
             host.disk.fails = false;
             life.core.fail(Error::not_done(ErrorCode::Storage, "injected: the sync failed"));

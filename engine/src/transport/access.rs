@@ -15,7 +15,7 @@ const MAX_LOGGED: usize = 500;
 #[derive(Debug)]
 pub struct Caller {
     pub addr: SocketAddr,
-    /// `None` without TLS, where everybody has all rights.
+    /// `None` without TLS, where every caller has all rights.
     pub identity: Option<Identity>,
 }
 

@@ -154,7 +154,7 @@ impl Core {
         }
     }
 
-    /// Explains why this node cannot go on with a repair, if it cannot.
+    /// Explains why this node cannot continue a repair, if it cannot.
     pub(crate) fn repair_error(&self) -> Option<String> {
         let failure = self.repairs.failure.as_ref();
         if let Some((index, reason)) = self.backup_due().zip(failure) {

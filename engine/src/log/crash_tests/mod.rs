@@ -338,7 +338,7 @@ fn a_directory_that_was_made_with_its_parents_is_found_after_a_power_loss(engine
     }
 }
 
-/// S5 (sync before trusting): somebody puts a copy of a directory in place by hand, and syncs
+/// S5 (sync before trusting): an operator puts a copy of a directory in place by hand, and syncs
 /// nothing.
 fn a_directory_that_was_put_there_by_hand_is_durable_once_it_is_believed(engine: LogEngine) {
     let origin = Bench::new(engine, 8, 24);
