@@ -7,7 +7,8 @@ library format instead, which rises once every member supports the next one. One
   one gives it its default. Commands must not change it in an older format, unless it replaces a removed field.
 - A field is replaced by marking it `Removed(2)`. Objects no longer have it: in every format they hold only the new
   fields, and convert them for older snapshots (`Converting`). Raising the format therefore moves no data.
-- An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed.
+- An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed, and
+  `_finish_loading` rebuilds it (`Converting`).
 - A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`.
 - A command that changes its behaviour branches on `self.raft._format`.
 

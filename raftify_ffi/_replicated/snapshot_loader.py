@@ -37,18 +37,24 @@ class Filling:
         self._put(self.attributes, field, field.above, value)
 
     def finish(self) -> Iterator[None]:
-        """Lets the objects with converted fields complete themselves, in steps."""
+        """Lets the objects with converted fields or derived attributes complete themselves, in steps."""
         for one in self._converting.values():
             yield from one._finish_loading()
 
-    def _convert(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
+    def _owner(self, attributes: dict[str, Any], field: Field) -> Converting:
         part = field.name.rpartition(".")[0]
         if part not in self._converting:
             # The root object must stay unchanged until the state is complete, so a stand-in shares the new attributes.
-            one = self._converting[part] = object.__new__(field.above[-1].cls if part else self._cls)
+            one = self._converting[part] = object.__new__(self._class_of(field))
             object.__setattr__(one, "__dict__", attributes)
             attributes[RESERVED_ATTRIBUTE] = self._moment
-        self._converting[part]._load_field(field.attribute, value)
+        return self._converting[part]
+
+    def _class_of(self, field: Field) -> type[Any]:
+        return field.above[-1].cls if field.above else self._cls
+
+    def _convert(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
+        self._owner(attributes, field)._load_field(field.attribute, value)
         self._set[field.name] = 1
 
     def _put(self, attributes: dict[str, Any], field: Field, above: tuple[Part, ...], value: Any) -> None:
@@ -81,6 +87,8 @@ class Filling:
         if name not in attributes:
             attributes[name] = value
             self._set[field.name] += 1
+            if not field.depth and hasattr(self._class_of(field), "_finish_loading"):
+                self._owner(attributes, field)
         elif field.own.container is None:
             raise ValueError(f"the state contains the field {field.name} twice")
         else:

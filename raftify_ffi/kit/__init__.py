@@ -33,11 +33,11 @@ from ._leases.partition import Partition
 from ._leases.state import Leases
 from ._limiters import BlockingLimiter, Limiter, Limits
 from ._on import on
-from ._queues.blocking import BlockingJob, BlockingQueue, BlockingTimers
-from ._queues.handles import Queue
+from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
+from ._queues.handles import JobInfo, Queue, QueueGroup
 from ._queues.jobs import Job
-from ._queues.state import Queues
-from ._queues.timer_handles import Timers
+from ._queues.state import Queues, QueueStats
+from ._queues.timer_handles import TimerInfo, Timers
 from ._sets import BlockingSet, Set, Sets
 from ._shared import SharedState
 from ._sqlite import BlockingDatabase, BlockingSqlTransaction, Database, Rows, SqliteStore, SqlTransaction
@@ -55,6 +55,7 @@ __all__ = [
     "BlockingLease",
     "BlockingLimiter",
     "BlockingQueue",
+    "BlockingQueueGroup",
     "BlockingReadWriteLock",
     "BlockingSet",
     "BlockingShared",
@@ -70,6 +71,7 @@ __all__ = [
     "Group",
     "Held",
     "Job",
+    "JobInfo",
     "Lease",
     "LeaseLost",
     "Leases",
@@ -79,6 +81,8 @@ __all__ = [
     "Partition",
     "Queue",
     "QueueEmpty",
+    "QueueGroup",
+    "QueueStats",
     "Queues",
     "ReadWriteLock",
     "Rows",
@@ -88,6 +92,7 @@ __all__ = [
     "SharedState",
     "SqlTransaction",
     "SqliteStore",
+    "TimerInfo",
     "Timers",
     "Transaction",
     "WrongType",

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from copy import copy
 from functools import partial
 from types import TracebackType
+from typing import Any, TypeVar, overload
 
 from .._client.blocking import BlockingClient
 from .._client.blocking import connect_blocking as connect_client
@@ -24,8 +26,13 @@ from ._leases.blocking import (
 from ._leases.handles import DEFAULT_TTL_S, Lease
 from ._leases.state import Claimant
 from ._limiters import BlockingLimiter
-from ._queues.blocking import BlockingQueue, BlockingTimers
+from ._queues.blocking import BlockingQueue, BlockingQueueGroup, BlockingTimers
+from ._queues.consumer import list_of
+from ._queues.state import QueueStats
+from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import BlockingSet
+
+T = TypeVar("T")
 
 
 class BlockingShared:
@@ -96,9 +103,33 @@ class BlockingShared:
 
     # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
-    def queue(self, name: str) -> BlockingQueue:
-        """Returns a job queue: `queue.put("a letter")`, then `with queue.take() as job:`."""
-        return BlockingQueue(self._runner, lambda shared: shared.queue(name))
+    @overload
+    def queue(self, name: str) -> BlockingQueue[Any]: ...
+    @overload
+    def queue(self, name: str, type: type[T]) -> BlockingQueue[T]: ...
+    @overload
+    def queue(self, name: str, type: object) -> BlockingQueue[Any]: ...
+    def queue(self, name: str, type: object = None) -> BlockingQueue[Any]:
+        """Returns a job queue: `queue.put("a letter")`, then `with queue.take() as job:`. `type` works as in
+        `Shared.queue`."""
+        return BlockingQueue(self._runner, lambda shared: shared.queue(name, type))
+
+    @overload
+    def queues(self, names: Iterable[str], *, round_robin: bool = False) -> BlockingQueueGroup[Any]: ...
+    @overload
+    def queues(self, names: Iterable[str], type: type[T], *, round_robin: bool = False) -> BlockingQueueGroup[T]: ...
+    @overload
+    def queues(self, names: Iterable[str], type: object, *, round_robin: bool = False) -> BlockingQueueGroup[Any]: ...
+    def queues(
+        self, names: Iterable[str], type: object = None, *, round_robin: bool = False
+    ) -> BlockingQueueGroup[Any]:
+        """Returns a handle that takes jobs from several queues, like `Shared.queues`."""
+        kept = list_of("queues()", names, str)
+        return BlockingQueueGroup(self._runner, lambda shared: shared.queues(kept, type, round_robin=round_robin))
+
+    def queue_stats(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[QueueStats]:
+        """Returns one page of the queues, like `Shared.queue_stats`."""
+        return self._runner.run("queue_stats()", lambda shared: shared.queue_stats(after=after, limit=limit))
 
     @property
     def timers(self) -> BlockingTimers:

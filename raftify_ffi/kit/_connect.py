@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from copy import copy
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument
@@ -17,6 +17,7 @@ from .._replicated.replicated import layout_of
 from ._common.namespace import Namespace
 from ._common.part import Place, bounded
 from ._common.releases import Releases
+from ._common.typed import value_codec
 from ._common.values import text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
@@ -27,12 +28,15 @@ from ._leases.partition import Partition
 from ._leases.state import ANY, Claimant
 from ._limiters import Limiter
 from ._queues.calls import QueueCalls
-from ._queues.handles import Queue
+from ._queues.handles import Queue, QueueGroup, queue_stats
+from ._queues.state import QueueStats
 from ._queues.timer_handles import Timers
+from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import Set
 from ._shared import SharedState
 
 S = TypeVar("S", bound="Shared")
+T = TypeVar("T")
 
 #: The path of each part of a state, by its field name in `SharedState`.
 Paths = dict[str, str | tuple[object, ...]]
@@ -177,9 +181,40 @@ class Shared:
 
     # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
-    def queue(self, name: str) -> Queue:
-        """Returns a job queue: `await queue.put("a letter")`, then `job = await queue.take()`."""
-        return Queue(self._queues, self._names.stored(name), self._limit)
+    @overload
+    def queue(self, name: str) -> Queue[Any]: ...
+    @overload
+    def queue(self, name: str, type: type[T]) -> Queue[T]: ...
+    @overload
+    def queue(self, name: str, type: object) -> Queue[Any]: ...
+    def queue(self, name: str, type: object = None) -> Queue[Any]:
+        """Returns a job queue: `await queue.put("a letter")`, then `job = await queue.take()`.
+
+        With a `type`, such as a dataclass, the handle checks the values that you put and decodes those that you take.
+        """
+        return Queue(self._queues, self._names, name, value_codec("queue()", type), self._limit)
+
+    @overload
+    def queues(self, names: Iterable[str], *, round_robin: bool = False) -> QueueGroup[Any]: ...
+    @overload
+    def queues(self, names: Iterable[str], type: type[T], *, round_robin: bool = False) -> QueueGroup[T]: ...
+    @overload
+    def queues(self, names: Iterable[str], type: object, *, round_robin: bool = False) -> QueueGroup[Any]: ...
+    def queues(self, names: Iterable[str], type: object = None, *, round_robin: bool = False) -> QueueGroup[Any]:
+        """Returns a handle that takes jobs from several queues. `type` works as in `queue`.
+
+        It prefers the first of `names` that has a job. With `round_robin`, the queues take turns instead.
+        """
+        return QueueGroup(self._queues, self._names, names, value_codec("queues()", type), self._limit, round_robin)
+
+    async def queue_stats(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[QueueStats]:
+        """Returns one page of the queues, sorted by name, each with its numbers of jobs and workers.
+
+        Args:
+            after: The name of the last queue on the previous page.
+            limit: The size of the page, or None for all queues. A shorter page is the last.
+        """
+        return await queue_stats(self._part("queues"), self._names, after, limit)
 
     @property
     def timers(self) -> Timers:

@@ -18,7 +18,7 @@ from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftTimeout, Refused,
 from raftify_ffi.kit import Queues, SharedState
 from raftify_ffi.kit._common.retry import with_retries
 from raftify_ffi.kit._common.values import written
-from raftify_ffi.kit._queues import handles
+from raftify_ffi.kit._queues import consumer
 from raftify_ffi.testing import Cluster, RaftClusters
 
 #: The jobs of the test in which workers and leaders die: `JOBS=10000 pytest …` takes longer.
@@ -82,7 +82,7 @@ async def _is_empty(queue: Any) -> bool:
 async def test_a_worker_that_waits_hears_of_a_job_and_can_end_its_wait(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handles, "WAIT_S", 0.4)
+    monkeypatch.setattr(consumer, "WAIT_S", 0.4)
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared, kit.on(cluster.followers[0].raft) as member:
         queue = shared.queue("mail")
@@ -178,7 +178,7 @@ async def test_a_body_is_cancelled_when_its_lease_is_lost(raft_cluster: RaftClus
 async def test_workers_that_end_while_no_leader_is_there_keep_no_job(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handles, "WAIT_S", 3600.0)
+    monkeypatch.setattr(consumer, "WAIT_S", 3600.0)
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         queue, begun = shared.queue("mail"), asyncio.Event()

@@ -201,8 +201,9 @@ async def test_the_backoff_of_a_job_with_many_attempts_is_capped(cluster, shared
     job = await shared.queue("mail").take()
     job.attempt = 999_999
     assert await job.fail()
-    alarms = await cluster.read(lambda state: [seconds for _, seconds in state.queues.alarms.fresh.values()])
-    assert alarms == [600]
+    await until(lambda: cluster.read(lambda state: not state.queues._job_deadlines.has_pending))
+    left = await cluster.read(lambda state: state.queues._job_deadlines.next_in(state.queues.alarms.passed))
+    assert 512 < left <= 600.001
 
 
 @pytest.mark.parametrize(

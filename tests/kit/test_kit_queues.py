@@ -1,14 +1,14 @@
 """Queues of jobs, without a cluster: who gets which job, and what becomes of it (docs/kit/queues.md)."""
 
 import random
-from collections import Counter
+import tracemalloc
 
 import pytest
 from kit_clock import later
 
 from raftify_ffi import Refused
 from raftify_ffi.kit._common.rows import Rows
-from raftify_ffi.kit._queues.state import Counts, Queues, Taken
+from raftify_ffi.kit._queues.state import Counts, New, Queues, Taken, Taker
 
 
 class Texts(Rows[str, int, str]):
@@ -148,44 +148,92 @@ def test_a_queue_that_nobody_has_used_is_named_in_the_error() -> None:
         assert refused.value.code == "no_queue"
 
 
-def test_every_job_is_in_one_place_whatever_happens() -> None:
-    chance, queues = random.Random(2), Queues()
-    put, ended = set[int](), Counter[int]()
-    taken = dict[str, Taken]()
-    for step in range(4000):
-        worker = f"w{chance.randrange(8)}"
-        match chance.randrange(9):
-            case 0 | 1:
-                put.add(queues.put("mail", b"x", chance.randrange(3), chance.choice((0.0, 0.0, 5.0)), 3))
-            case 2 | 3 | 4:
-                job = queues.take("mail", worker, 10.0, chance.choice((0.0, 8.0)))
-                if job is not None:
-                    assert all(one.number != job.number for who, one in taken.items() if who != worker)
-                    taken[worker] = job
-            case 5 if worker in taken:
-                job = taken.pop(worker)
-                assert queues.done("mail", job.number, job.token)
-                ended[job.number] += 1
-            case 6 if worker in taken:
-                job = taken.pop(worker)
-                assert queues.fail("mail", job.number, job.token, "", chance.choice((0.0, 5.0)))
-            case 7:
-                queues.leave("mail", worker)
-                taken.pop(worker, None)
-            case 8 if step % 7 == 0:
-                later(queues, chance.uniform(0, 12))
-                taken = {who: job for who, job in taken.items() if queues._has("mail", job.number, job.token)}
-        if "mail" not in queues.priorities:
-            continue
-        counts = queues.counts("mail")
-        assert min(counts) >= 0 and not (counts.waiting and counts.idle)
-        assert set(queues.jobs.keys("mail")) == put - ended.keys()
-        assert len(taken) <= counts.taken
-        lines = [number for row in queues.waiting.ends for number in queues.waiting.keys(row)]
-        places = [
-            *lines,
-            *queues.dead.keys("mail"),
-            *(queues.busy.get("mail", one) for one in queues.busy.keys("mail")),
-        ]
-        assert len(places) == len(set(places)) == sum(counts[:4]) - counts.delayed
-    assert len(ended) > 100 and max(ended.values()) == 1
+def test_a_worker_waits_in_several_queues_and_gets_one_job() -> None:
+    queues, taker = Queues(), Taker("ann", 30.0, 20.0)
+    assert queues.take_from_queues(["mail", "post"], taker, 5) == []
+    assert take(queues, "bob", wait=60.0) is None and queues.is_listening("ann/0")
+    queues.put("post", b"a")
+    queues.put("mail", b"b")
+    queues.put("post", b"c")
+    assert not queues.is_listening("ann/0") and queues.is_called("mail", "bob")
+    found = queues.take_from_queues(["mail", "post"], taker, 5)
+    assert [(one.queue, one.job.data) for one in found] == [("post", b"a"), ("post", b"c")]
+    assert queues.take_from_queues(["mail", "post"], Taker("eve", 30.0, 20.0)) == []
+    queues.put("post", b"d")
+    later(queues, 20)  # eve has died
+    assert queues.counts("post") == Counts(waiting=1, delayed=0, taken=2, dead=0, workers=2)
+
+
+def test_queues_take_turns_with_round_robin() -> None:
+    queues = Queues()
+    for queue in "aaaaaabb":
+        queues.put(queue, b"")
+    order = ""
+    for step, count in enumerate((1, 1, 1, 3, 1, 1)):
+        order += "".join(
+            one.queue for one in queues.take_from_queues(["c", "b", "a"], Taker(str(step), 9.0), count, True)
+        )
+        if step == 3:
+            queues.put("c", b"")
+    assert order == "ababaaac"
+
+
+def test_a_batch_and_a_page_are_limited_in_bytes() -> None:
+    queues = Queues()
+    queues.put_all("mail", [New(bytes(400_000))] * 9)
+    page, has_more = queues.job_page("mail", "waiting")
+    assert (len(page), has_more) == (3, True)
+    assert len(queues.take_from_queues(["mail"], Taker("ann", 9.0), 9)) == 3
+
+
+def test_no_worker_gets_an_expired_job_however_many_expire_at_once() -> None:
+    queues = Queues()
+    queues.put_expiring("mail", [(New(b"old"), 10.0)] * 1300)
+    queues.put("mail", b"new")
+    for _ in range(4):
+        later(queues, 0)
+    later(queues, 9.999)
+    assert queues.counts("mail").waiting == 1301
+    later(queues, 0.002)
+    assert queues.counts("mail").waiting == 801, "one command deletes only some of them"
+    assert take(queues, "1", wait=20.0) is None and queues.turn("mail", "1") is None, "it is told to ask again"
+    assert take(queues, "1") == b"new"
+
+
+def test_a_job_that_expires_before_its_worker_comes_is_not_delivered() -> None:
+    queues = Queues()
+    assert take(queues, "1", wait=20.0) is None
+    queues.put_expiring("mail", [(New(b"a"), 5.0)])
+    later(queues, 5)
+    assert take(queues, "1") is None and queues.counts("mail") == Counts(0, 0, 0, 0, 0)
+
+
+def test_a_purge_ends_although_producers_continue() -> None:
+    queues = Queues()
+    queues.put_all("mail", [New(b"")] * 1200)
+    count, up_to = queues.purge_jobs("mail", ["waiting"])
+    queues.put_all("mail", [New(b"")] * 1200)
+    assert (count, queues.purge_jobs("mail", ["waiting"], up_to)[0], queues.counts("mail").waiting) == (1000, 200, 1200)
+
+
+def test_the_age_of_a_queue_is_that_of_its_oldest_waiting_job() -> None:
+    queues = Queues()
+    queues.raft.now = 4e9
+    for priority, delay in ((0, 25.0), (0, 0.0), (5, 0.0)):
+        queues.put("mail", b"", priority, delay)
+        later(queues, 5)
+    assert queues.queue_page() == [("mail", 2, 1, 0, 0, 0, 4e9 + 5)]
+
+
+@pytest.mark.parametrize("priorities", [1, 10**9], ids=["one priority", "distinct priorities"])
+def test_a_waiting_job_is_small_and_is_no_python_object(priorities: int) -> None:
+    queues, count = Queues(), 2000
+    tracemalloc.start()
+    try:
+        for number in range(count):
+            queues.put("mail", b"%20d" % number, -(number % priorities))
+        blocks = tracemalloc.take_snapshot().traces
+    finally:
+        tracemalloc.stop()
+    assert sum(block.size for block in blocks) < 150 * count and len(blocks) < count / 2
+    assert queues.priorities == {"mail": ()}, "no operation copies a list of all priorities"

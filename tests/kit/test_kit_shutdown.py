@@ -18,7 +18,7 @@ from raftify_ffi import kit
 from raftify_ffi.kit import Shared, SharedState
 from raftify_ffi.kit._common import releases
 from raftify_ffi.kit._leases import keeper
-from raftify_ffi.kit._queues import handles
+from raftify_ffi.kit._queues import consumer
 from raftify_ffi.testing import Cluster, RaftClusters
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
@@ -84,7 +84,7 @@ async def test_a_program_that_ends_keeps_nothing(
         await begun.wait()
         if leader == "is lost":
             monkeypatch.setattr(keeper, "RELEASE_WAIT_S", 0.0)
-            monkeypatch.setattr(handles, "RELEASE_WAIT_S", 0.0)
+            monkeypatch.setattr(consumer, "RELEASE_WAIT_S", 0.0)
             await cluster.leader.kill()
         holder.cancel()
         await asyncio.sleep(0)  # as after Ctrl-C: the holder has begun to end, and the program goes on
@@ -117,7 +117,7 @@ async def test_a_job_is_done_also_if_its_worker_is_cancelled_while_it_says_so(
         assert worker.cancelled()
         starting = asyncio.create_task(cluster.start())
     await starting
-    assert await cluster.read(lambda state: not state.queues.jobs.items)
+    assert await cluster.read(lambda state: not any(state.queues.queue_totals()[2:]))
 
 
 @pytest.mark.parametrize(("end", "by"), [("with", signal.SIGINT), ("without", signal.SIGTERM)])

@@ -31,7 +31,7 @@ def parameters(member):
 
 
 def test_every_handle_has_a_blocking_form():
-    handles = "Barrier Counter Database Dict Election Group Job Lease Limiter Queue ReadWriteLock Set Shared Timers"
+    handles = "Barrier Counter Database Dict Election Group Job Lease Limiter Queue QueueGroup ReadWriteLock Set Shared Timers"
     assert set(BLOCKING) == {*handles.split(), "SqlTransaction", "Transaction"}
 
 

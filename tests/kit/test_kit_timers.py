@@ -138,3 +138,35 @@ def test_the_text_of_a_timer_means_what_it_means_to_cron(text: str, after: str, 
 def test_a_text_that_is_no_timer_is_refused_with_a_reason(text: str, reason: str) -> None:
     with pytest.raises(InvalidArgument, match=reason):
         times_of(text)
+
+
+@pytest.mark.parametrize("schedule", [HOUR, times_of("0 * * * *")], ids=["every", "cron"])
+def test_a_timer_without_overlap_waits_for_its_job_even_if_it_is_replaced(schedule: float | Times) -> None:
+    queues = Queues()
+    assert queues.schedule_timer("sync", schedule, "old", b"", attempts=2, overlap=False)
+    later(queues, HOUR)
+    job = queues.take("old", "slow", 100 * HOUR)
+    assert job is not None and not queues.schedule_timer("sync", schedule, "old", b"", attempts=2, overlap=False)
+    later(queues, HOUR)
+    assert queues.counts("old").waiting == 0, "the job is running"
+    assert queues.schedule_timer("sync", schedule, "jobs", b"new", overlap=False)
+    assert queues.fail("old", job.number, job.token, "", 1.5 * HOUR)
+    later(queues, HOUR)
+    assert fired(queues) == 0, "the job will be retried"
+    later(queues, HOUR)
+    job = queues.take("old", "slow", 100 * HOUR)
+    assert job is not None and fired(queues) == 0 and queues.fail("old", job.number, job.token, "")
+    for _ in range(2):
+        later(queues, HOUR)
+        assert fired(queues) == 1, "a dead letter does not block the timer"
+
+
+def test_timers_are_listed_by_page_and_a_date_that_has_fired_is_not() -> None:
+    queues = Queues()
+    for name in ("b:2", "a", "b:1", "c", "b:3"):
+        queues.every(name, HOUR, "jobs", b"")
+    queues.at("b:0", queues.raft.now, "once", b"")
+    assert [timer.name for timer in queues.timer_page(None, 2, "b:")] == ["b:0", "b:1"]
+    later(queues, 1)
+    assert [timer.name for timer in queues.timer_page("a", 9, "b:")] == ["b:1", "b:2", "b:3"]
+    assert queues.timer_named("b:0") is None and queues.queue_totals()[:2] == (2, 5)

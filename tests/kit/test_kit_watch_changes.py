@@ -18,12 +18,14 @@ from raftify_ffi.kit._dicts import state as dicts
 from raftify_ffi.kit._dicts.state import Dicts
 from raftify_ffi.kit._leases.state import ANY
 from raftify_ffi.kit._limiters import Limits
-from raftify_ffi.kit._queues.state import New, Queues, Taker
+from raftify_ffi.kit._queues.state import STATES, New, Queues, Taker
 from raftify_ffi.kit._sets import Sets
 
 NAMES = ["a", "b"]
 WHO = ["ann", "bob", "eve", "dan", "kim"]
 LEVELS = [0, 1, 2, 5, 61, 62]
+
+SLOTS = [f"{worker}/0" for worker in WHO]
 
 
 def on_leases(leases: Leases, draw: random.Random) -> None:
@@ -42,9 +44,17 @@ def on_leases(leases: Leases, draw: random.Random) -> None:
 
 def on_queues(queues: Queues, draw: random.Random) -> None:
     queue, worker = draw.choice(NAMES), draw.choice(WHO)
-    held = [(number, job.token) for (name, number), (job, *_) in queues.jobs.items.items() if name == queue]
+    held = [(job.number, job.token) for state in STATES.values() for job in queues._scan_jobs(queue, state, 0)]
     number, token = draw.choice(held) if held else (0, 0)
-    match draw.randrange(12):
+    match draw.randrange(17):
+        case 12 | 13:
+            queues.take_from_queues(draw.sample(NAMES, 2), Taker(worker, 5.0, draw.choice([0.0, 4.0])), 2)
+        case 14:
+            queues.leave_queues(worker, 2)
+        case 15:
+            queues.put_expiring(queue, [(New(b""), 2.0)])
+        case 16:
+            queues.purge_jobs(queue, ["waiting", "taken"])
         case 0:
             queues.put(queue, b"", draw.randrange(2), draw.choice([0.0, 0.0, 3.0]), draw.choice([1, 5]))
         case 1:
@@ -101,7 +111,11 @@ PARTS: dict[type[Any], tuple[Callable[[Any, random.Random], None], dict[str, Ite
     ),
     Queues: (
         on_queues,
-        {"is_called": [*itertools.product(NAMES, WHO)], "head": [*itertools.product(NAMES, LEVELS)]},
+        {
+            "is_called": [*itertools.product(NAMES, [*WHO, *SLOTS])],
+            "is_listening": [(slot,) for slot in SLOTS],
+            "head": [*itertools.product(NAMES, LEVELS)],
+        },
     ),
     Dicts: (
         on_dicts,

@@ -142,9 +142,9 @@ def test_a_batch_of_writes_has_the_effect_of_the_same_writes_one_by_one():
     assert outcome(Dicts()) == outcome(Overriding())
 
 
-def test_only_jobs_that_were_taken_in_format_2_count_their_worker():
+def test_busy_workers_are_counted_from_format_2_on():
     queues = Queues()
-    for format, workers in ((1, 0), (2, 1)):
+    for format, workers in ((1, 0), (2, 2)):
         queues.raft._format = format
         queues.put("mail", b"")
         queues.take("mail", f"worker {format}", 30.0)

@@ -40,9 +40,10 @@ class Rows(Replicated, Generic[N, K, V]):
     def first(self, row: N) -> K | None:
         return self.ends[row][0] if row in self.ends else None
 
-    def keys(self, row: N) -> Iterator[K]:
-        """Yields the keys of a row in order. The row must not change during iteration."""
-        key = self.first(row)
+    def keys(self, row: N, start: K | None = None) -> Iterator[K]:
+        """Yields the keys of a row in order, from the first or from the existing key `start`. The row must not change
+        during iteration."""
+        key = self.first(row) if start is None else start
         while key is not None:
             yield key
             key = self.items[row, key][2]

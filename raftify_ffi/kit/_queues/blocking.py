@@ -2,35 +2,46 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
-from collections.abc import Callable
-from datetime import datetime
+from collections.abc import Callable, Iterable
+from datetime import datetime, tzinfo
+from functools import cached_property
 from types import TracebackType
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from ..._ffi.durations import Duration
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, plain, refuse_async
-from .._common.values import Span
-from .handles import DEFAULT_LEASE_S, Event, Letter, Queue, has_ended, warn
+from .._common.typed import V
+from .consumer import DEFAULT_LEASE_S, Consumer, Event, has_ended, list_of, warn
+from .handles import JobInfo, Letter, Queue, QueueGroup
 from .jobs import Job, is_interruption
-from .state import Counts
-from .timer_handles import Timers
+from .state import Counts, JobState
+from .timer_handles import TimerInfo, Timers
+from .timers import MAX_PAGE_ITEMS
+
+C = TypeVar("C", bound=Consumer[Any])
 
 
-class BlockingJob:
+class BlockingJob(Generic[V]):
     """A job that this thread has taken. No other worker gets it until its lease expires.
 
     `with job:` renews the lease, and ends with `done()`, or with `fail()` if the block raises. If the lease was
-    lost, the end of the block raises `LeaseLost`. `number`, `value`, `token` and `attempt` are as in `Job`.
+    lost, the end of the block raises `LeaseLost`. `queue`, `number`, `token` and `attempt` are as in `Job`.
     """
 
-    def __init__(self, queue: BlockingQueue, job: Job) -> None:
+    def __init__(self, queue: BlockingHandle[Any], job: Job[V]) -> None:
         self._queue = queue
         self._job = job
         self._pid = os.getpid()
         #: As in `Job`.
-        self.number, self.value, self.token, self.attempt = job.number, job.value, job.token, job.attempt
+        self.queue, self.number, self.token, self.attempt = job.queue, job.number, job.token, job.attempt
+
+    @cached_property
+    def value(self) -> V:
+        """The payload, as in `Job`."""
+        return self._job.value
 
     @property
     def lost(self) -> bool:
@@ -41,11 +52,11 @@ class BlockingJob:
         """Deletes the finished job. Returns False if its lease had expired."""
         return self._queue._run("done()", lambda _: self._job.done())
 
-    def fail(self, reason: str = "", *, retry_in: Span | None = None) -> bool:
+    def fail(self, reason: str = "", *, retry_in: Duration | None = None) -> bool:
         """Records a failed attempt, so that the job is retried as in `Job.fail`."""
         return self._queue._run("fail()", lambda _: self._job.fail(reason, retry_in=retry_in))
 
-    def renew(self, lease: Span | None = None) -> bool:
+    def renew(self, lease: Duration | None = None) -> bool:
         """Restarts the lease. Returns False if it had expired."""
         return self._queue._run("renew()", lambda _: self._job.renew(lease))
 
@@ -53,8 +64,8 @@ class BlockingJob:
         """Returns the job to the queue without counting the attempt."""
         self._queue._run("release()", lambda _: self._job.release())
 
-    def __enter__(self) -> BlockingJob:
-        async def begin(_: Queue) -> None:
+    def __enter__(self) -> BlockingJob[V]:
+        async def begin(_: object) -> None:
             self._job._begin()
 
         self._queue._run("a job", begin)
@@ -71,21 +82,46 @@ class BlockingJob:
             )
 
 
-class BlockingQueue(BlockingHandle[Queue]):
-    """The synchronous version of `Queue`: a job queue with at-least-once delivery."""
+class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
+    """The base class of `BlockingQueue` and `BlockingQueueGroup`."""
 
-    def put(self, value: Any, *, priority: int = 0, delay: Span = 0.0, attempts: int = 5) -> int:
-        """Adds a job to the queue like `Queue.put`, and returns its number."""
-        return self._run("put()", lambda queue: queue.put(value, priority=priority, delay=delay, attempts=attempts))
-
-    def take(self, *, lease: Span = DEFAULT_LEASE_S, timeout: Duration | None = None) -> BlockingJob:
+    def take(
+        self, *, lease: Duration = DEFAULT_LEASE_S, timeout: Duration | None = None, auto_renew: bool = False
+    ) -> BlockingJob[V]:
         """Waits for a job and takes it, as `Queue.take` does."""
         job = self._begin(
-            "take()", lambda queue: queue.take(lease=lease, timeout=timeout), lambda _, job: job.release()
+            "take()", lambda queue: queue.take(lease=lease, timeout=timeout, auto_renew=auto_renew), _release
         )
+        assert job is not None
         return BlockingJob(self, job)
 
-    def work(self, do: Callable[[Any], object], *, lease: Span = DEFAULT_LEASE_S, until: Event | None = None) -> None:
+    def take_many(
+        self,
+        count: int,
+        *,
+        lease: Duration = DEFAULT_LEASE_S,
+        timeout: Duration | None = None,
+        auto_renew: bool = False,
+    ) -> list[BlockingJob[V]]:
+        """Waits for a job and takes up to `count`, as `Queue.take_many` does."""
+        jobs = self._begin(
+            "take_many()",
+            lambda queue: queue.take_many(count, lease=lease, timeout=timeout, auto_renew=auto_renew),
+            lambda _, jobs: asyncio.gather(*(job.release() for job in reversed(jobs))),
+        )
+        return [BlockingJob(self, job) for job in jobs]
+
+    def renew_many(self, jobs: Iterable[BlockingJob[V]], lease: Duration | None = None) -> list[bool]:
+        """Calls `renew` on each job, in batches. Returns whether each lease was still held."""
+        inner = [job._job for job in list_of("renew_many()", jobs, BlockingJob)]
+        return self._run("renew_many()", lambda queue: queue.renew_many(inner, lease))
+
+    def done_many(self, jobs: Iterable[BlockingJob[V]]) -> list[bool]:
+        """Calls `done` on each job, in batches. Returns whether each lease was still held."""
+        inner = [job._job for job in list_of("done_many()", jobs, BlockingJob)]
+        return self._run("done_many()", lambda queue: queue.done_many(inner))
+
+    def work(self, do: Callable[[V], object], *, lease: Duration = DEFAULT_LEASE_S, until: Event | None = None) -> None:
         """Calls `do(value)` for one job at a time like `Queue.work`, forever or until `until` is set.
 
         For concurrency, run this in several threads.
@@ -101,13 +137,37 @@ class BlockingQueue(BlockingHandle[Queue]):
             except Exception as error:
                 warn(taken, error)
 
+
+class BlockingQueueGroup(BlockingConsumer[QueueGroup[V], V]):
+    """The synchronous version of `QueueGroup`: takes jobs from several queues."""
+
+
+class BlockingQueue(BlockingConsumer[Queue[V], V]):
+    """The synchronous version of `Queue`: a job queue with at-least-once delivery."""
+
+    def put(
+        self, value: V, *, priority: int = 0, delay: Duration = 0.0, attempts: int = 5, ttl: Duration | None = None
+    ) -> int:
+        """Adds a job to the queue like `Queue.put`, and returns its number."""
+        return self._run(
+            "put()", lambda queue: queue.put(value, priority=priority, delay=delay, attempts=attempts, ttl=ttl)
+        )
+
     def counts(self) -> Counts:
         """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`."""
         return self._run("counts()", lambda queue: queue.counts())
 
-    def dead_letters(self) -> list[Letter]:
-        """Returns the first 1,000 dead letters."""
-        return self._run("dead_letters()", lambda queue: queue.dead_letters())
+    def jobs(self, state: JobState = "waiting", *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS) -> list[JobInfo]:
+        """Returns one page of the jobs in a state, like `Queue.jobs`."""
+        return self._run("jobs()", lambda queue: queue.jobs(state, after=after, limit=limit))
+
+    def job(self, number: int) -> JobInfo | None:
+        """Returns the job with this number, or None."""
+        return self._run("job()", lambda queue: queue.job(number))
+
+    def dead_letters(self, *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS) -> list[Letter]:
+        """Returns one page of the dead letters."""
+        return self._run("dead_letters()", lambda queue: queue.dead_letters(after=after, limit=limit))
 
     def revive(self, number: int) -> bool:
         """Returns a dead letter to the queue as if it were new."""
@@ -117,12 +177,16 @@ class BlockingQueue(BlockingHandle[Queue]):
         """Deletes a job, even if a worker has it."""
         return self._run("remove()", lambda queue: queue.remove(number))
 
+    def purge(self, *states: JobState) -> int:
+        """Deletes the waiting and delayed jobs, or those in the given states, like `Queue.purge`."""
+        return self._run("purge()", lambda queue: queue.purge(*states))
+
     def delete(self) -> None:
         """Deletes the queue with all its jobs."""
         self._run("delete()", lambda queue: queue.delete())
 
 
-async def _release(_: Queue, job: Job | None) -> None:
+async def _release(_: object, job: Job[Any] | None) -> None:
     if job is not None:
         await job.release()
 
@@ -131,12 +195,22 @@ class BlockingTimers(BlockingHandle[Timers]):
     """The synchronous version of `Timers`. Each time a timer fires, it puts a job into a queue."""
 
     def every(
-        self, name: str, span: Span, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
+        self,
+        name: str,
+        span: Duration,
+        *,
+        queue: str,
+        value: Any = None,
+        priority: int = 0,
+        attempts: int = 5,
+        overlap: bool = True,
     ) -> bool:
         """Fires periodically, first after one `span`: seconds, or a string such as `"1h"`."""
         return self._run(
             "every()",
-            lambda timers: timers.every(name, span, queue=queue, value=value, priority=priority, attempts=attempts),
+            lambda timers: timers.every(
+                name, span, queue=queue, value=value, priority=priority, attempts=attempts, overlap=overlap
+            ),
         )
 
     def at(
@@ -148,17 +222,36 @@ class BlockingTimers(BlockingHandle[Timers]):
         )
 
     def cron(
-        self, name: str, text: str, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
+        self,
+        name: str,
+        text: str,
+        *,
+        queue: str,
+        value: Any = None,
+        priority: int = 0,
+        attempts: int = 5,
+        tz: str | tzinfo | None = None,
+        overlap: bool = True,
     ) -> bool:
-        """Fires on a cron schedule, in UTC."""
+        """Fires on a cron schedule, in UTC or the time zone `tz`, as `Timers.cron` does."""
         return self._run(
             "cron()",
-            lambda timers: timers.cron(name, text, queue=queue, value=value, priority=priority, attempts=attempts),
+            lambda timers: timers.cron(
+                name, text, queue=queue, value=value, priority=priority, attempts=attempts, tz=tz, overlap=overlap
+            ),
         )
 
     def cancel(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
         return self._run("cancel()", lambda timers: timers.cancel(name))
+
+    def get(self, name: str) -> TimerInfo | None:
+        """Returns a timer with its value, or None if no timer of this name will fire again."""
+        return self._run("get()", lambda timers: timers.get(name))
+
+    def page(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[TimerInfo]:
+        """Returns one page of the timers, like `Timers.page`."""
+        return self._run("page()", lambda timers: timers.page(after=after, limit=limit))
 
     def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""

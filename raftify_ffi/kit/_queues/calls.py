@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from ..._client.abandoned_batches import AbandonedBatches
@@ -12,10 +13,26 @@ from .._common.batcher import ByName
 from .._common.part import Place, bounded
 from .._common.releases import Releases
 from .._common.retry import log_failure
-from .state import Held, New, Queues, Taken, Taker
+from .._common.upgrade import after_upgrade
+from .._common.wait_queue import come_near
+from .state import Delivery, Held, New, Queues, Taken, Taker, slot_of
 
 #: How long a waiting worker keeps its place without a call. It calls again after half of that.
 WAIT_S: Final = 20.0
+
+
+class Request(NamedTuple):
+    """A worker's request for jobs: the arguments of `take_from_queues`."""
+
+    queues: list[str]
+    taker: Taker
+    most: int = 1
+    round_robin: bool = False
+
+    @property
+    def is_simple(self) -> bool:
+        """Whether `take` can serve it, which can be batched and exists in every library format."""
+        return len(self.queues) == self.most == 1
 
 
 class _Done(NamedTuple):
@@ -26,7 +43,7 @@ class _Done(NamedTuple):
 
 
 class QueueCalls:
-    """Sends the commands that enqueue, take and complete jobs."""
+    """Sends the commands that enqueue, take, renew and complete jobs."""
 
     def __init__(self, place: Place, releases: Releases, abandoned: AbandonedBatches) -> None:
         self.place = place
@@ -34,42 +51,77 @@ class QueueCalls:
         self._puts = ByName(self._put, abandoned)
         self._takes = ByName(self._take, abandoned, beside=self._puts)
         self._dones = ByName(self._done, abandoned, beside=self._puts)
+        self._renewals = ByName(self._renew, abandoned)
 
-    async def put(self, queue: str, job: New, limit: Timeout) -> int:
-        return await self._puts.of((queue, limit)).ask(job, len(job.data))
+    async def put(self, queue: str, job: New, ttl: float | None, limit: Timeout) -> int:
+        return await self._puts.of((queue, limit)).ask((job, ttl), len(job.data))
 
-    async def take(self, queue: str, taker: Taker) -> Taken | None:
-        return await self._takes.of(queue).ask(taker)
+    async def take(self, request: Request) -> list[Delivery]:
+        if not request.is_simple:
+            call = self.place.call(Queues.take_from_queues, *request)
+            return await after_upgrade("taking a batch, or from several queues,", call)
+        (queue,), taker = request.queues, request.taker
+        taken = await self._takes.of(queue).ask(taker)
+        return [] if taken is None else [Delivery(queue, taker.worker, taken)]
 
-    def leave(self, queue: str, worker: str, lease: float) -> asyncio.Task[bool]:
-        """Removes a worker from the wait queue and returns its job. It is retried for as long as the cluster would
+    async def assigned(self, place: Place, request: Request) -> None:
+        """Waits until a job is assigned to the worker, or its position in the wait queue expires."""
+        queue, worker = request.queues[0], request.taker.worker
+        if not request.is_simple:
+            listening = place.watch(Queues.is_listening, slot_of(worker, 0))
+            while await anext(listening):
+                pass
+        elif (turn := await place.call(Queues.turn, queue, worker)) is not None:
+            await come_near(*turn, lambda level: place.watch(Queues.head, queue, level))
+            called = place.watch(Queues.is_called, queue, worker)
+            while not await anext(called):
+                pass
+
+    def leave(self, request: Request) -> asyncio.Task[bool]:
+        """Removes a worker from the wait queues and returns its jobs. It is retried for as long as the cluster would
         keep either for the worker. The task returns whether the cluster has confirmed it."""
-        return self.releases.begin(self._leave(queue, worker, max(lease, WAIT_S)))
+        worker, within = request.taker.worker, self.place.within(max(request.taker.lease, WAIT_S))
+        if request.is_simple:
+            return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave, request.queues[0], worker)))
+        return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave_queues, worker, request.most)))
 
-    async def _leave(self, queue: str, worker: str, limit: float) -> bool:
-        try:
-            await self.place.within(limit).call(Queues.leave, queue, worker)
-        except RaftError as error:
-            log_failure(error)
-            return False
-        return True
+    async def renew(self, queue: str, job: Held, lease: float, limit: Timeout) -> bool:
+        return await self._renewals.of((queue, limit)).ask((job, lease))
 
     async def done(self, queue: str, job: Held, limit: float) -> bool:
         return await self._dones.of(queue).ask(_Done(job, limit))
 
-    async def _put(self, at: tuple[str, Timeout], jobs: list[New]) -> list[int]:
+    async def _put(self, at: tuple[str, Timeout], jobs: list[tuple[New, float | None]]) -> list[int]:
         queue, place = at[0], bounded(self.place, at[1])
+        if any(ttl for _, ttl in jobs):
+            return await after_upgrade("a TTL for jobs", place.call(Queues.put_expiring, queue, jobs))
         if len(jobs) == 1:
-            return [await place.call(Queues.put, queue, *jobs[0])]
-        return await place.call(Queues.put_all, queue, jobs)
+            return [await place.call(Queues.put, queue, *jobs[0][0])]
+        return await place.call(Queues.put_all, queue, [job for job, _ in jobs])
 
     async def _take(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
         if len(takers) == 1:
             return [await self.place.call(Queues.take, queue, *takers[0])]
         return await self.place.call(Queues.take_all, queue, takers)
 
+    async def _renew(self, at: tuple[str, Timeout], jobs: list[tuple[Held, float]]) -> list[bool]:
+        queue, place = at[0], bounded(self.place, at[1])
+        if len(jobs) == 1:
+            return [await place.call(Queues.renew, queue, *jobs[0][0], jobs[0][1])]
+        # A cluster in library format 1 rejects this command. The renewals are then sent one by one.
+        return await place.call(Queues.renew_jobs, queue, jobs)
+
     async def _done(self, queue: str, done: list[_Done]) -> list[bool]:
         within = self.place.within(max(one.limit for one in done))
         if len(done) == 1:
             return [await within.call(Queues.done, queue, *done[0].job)]
         return await within.call(Queues.done_all, queue, [one.job for one in done])
+
+
+async def _is_confirmed(call: Callable[[], Awaitable[None]]) -> bool:
+    try:
+        await call()
+    except RaftError as error:
+        log_failure(error)
+        return False
+    return True

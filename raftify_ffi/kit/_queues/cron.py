@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from ..._errors import InvalidArgument
@@ -58,6 +59,22 @@ def times_of(text: str) -> Times:
     if next_time(times, 0.0) is None:
         raise InvalidArgument(f"cron {text!r}: no date matches this schedule")
     return times
+
+
+def text_of_times(times: Times) -> str:
+    """Returns a cron expression for a schedule."""
+    # `either` is true exactly if neither day field starts with `*`.
+    stars = True, True, not times.either, True, not times.either
+    return " ".join(_word(field, numbers, star) for field, numbers, star in zip(_FIELDS, times[:5], stars))
+
+
+def _word(field: _Field, numbers: tuple[int, ...], may_use_star: bool) -> str:
+    last = 6 if field is _FIELDS[-1] else field.last
+    step = numbers[1] - numbers[0] if len(numbers) > 1 else 0
+    if may_use_star and step and numbers == tuple(range(field.first, last + 1, step)):
+        return "*" if step == 1 else f"*/{step}"
+    runs = ([number for _, number in run] for _, run in groupby(enumerate(numbers), lambda one: one[1] - one[0]))
+    return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
 
 
 def _numbers(field: _Field, word: str) -> tuple[int, ...]:

@@ -4,22 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
-from typing import Any, Final
+from typing import Final, Generic
 
 from ..._errors import RaftError
+from ..._ffi.durations import Duration
+from ..._ffi.timeouts import Timeout
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
-from .._common.part import Place, bounded
+from .._common.part import bounded
 from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import DEADLINE_FRACTION, MIN_TTL_S, Renewal, clock
 from .._common.retry import TRANSIENT, log_failure
-from .._common.values import Span, text_of, time_of, value_of
-from .calls import QueueCalls
-from .state import Held, Queues, Taken
+from .._common.typed import V, ValueCodec
+from .._common.values import text_of, time_of
+from .calls import QueueCalls, Request
+from .state import Delivery, Held, Queues, Taker
 
 #: The range of the deadline for reporting the outcome of a job.
 _MIN_REPORT_DEADLINE_S: Final = 5.0
@@ -29,29 +33,53 @@ _MAX_BACKOFF_S: Final = 600
 _MAX_REASON_CHARS: Final = 1000
 
 
-class Job:
+class Job(Generic[V]):
     """A job that this worker has taken. No other worker gets it until its lease expires."""
 
     def __init__(
-        self, calls: QueueCalls, place: Place, queue: str, worker: str, taken: Taken, lease: float, sent: float
+        self,
+        calls: QueueCalls,
+        limit: Timeout,
+        codec: ValueCodec[V],
+        queue: str,
+        delivery: Delivery,
+        lease: float,
+        sent: float,
     ) -> None:
         self._calls = calls
-        self._place = place
-        self._queue = queue
-        self._worker = worker
-        self._renewal = Renewal(lease, self._renew_soon)
+        self._limit = limit
+        self._codec = codec
+        self._queue, self._worker, taken = delivery
+        self._data = taken.data
+        this = weakref.ref(self)
+
+        def renew() -> None:
+            # With `auto_renew`, a job that the application has dropped would otherwise be held forever.
+            if (job := this()) is None:
+                renewal.expire()
+            else:
+                job._renew_soon()
+
+        renewal: Renewal = Renewal(lease, renew)
+        self._renewal = renewal
         self._renewal.confirm(sent)
         self._renewing: set[asyncio.Task[None]] = set()
         #: Whether `done`, `fail` or `release` found the lease still held. None before any of them.
         self._settled: bool | None = None
         self._scope: CancelScope | None = None
-        #: The number of the job in its queue.
+        #: The name of the job's queue, and the job's number.
+        self.queue = queue
         self.number = taken.number
-        self.value: Any = value_of(taken.data)
         #: The fencing token: a worker that takes the job later gets a higher one.
         self.token = taken.token
         #: How often the job was taken, including this time.
         self.attempt = taken.taken
+
+    @cached_property
+    def value(self) -> V:
+        """The payload. Raises `WrongType` if it does not have the queue's type, which fails the job inside
+        `async with job:`."""
+        return self._codec.decode(str(self), self._data)
 
     @property
     def lost(self) -> bool:
@@ -62,7 +90,7 @@ class Job:
         """Deletes the finished job. Returns False if its lease had expired, so another worker may do it too."""
         return await self._settle(self._calls.done(self._queue, Held(self.number, self.token), self._report_deadline()))
 
-    async def fail(self, reason: str = "", *, retry_in: Span | None = None) -> bool:
+    async def fail(self, reason: str = "", *, retry_in: Duration | None = None) -> bool:
         """Records a failed attempt. Returns False if the lease had expired.
 
         The job is retried after `retry_in` seconds, or by default with exponential backoff from 2 seconds up to 10
@@ -73,14 +101,14 @@ class Job:
         text, place = printable(text_of("fail()", reason)), bounded(self._calls.place, self._report_deadline())
         return await self._settle(place.call(Queues.fail, self._queue, self.number, self.token, text, delay))
 
-    async def renew(self, lease: Span | None = None) -> bool:
+    async def renew(self, lease: Duration | None = None) -> bool:
         """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
         if lease is not None and (length := lease_of(lease)) != self._renewal.ttl:
             self._renewal.change_ttl(length)
             # A renewal with the old length must not be applied after the new one.
             if outdated := [task for task in self._renewing if task.cancel()]:
                 await asyncio.wait(outdated)
-        if is_held := await self._renew(self._place):
+        if is_held := await self._renew(self._limit):
             self._renewal.regain()
         return is_held
 
@@ -89,7 +117,8 @@ class Job:
         release continues in the background."""
         self._renewal.stop()
         self._settled = self._settled is not False
-        await asyncio.wait([self._calls.leave(self._queue, self._worker, self._renewal.ttl)], timeout=RELEASE_WAIT_S)
+        request = Request([self._queue], Taker(self._worker, self._renewal.ttl))
+        await asyncio.wait([self._calls.leave(request)], timeout=RELEASE_WAIT_S)
 
     async def _settle(self, report: Awaitable[bool]) -> bool:
         # A renewal that follows the report finds no lease, which must not count as a loss.
@@ -107,9 +136,9 @@ class Job:
         """Returns a deadline that outlasts a leader election as long as the lease does."""
         return min(max(self._renewal.left, _MIN_REPORT_DEADLINE_S), _MAX_REPORT_DEADLINE_S)
 
-    async def _renew(self, place: Place) -> bool:
+    async def _renew(self, limit: Timeout) -> bool:
         sent, ttl = clock(), self._renewal.ttl
-        is_held = await place.call(Queues.renew, self._queue, self.number, self.token, ttl)
+        is_held = await self._calls.renew(self._queue, Held(self.number, self.token), ttl, limit)
         if not is_held:
             self._renewal.expire()
         elif ttl == self._renewal.ttl:
@@ -123,7 +152,7 @@ class Job:
 
     async def _renew_in_background(self) -> None:
         try:
-            await self._renew(bounded(self._calls.place, self._renewal.ttl * DEADLINE_FRACTION))
+            await self._renew(self._renewal.ttl * DEADLINE_FRACTION)
         except RaftError as error:
             log_failure(error)
             if not isinstance(error, TRANSIENT):
@@ -131,7 +160,7 @@ class Job:
 
     # ---- `async with job:` -------------------------------------------------------------------------------------------
 
-    async def __aenter__(self) -> Job:
+    async def __aenter__(self) -> Job[V]:
         self._scope = CancelScope()
         self._begin(partial(self._scope.cancel, f"{self} was lost"))
         return self
@@ -178,10 +207,10 @@ class Job:
                     log_failure(problem)  # the lease expires
 
     def __repr__(self) -> str:
-        return f"job {self.number} of the queue {self._queue}"
+        return f"job {self.number} of the queue {self.queue}"
 
 
-def lease_of(lease: Span) -> float:
+def lease_of(lease: Duration) -> float:
     """Returns the seconds of a job's lease. Raises `InvalidArgument` if it is out of range."""
     return max(time_of("lease", lease), MIN_TTL_S)
 

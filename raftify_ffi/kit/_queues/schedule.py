@@ -2,7 +2,7 @@
 
 The client that sets a timer parses the cron expression (`cron.py`). The log stores the numbers of each field, so the
 syntax can grow without changing how old logs replay. This module is part of the state machine, and must give the same
-results in every release. All times are in UTC, because time zone databases differ between machines.
+results in every release. `zones.py` adds time zones.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Annotated, Final, NamedTuple
 from msgspec import Meta
 
 #: How many days `next_time` searches. 29 February on a given weekday can be 40 years away.
-_SEARCH_DAYS: Final = 15_000
+SEARCH_DAYS: Final = 15_000
 #: The same in library format 1, which misses such dates.
 _SEARCH_DAYS_FORMAT_1: Final = 3000
 
@@ -47,7 +47,7 @@ def next_time(times: Times, after: float, format: int = 2) -> float | None:
     """Returns the first occurrence after `after` as a Unix timestamp, or None if there is none. A command must pass its
     library format."""
     start = datetime.fromtimestamp((int(after) // 60 + 1) * 60, timezone.utc)
-    for more in range(_SEARCH_DAYS if format >= 2 else _SEARCH_DAYS_FORMAT_1):
+    for more in range(SEARCH_DAYS if format >= 2 else _SEARCH_DAYS_FORMAT_1):
         day = start.date() + timedelta(days=more)
         if day.month not in times.months or not _has_day(times, day.day, day.isoweekday() % 7):
             continue

@@ -9,48 +9,43 @@ before its own wait expires. So a dead worker delays a job by no more than that 
 
 from __future__ import annotations
 
-from bisect import insort
+from collections import deque
+from collections.abc import Iterator
 from itertools import islice
-from typing import Annotated, ClassVar, Final, NamedTuple
+from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta
 
 from ... import Refused, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import Added
+from ..._replicated.formats import Added, added_in
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
-from .._common.rows import Rows, pair, unpair
+from .._common.rows import pair, unpair
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
-from .timers import Attempts, Timer, Timers
+from .deadlines import DUE, EXPIRES, Deadline
+from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, JobStore, job_alarm
+from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
+from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 
-#: The maximum number of jobs that one command deletes. The application is blocked while it runs.
-_MAX_JOBS_PER_COMMAND: Final = 1000
-#: The prefixes of alarm names for jobs and for waiting workers.
-_JOB_ALARM_PREFIX: Final = "job "
+#: The maximum number of jobs that one command takes or deletes. The application is blocked while it runs.
+MAX_JOBS_PER_COMMAND: Final = 1000
+#: The maximum number of queues from which a worker takes jobs.
+MAX_QUEUES_PER_WORKER: Final = 1000
+#: A batch or a page ends with the job at which its payloads reach this size.
+_MAX_REPLY_BYTES: Final = 1 << 20
+#: The prefixes of alarm names for workers that wait with `take` and with `take_from_queues`.
 _WORKER_ALARM_PREFIX: Final = "worker "
+_LISTENER_ALARM_PREFIX: Final = "listener "
 
+JobState = Literal["waiting", "delayed", "taken", "dead"]
+STATES: Final[dict[JobState, int]] = {"waiting": WAITING, "delayed": DELAYED, "taken": TAKEN, "dead": DEAD}
+_STATE_NAMES: Final = {state: name for name, state in STATES.items()}
+BatchSize = Annotated[int, Meta(ge=1, le=MAX_JOBS_PER_COMMAND)]
 Delay = Annotated[float, Meta(ge=0, le=1e9)]
 Level = Annotated[int, Meta(ge=0, le=62)]
 #: A worker's name. Workers use a new one for each job.
 Worker = Annotated[str, Meta(min_length=1)]
-
-
-class Job(NamedTuple):
-    """A job in a queue."""
-
-    #: The payload, as encoded by the client.
-    data: bytes
-    priority: int
-    #: The maximum number of attempts, and how many times the job has been taken.
-    attempts: int
-    taken: int
-    #: The worker that has taken the job or been assigned it. Empty if there is none.
-    worker: str
-    #: The index of the entry in which that worker took the job, or 0 while it is only assigned.
-    token: int
-    #: Why the last attempt failed.
-    reason: str
 
 
 class Taken(NamedTuple):
@@ -70,6 +65,15 @@ class New(NamedTuple):
     priority: int = 0
     delay: Delay = 0.0
     attempts: Attempts = 5
+
+
+class Delivery(NamedTuple):
+    """A job from `take_from_queues`."""
+
+    queue: str
+    #: The worker name under which the job is held (`slot_of`).
+    worker: str
+    job: Taken
 
 
 class Taker(NamedTuple):
@@ -96,6 +100,43 @@ class Dead(NamedTuple):
     reason: str
 
 
+class Listed(NamedTuple):
+    """A job in a listing."""
+
+    number: int
+    data: bytes
+    state: JobState
+    priority: int
+    taken: int
+    attempts: int
+    reason: str
+
+
+class QueueStats(NamedTuple):
+    """A queue in a listing, with the numbers of `Counts`."""
+
+    name: str
+    waiting: int
+    delayed: int
+    taken: int
+    dead: int
+    workers: int
+    #: When the oldest waiting job became ready, in seconds since 1970. None if no job is waiting, or the cluster is
+    #: still in library format 1.
+    oldest_at: float | None
+
+
+class Totals(NamedTuple):
+    """The numbers of queues, of timers that will fire again, and of jobs in all queues."""
+
+    queues: int
+    timers: int
+    waiting: int
+    delayed: int
+    taken: int
+    dead: int
+
+
 class Counts(NamedTuple):
     """The numbers of jobs in a queue, and the number of workers, busy or idle."""
 
@@ -111,52 +152,17 @@ class Counts(NamedTuple):
         return max(0, self.workers - self.taken)
 
 
-class Jobs(Rows[str, int, Job]):
-    """Jobs by queue and number."""
-
-
-class Lines(Rows[tuple[str, int], int, None]):
-    """The numbers of waiting jobs, by queue and priority."""
-
-
-class Numbers(Rows[str, int, None]):
-    """Numbers of jobs by queue."""
-
-
-class Idle(Rows[str, str, int]):
-    """Waiting workers by queue, each with its position. Later workers have a higher one."""
-
-
-class Busy(Rows[str, str, int]):
-    """The numbers of the jobs that workers have, by queue and worker."""
-
-
-class Queues(Timers):
+class Queues(JobStore):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
 
     #: The queries for which commands report exactly which results they change.
-    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head"))
+    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head", "is_listening"))
 
-    #: By queue: the priorities of its waiting jobs, in ascending order.
-    priorities: dict[str, tuple[int, ...]]
-    #: The number of the newest job, and the position of the last worker to start waiting.
-    last: int
-    last_place: int
-    jobs: Jobs
-    waiting: Lines
-    dead: Numbers
-    #: Waiting workers. A queue never has both waiting workers and waiting jobs.
-    idle: Idle
-    busy: Busy
-    #: The index of the first `take` in library format 2, or 0. `counts` includes the busy workers from then on.
-    _counts_busy_since: Annotated[int, Added(2, int)]
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.priorities, self.last, self.last_place = {}, 0, 0
-        self.jobs, self.waiting, self.dead = Jobs(), Lines(), Numbers()
-        self.idle, self.busy = Idle(), Busy()
-        self._counts_busy_since = 0
+    #: For `take_from_queues`, by slot: the queues in which a slot waits, and the queue whose job it has.
+    _listening_slots: Annotated[dict[str, tuple[str, ...]], Added(2, dict)]
+    _busy_slots: Annotated[dict[str, str], Added(2, dict)]
+    #: The last command in which workers have met expired jobs, and how many of them it has deleted.
+    _skipped_jobs: Annotated[tuple[int, int], Added(2, lambda: (0, 0))]
 
     # ---- for producers -----------------------------------------------------------------------------------------------
 
@@ -175,24 +181,37 @@ class Queues(Timers):
         self._check_queue_name(queue, len(jobs))
         return [self._put(queue, job) for job in jobs]
 
+    @added_in(2)
+    @command
+    def put_expiring(self, queue: str, jobs: list[tuple[New, Seconds | None]]) -> list[int]:
+        """Puts several jobs into a queue, each with its TTL. No worker gets a job after that time."""
+        self._check_queue_name(queue, len(jobs))
+        return [self._put(queue, job, ttl) for job, ttl in jobs]
+
     def _check_queue_name(self, queue: str, copies: int = 1) -> None:
         if len(queue) > MAX_NAME_CHARS:
-            exists = queue in self.priorities or any(timer.queue == queue for timer in self.timers.values())
-            check_name(self, "queue name", queue, exists=exists, copies=copies)
+            check_name(self, "queue name", queue, exists=self._has_queue(queue), copies=copies)
 
-    def _put(self, queue: str, new: New) -> int:
+    def _put(self, queue: str, new: New, ttl: float | None = None) -> int:
+        data, priority, delay, attempts = new
         self.last = number = self.last + 1
-        self.priorities.setdefault(queue, ())
-        job = Job(new.data, new.priority, new.attempts, 0, "", 0, "")
-        self.jobs.put(queue, number, job)
-        self._wait(queue, number, job, new.delay)
+        self._use_queue(queue)
+        job = Record(number, data, attempts, priority=priority)
+        if ttl is not None and self.raft._format >= 2:
+            job.expires = self._add_deadline(EXPIRES, queue, number, ttl)
+        self._wait(queue, job, delay)
+        if (job.due or job.expires) and self._job_deadlines.count > JOBS_PER_ALARM:
+            self._start_deadlines(bool(job.due) + bool(job.expires))  # the alarm alone would fall behind producers
         return number
 
     def on_timer(self, timer: Timer) -> int:
-        last = self.jobs.get(timer.queue, timer.job)
+        last = self._find_job(timer.queue, timer.job)
         if last is not None and not last.taken and last.data == timer.data:
             return timer.job  # the previous job is still waiting, and covers this firing too
         return self._put(timer.queue, New(timer.data, timer.priority, 0.0, timer.attempts))
+
+    def _may_still_run(self, queue: str, number: int) -> bool:
+        return self._job_in(queue, number, TAKEN, WAITING, DELAYED) is not None
 
     # ---- for workers -------------------------------------------------------------------------------------------------
 
@@ -218,52 +237,99 @@ class Queues(Timers):
 
     def _take(self, queue: str, taker: Taker) -> Taken | None:
         worker, lease, wait = taker
-        if not self._counts_busy_since and self.raft._format >= 2:
-            self._counts_busy_since = self.raft.index
         self.alarms.cancel(_WORKER_ALARM_PREFIX + pair(queue, worker))
-        number = self.busy.get(queue, worker)
-        if number is None:
-            number = self._next(queue)
-        if number is None:
-            if wait:
-                self.priorities.setdefault(queue, ())
-                if not self.idle.has(queue, worker):
-                    head = head_of(self, queue)
-                    self.last_place += 1
-                    self.idle.put(queue, worker, self.last_place)
-                    head_moved(self, queue, head)
-                self.alarms.set(_WORKER_ALARM_PREFIX + pair(queue, worker), wait)
-            else:
-                self._leave_idle(queue, worker)
-            return None
-        job = self._job(queue, number)
-        if not job.token:
-            # Equivalent to `_replace`, which is several times slower.
-            job = Job(job.data, job.priority, job.attempts, job.taken + 1, worker, self.raft.index, job.reason)
-            self.jobs.put(queue, number, job)
-            self.raft._changes("is_called", queue, worker)
-            self.busy.put(queue, worker, number)
-        self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), lease)
-        return Taken(number, job.data, job.token, job.taken)
+        if (job := self._job_of_worker(queue, worker) or self._next(queue)) is not None:
+            return self._lease_job(queue, job, worker, lease)
+        if wait and self._head_job(queue) is None:
+            self._join_idle(queue, worker)
+            self.alarms.set(_WORKER_ALARM_PREFIX + pair(queue, worker), wait)
+        else:
+            self._leave_idle(queue, worker)
+        return None
+
+    @added_in(2)
+    @command(frees_space=True)
+    def take_from_queues(
+        self,
+        queues: Annotated[list[str], Meta(min_length=1, max_length=MAX_QUEUES_PER_WORKER)],
+        taker: Taker,
+        count: BatchSize = 1,
+        round_robin: bool = False,
+    ) -> list[Delivery]:
+        """Gives the worker up to `count` jobs, from the first queues that have any, or from each in turn.
+
+        Each job is held under a worker name of its own, a slot, so calling again returns the same jobs. If there are
+        none, the first slot waits in all the queues as in `take`. The worker calls again once `is_listening` is false.
+        """
+        worker, lease, wait = taker
+        names, first = tuple(dict.fromkeys(queues)), slot_of(worker, 0)
+        check_length(self, "worker name", worker)
+        for queue in names:
+            self._check_queue_name(queue, count)
+        if not wait or self._listening_slots.get(first) != names:
+            self._stop_listening(first)
+        sources = deque(sorted(names, key=self._job_table.served) if round_robin else names)
+        deliveries, size = [], 0
+        for slot in (slot_of(worker, index) for index in range(count)):
+            held_in = self._busy_slots.get(slot)
+            queue, job = held_in or "", None if held_in is None else self._job_of_worker(held_in, slot)
+            while job is None and sources and size < _MAX_REPLY_BYTES:
+                queue = sources[0]
+                if (job := self._job_of_worker(queue, slot) or self._next(queue)) is None:
+                    sources.popleft()
+                elif round_robin:
+                    sources.rotate(-1)
+            if job is not None:
+                deliveries.append(Delivery(queue, slot, self._lease_job(queue, job, slot, lease)))
+                self._busy_slots[slot] = queue
+                size += len(job.data)
+        if deliveries or not wait or any(self._head_job(queue) for queue in names):
+            self._stop_listening(first)
+            self.alarms.cancel(_LISTENER_ALARM_PREFIX + first)
+        else:
+            for queue in names:
+                self._join_idle(queue, first)
+            self._listening_slots[first] = names
+            self.raft._changes("is_listening", first)
+            self.alarms.set(_LISTENER_ALARM_PREFIX + first, wait)
+        return deliveries
 
     @command(frees_space=True)
     def leave(self, queue: str, worker: str) -> None:
         """Removes a worker from the wait queue. If it has a job, the job is requeued as if it had not been taken."""
         self.alarms.cancel(_WORKER_ALARM_PREFIX + pair(queue, worker))
         self._leave_idle(queue, worker)
-        if (number := self.busy.get(queue, worker)) is not None:
-            job = self._let_go(queue, number)
-            job = job._replace(taken=job.taken - bool(job.token), worker="", token=0)
-            self.jobs.put(queue, number, job)
-            self._wait(queue, number, job, first=True)
+        if (job := self._job_in(queue, self.busy.get(queue, worker) or 0, TAKEN)) is not None:
+            self._extract_job(queue, job)
+            job.taken, job.worker, job.token = job.taken - bool(job.token), "", 0
+            self._wait(queue, job, first=True)
+
+    @added_in(2)
+    @command(frees_space=True)
+    def leave_queues(self, worker: str, count: BatchSize = 1) -> None:
+        """Undoes `take_from_queues`, as `leave` undoes `take`."""
+        self.alarms.cancel(_LISTENER_ALARM_PREFIX + slot_of(worker, 0))
+        for index in reversed(range(count)):  # each job returns to the front
+            self._leave_slot(slot_of(worker, index))
+
+    def _leave_slot(self, slot: str) -> None:
+        self._stop_listening(slot)
+        if (queue := self._busy_slots.get(slot)) is not None:
+            self.leave(queue, slot)
 
     @command(frees_space=True)
     def renew(self, queue: str, number: int, token: int, lease: Seconds) -> bool:
         """Restarts the lease. Like the commands below, it returns False if the lease has expired."""
-        if not self._has(queue, number, token):
+        if self._held_job(queue, number, token) is None:
             return False
-        self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), lease)
+        self.alarms.set(job_alarm(queue, number), lease)
         return True
+
+    @added_in(2)
+    @command(frees_space=True)
+    def renew_jobs(self, queue: str, jobs: list[tuple[Held, Seconds]]) -> list[bool]:
+        """Restarts the leases of several jobs."""
+        return [self.renew(queue, number, token, lease) for (number, token), lease in jobs]
 
     @command(frees_space=True)
     def done(self, queue: str, number: int, token: int) -> bool:
@@ -275,26 +341,29 @@ class Queues(Timers):
         """Deletes several jobs that are done."""
         return [self._done(queue, job) for job in jobs]
 
-    def _done(self, queue: str, job: Held) -> bool:
-        number, token = job
-        if not self._has(queue, number, token):
+    def _done(self, queue: str, held: Held) -> bool:
+        if (job := self._held_job(queue, *held)) is None:
             return False
-        self._let_go(queue, number)
-        self.jobs.pop(queue, number)
+        self._delete_job(queue, job)
         return True
 
     @command(frees_space=True)
     def fail(self, queue: str, number: int, token: int, reason: str, delay: Delay = 0.0) -> bool:
         """Requeues the job for another attempt. After its last attempt it becomes a dead letter."""
-        if not self._has(queue, number, token):
+        if (job := self._held_job(queue, number, token)) is None:
             return False
-        self._retry(queue, number, reason, delay)
+        self._retry(queue, job, reason, delay)
         return True
 
     @query
     def is_called(self, queue: str, worker: str) -> bool:
         """Returns whether a job has been assigned to a waiting worker."""
         return self.busy.has(queue, worker)
+
+    @query
+    def is_listening(self, slot: str) -> bool:
+        """Returns whether the first slot of a `take_from_queues` call is still waiting for a job."""
+        return slot in self._listening_slots
 
     @query
     def turn(self, queue: str, worker: str) -> tuple[int, int] | None:
@@ -316,161 +385,277 @@ class Queues(Timers):
     @command(frees_space=True)
     def revive(self, queue: str, number: int) -> bool:
         """Requeues a dead letter as if it were new. Returns False if there is no such dead letter."""
-        if not self.dead.has(queue, number):
+        if (job := self._job_in(queue, number, DEAD)) is None:
             return False
-        self.dead.pop(queue, number)
-        job = self._job(queue, number)._replace(taken=0, reason="")
-        self.jobs.put(queue, number, job)
-        self._wait(queue, number, job)
+        self._extract_job(queue, job)
+        job.taken, job.reason = 0, ""
+        self._wait(queue, job)
         return True
 
     @command(frees_space=True)
     def remove(self, queue: str, number: int) -> bool:
         """Deletes a job in any state. Returns False if there is no such job."""
-        if not self.jobs.has(queue, number):
+        if (job := self._find_job(queue, number)) is None:
             return False
-        job = self._let_go(queue, number)
-        self.dead.pop(queue, number)
-        self._leave_line(queue, number, job.priority)
-        self.jobs.pop(queue, number)
+        self._delete_job(queue, job)
         return True
+
+    @added_in(2)
+    @command(frees_space=True)
+    def purge_jobs(self, queue: str, states: list[JobState], up_to: int | None = None) -> tuple[int, int]:
+        """Deletes up to 1,000 jobs in these states. Returns their count, and the `up_to` for the next call: the number
+        of the newest job at the first call, so that producers cannot keep a purge going."""
+        newest, count = self.last if up_to is None else up_to, 0
+        for state in dict.fromkeys(states):
+            for number in self._numbers_of_jobs(queue, STATES[state], MAX_JOBS_PER_COMMAND - count):
+                count += number <= newest and self.remove(queue, number)
+        return count, newest
 
     @command(frees_space=True)
     def delete(self, queue: str) -> int:
         """Deletes a queue with all its jobs, up to 1,000 in one command. Returns how many are left."""
-        self._check(queue, with_timers=self.raft._format >= 2)
-        for number in list(islice(self.jobs.keys(queue), _MAX_JOBS_PER_COMMAND)):
+        self._check(queue)
+        numbers = list(islice(self.jobs.keys(queue), MAX_JOBS_PER_COMMAND))
+        for state in () if numbers else STATES.values():
+            numbers += self._numbers_of_jobs(queue, state, MAX_JOBS_PER_COMMAND - len(numbers))
+        for number in numbers:
             self.remove(queue, number)
-        left = self.jobs.count(queue)
+        left = sum(self._count_jobs(queue))
         if not left:
             self.priorities.pop(queue, None)
+            if queue not in self._timers_per_queue:
+                self._queue_names.discard(queue)
         return left
+
+    def _numbers_of_jobs(self, queue: str, state: int, limit: int) -> list[int]:
+        return [job.number for job in islice(self._scan_jobs(queue, state, 0), limit)] if limit else []
 
     @query
     def counts(self, queue: str) -> Counts:
         self._check(queue)
-        waiting = sum(self.waiting.count((queue, priority)) for priority in self.priorities.get(queue, ()))
-        taken, dead = self.busy.count(queue), self.dead.count(queue)
-        delayed = self.jobs.count(queue) - waiting - taken - dead
-        return Counts(waiting, delayed, taken, dead, self.idle.count(queue) + self._busy_workers(queue))
+        return self._counts_of(queue)
 
-    def _busy_workers(self, queue: str) -> int:
-        """Leaves out jobs that were taken in library format 1, so that members on all releases give the same count."""
-        since = self._counts_busy_since
-        jobs = (self._job(queue, self.busy.get(queue, worker) or 0) for worker in self.busy.keys(queue))
-        return sum(not 0 < job.token < since for job in jobs) if since else 0
+    def _counts_of(self, queue: str) -> Counts:
+        jobs = self._count_jobs(queue)
+        # Library format 1 counts only idle workers, so that members on all releases give the same count.
+        workers = self.idle.count(queue) + (jobs[TAKEN] if self.raft._format >= 2 else 0)
+        return Counts(jobs[WAITING], jobs[DELAYED], jobs[TAKEN], jobs[DEAD], workers)
 
     @query
     def dead_letters(self, queue: str, most: Annotated[int, Meta(ge=1)] = 1000) -> list[Dead]:
         """Returns the dead letters, the oldest first."""
         self._check(queue)
-        found = []
-        for number in islice(self.dead.keys(queue), most):
-            job = self._job(queue, number)
-            found.append(Dead(number, job.data, job.taken, job.reason))
-        return found
+        if self.raft._format >= 2:
+            jobs = self._scan_jobs(queue, DEAD, 0)
+        else:
+            jobs = filter(None, (self._find_job(queue, number) for number in self.dead.keys(queue)))
+        return [Dead(job.number, job.data, job.taken, job.reason) for job in islice(jobs, most)]
+
+    @query
+    def job_page(
+        self, queue: str, state: JobState, after: int = 0, limit: PageSize = MAX_PAGE_ITEMS
+    ) -> tuple[list[Listed], bool]:
+        """Returns the jobs in a state with a number above `after`, in ascending order, and whether there are more."""
+        self._check(queue)
+        page: list[Listed] = []
+        size = 0
+        for job in self._scan_jobs(queue, STATES[state], after):
+            if len(page) == limit or size >= _MAX_REPLY_BYTES:
+                return page, True
+            page.append(_listed(job))
+            size += len(job.data) + len(job.reason)
+        return page, False
+
+    @query
+    def job_numbered(self, queue: str, number: int) -> Listed | None:
+        job = self._find_job(queue, number)
+        return None if job is None else _listed(job)
 
     @query
     def names(self) -> list[str]:
         """Returns the names of all queues."""
-        return sorted({*self.priorities, *(timer.queue for timer in self.timers.values())})
+        return list(self._known_queues())
+
+    @query
+    def queue_page(
+        self, after: str | None = None, limit: PageSize = MAX_PAGE_ITEMS, prefix: str = ""
+    ) -> list[QueueStats]:
+        """Returns queues by name. A page with fewer than `limit` is the last."""
+        names = islice(self._queue_names.scan(prefix, after), limit)
+        return [QueueStats(name, *self._counts_of(name), self._oldest_ready_at(name)) for name in names]
+
+    def _oldest_ready_at(self, queue: str) -> float | None:
+        """Looks at the next job and at the one with the lowest number. Another can be older only if delayed jobs have
+        different priorities."""
+        table = self._job_table
+        jobs = filter(None, (table.head(queue), next(table.scan(queue, WAITING, 0), None)))
+        return min((job.ready_at / 1000 for job in jobs), default=None)
+
+    @query
+    def queue_totals(self) -> Totals:
+        table, taken = self._job_table, len(self.busy.items)
+        waiting, dead = table.lines.count + len(self.waiting.items), table.dead_count + len(self.dead.items)
+        delayed = table.records.count + len(table.taken) + len(self.jobs.items) - waiting - taken - dead
+        return Totals(len(self._queue_names), len(self._timer_names), waiting, delayed, taken, dead)
 
     # ---- state transitions of jobs -----------------------------------------------------------------------------------
 
     def on_alarm(self, name: str) -> None:
-        if name.startswith(_JOB_ALARM_PREFIX):
-            queue, text = unpair(name.removeprefix(_JOB_ALARM_PREFIX))
-            number = int(text)
-            job = self._job(queue, number)
+        if name.startswith(JOB_ALARM_PREFIX):
+            queue, text = unpair(name.removeprefix(JOB_ALARM_PREFIX))
+            job = self._find_job(queue, int(text))
+            assert job is not None
             if job.worker:
-                self._retry(queue, number, message_in(self.raft._format, "the lease expired"), first=True)
+                self._retry(queue, job, message_in(self.raft._format, "the lease expired"), first=True)
             else:
-                self._wait(queue, number, job)
+                self._extract_job(queue, job)
+                self._wait(queue, job)
         elif name.startswith(_WORKER_ALARM_PREFIX):
             self.leave(*unpair(name.removeprefix(_WORKER_ALARM_PREFIX)))
+        elif name.startswith(_LISTENER_ALARM_PREFIX) and self.raft._format >= 2:
+            self._leave_slot(name.removeprefix(_LISTENER_ALARM_PREFIX))
         else:
             super().on_alarm(name)
 
-    def _wait(self, queue: str, number: int, job: Job, delay: float = 0.0, *, first: bool = False) -> None:
-        """Makes the job wait for its delay to pass, or for a worker."""
+    def _on_deadline(self, deadline: Deadline) -> None:
+        """A job that expires while it has a worker is left to that worker. `_wait` deletes it if it returns."""
+        queue = deadline.queue
+        if (job := self._job_in(queue, deadline.number, DELAYED, WAITING)) is not None:
+            self._extract_job(queue, job)
+            if deadline.purpose == DUE:
+                self._wait(queue, job)
+            else:
+                self._forget_job(queue, job)
+
+    def _wait(self, queue: str, job: Record, delay: float = 0.0, *, first: bool = False) -> None:
+        """Makes a new or extracted job wait for its delay to pass, or for a worker."""
+        if self.jobs.ends:
+            self._begin_migration()
+        if job.expires and self._has_expired(job):
+            self._forget_job(queue, job)
+            return
         if delay:
-            self.alarms.set(_JOB_ALARM_PREFIX + pair(queue, str(number)), delay)
-        elif (worker := self.idle.first(queue)) is not None:
-            self._leave_idle(queue, worker)
-            self.raft._changes("is_called", queue, worker)
-            self.busy.put(queue, worker, number)
-            self.jobs.put(queue, number, job._replace(worker=worker))
+            self._insert_job(queue, job, DELAYED, delay=delay)
+            return
+        if not (first and job.ready_at):
+            job.ready_at = int(self.raft.now * 1000)
+        if (worker := self.idle.first(queue)) is None:
+            self._insert_job(queue, job, WAITING, first=first)
+            return
+        if queue in self._listening_slots.get(worker, ()):
+            self._busy_slots[worker] = queue
+        self._leave_idle(queue, worker)
+        job.worker = worker
+        self._insert_job(queue, job, TAKEN)
+
+    def _next(self, queue: str) -> Record | None:
+        """Returns the next waiting job, after deleting expired ones. A command deletes only a limited number of those.
+        It then returns None although the queue is not empty, and the worker must ask again."""
+        while (job := self._head_job(queue)) is not None and job.expires and self._has_expired(job):
+            index, skipped = self._skipped_jobs
+            if index == self.raft.index and skipped >= JOBS_PER_ALARM:
+                return None
+            self._skipped_jobs = self.raft.index, skipped + 1 if index == self.raft.index else 1
+            self._delete_job(queue, job)
+        return job
+
+    def _job_of_worker(self, queue: str, worker: str) -> Record | None:
+        """Returns the job that a worker has, unless it has expired before the worker could fetch it."""
+        number = self.busy.get(queue, worker)
+        job = None if number is None else self._job_in(queue, number, TAKEN)
+        if job is not None and not job.token and self._has_expired(job):
+            self._delete_job(queue, job)
+            return None
+        return job
+
+    def _lease_job(self, queue: str, job: Record, worker: str, lease: float) -> Taken:
+        """Gives a worker a waiting job, or the job that it has."""
+        if self.jobs.ends:
+            self._begin_migration()
+        if not job.token:
+            if job.state == WAITING or self.raft._format >= 2:
+                self._extract_job(queue, job)
+            job.taken, job.worker, job.token = job.taken + 1, worker, self.raft.index
+            self._insert_job(queue, job, TAKEN)
+        self.alarms.set(job_alarm(queue, job.number), lease)
+        return Taken(job.number, job.data, job.token, job.taken)
+
+    def _retry(self, queue: str, job: Record, reason: str, delay: float = 0.0, *, first: bool = False) -> None:
+        self._extract_job(queue, job)
+        job.worker, job.token, job.reason = "", 0, reason
+        if job.taken < job.attempts:
+            self._wait(queue, job, delay, first=first)
         else:
-            if not self.waiting.count((queue, job.priority)):
-                priorities = list(self.priorities.get(queue, ()))
-                insort(priorities, job.priority)
-                self.priorities[queue] = tuple(priorities)
-            self.waiting.put((queue, job.priority), number, None, first=first)
+            self._keep_forever(job)
+            self._insert_job(queue, job, DEAD)
+
+    def _delete_job(self, queue: str, job: Record) -> None:
+        self._extract_job(queue, job)
+        self._forget_job(queue, job)
+
+    def _extract_job(self, queue: str, job: Record) -> None:
+        if job.worker and self._busy_slots.get(job.worker) == queue:
+            del self._busy_slots[job.worker]
+        super()._extract_job(queue, job)
+
+    def _held_job(self, queue: str, number: int, token: int) -> Record | None:
+        """Returns the job if `token` is the fencing token of its current worker."""
+        job = self._job_in(queue, number, TAKEN)
+        return job if job is not None and token != 0 and job.token == token else None
+
+    # ---- waiting workers ---------------------------------------------------------------------------------------------
+
+    def _join_idle(self, queue: str, worker: str) -> None:
+        self._use_queue(queue)
+        if not self.idle.has(queue, worker):
+            head = head_of(self, queue)
+            self.last_place += 1
+            self.idle.put(queue, worker, self.last_place)
+            head_moved(self, queue, head)
 
     def _leave_idle(self, queue: str, worker: str) -> None:
-        """Removes a worker from the wait queue, if it is there."""
+        """Removes a worker from the wait queue, if it is there. A slot leaves all its queues."""
+        if queue in self._listening_slots.get(worker, ()):
+            self._stop_listening(worker)
+            return
         head = head_of(self, queue)
         self.idle.pop(queue, worker)
         head_moved(self, queue, head)
 
-    def _next(self, queue: str) -> int | None:
-        """Dequeues the next waiting job, and returns its number."""
-        priorities = self.priorities.get(queue)
-        if not priorities:
-            return None
-        line = queue, priorities[-1]
-        number = self.waiting.first(line)
-        assert number is not None
-        self.waiting.pop(line, number)
-        if not self.waiting.count(line):
-            self.priorities[queue] = priorities[:-1]
-        return number
+    def _stop_listening(self, slot: str) -> None:
+        for queue in self._listening_slots.pop(slot, ()):
+            self.raft._changes("is_listening", slot)
+            self._leave_idle(queue, slot)
 
-    def _leave_line(self, queue: str, number: int, priority: int) -> None:
-        if self.waiting.has((queue, priority), number):
-            self.waiting.pop((queue, priority), number)
-            if not self.waiting.count((queue, priority)):
-                self.priorities[queue] = tuple(one for one in self.priorities[queue] if one != priority)
+    # ---- queues ------------------------------------------------------------------------------------------------------
 
-    def _let_go(self, queue: str, number: int) -> Job:
-        """Takes the job away from its worker, if it has one, and returns the unchanged job."""
-        job = self._job(queue, number)
-        self.alarms.cancel(_JOB_ALARM_PREFIX + pair(queue, str(number)))
-        self.raft._changes("is_called", queue, job.worker)
-        self.busy.pop(queue, job.worker)
-        return job
+    def _has_queue(self, queue: str) -> bool:
+        return queue in self.priorities or queue in self._timers_per_queue
 
-    def _retry(self, queue: str, number: int, reason: str, delay: float = 0.0, *, first: bool = False) -> None:
-        job = self._let_go(queue, number)._replace(worker="", token=0, reason=reason)
-        self.jobs.put(queue, number, job)
-        if job.taken < job.attempts:
-            self._wait(queue, number, job, delay, first=first)
-        else:
-            self.dead.put(queue, number, None)
+    def _known_queues(self) -> Iterator[str]:
+        """In library format 1, a timer does not create its queue before it fires."""
+        return (name for name in self._queue_names if self.raft._format >= 2 or name in self.priorities)
 
-    def _has(self, queue: str, number: int, token: int) -> bool:
-        """Returns whether `token` is the fencing token of the job's current worker."""
-        job = self.jobs.get(queue, number)
-        return job is not None and token != 0 and job.token == token
-
-    def _job(self, queue: str, number: int) -> Job:
-        job = self.jobs.get(queue, number)
-        assert job is not None
-        return job
-
-    def _check(self, queue: str, *, with_timers: bool = True) -> None:
-        if queue in self.priorities:
+    def _check(self, queue: str) -> None:
+        if queue in self.priorities or (self.raft._format >= 2 and self._has_queue(queue)):
             return
-        names = self.names() if with_timers else sorted(self.priorities)
-        if queue not in names:
-            there = ", ".join(map(repr, names[:10])) or "none"
-            raise Refused(
-                message_in(
-                    self.raft._format,
-                    "no queue named {name!r}; a queue is created by its first job, worker or timer. "
-                    "Existing queues: {existing}",
-                    name=queue[:100],
-                    existing=there[:1000],
-                ),
-                code="no_queue",
-            )
+        there = ", ".join(map(repr, islice(self._known_queues(), 10))) or "none"
+        raise Refused(
+            message_in(
+                self.raft._format,
+                "no queue named {name!r}; a queue is created by its first job, worker or timer. "
+                "Existing queues: {existing}",
+                name=queue[:100],
+                existing=there[:1000],
+            ),
+            code="no_queue",
+        )
+
+
+def slot_of(worker: str, index: int) -> str:
+    """Returns the worker name under which `take_from_queues` holds one job of a batch."""
+    return f"{worker}/{index}"
+
+
+def _listed(job: Record) -> Listed:
+    return Listed(job.number, job.data, _STATE_NAMES[job.state], job.priority, job.taken, job.attempts, job.reason)

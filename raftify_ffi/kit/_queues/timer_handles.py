@@ -3,17 +3,41 @@
 from __future__ import annotations
 
 import time
-from datetime import datetime, timedelta
-from typing import Any
+from datetime import datetime, timedelta, timezone, tzinfo
+from typing import Any, NamedTuple
 
-from ..._errors import InvalidArgument
+from ..._errors import InvalidArgument, Refused
+from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from .._common.namespace import Namespace
 from .._common.part import Place
-from .._common.values import Span, text_of, time_of, written
-from .cron import times_of
+from .._common.upgrade import OLDER_RELEASE, after_upgrade
+from .._common.values import text_of, time_of, value_of, written
+from .cron import text_of_times, times_of
+from .listing import by_name
+from .schedule import Times
 from .state import Queues
-from .timers import DAY_S, MIN_INTERVAL_S, Timer
+from .timers import DAY_S, MAX_PAGE_ITEMS, MIN_INTERVAL_S, Pending, is_pending, pending_of
+from .zone_lookup import zone_of
+from .zones import Zone
+
+
+class TimerInfo(NamedTuple):
+    """A timer that will fire again."""
+
+    name: str
+    queue: str
+    #: `every 1:00:00`, `cron 30 3 * * 1-5` or `once`.
+    schedule: str
+    #: The time zone of a cron schedule, or None for UTC.
+    tz: str | None
+    #: When it fires next, in UTC. None for a periodic timer, which measures elapsed time.
+    next: datetime | None
+    overlap: bool
+    priority: int
+    attempts: int
+    #: The value of its jobs. Only `Timers.get` returns it.
+    value: Any = None
 
 
 class Timers:
@@ -28,21 +52,24 @@ class Timers:
         self._place = place
 
     async def every(
-        self, name: str, span: Span, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
+        self,
+        name: str,
+        span: Duration,
+        *,
+        queue: str,
+        value: Any = None,
+        priority: int = 0,
+        attempts: int = 5,
+        overlap: bool = True,
     ) -> bool:
-        """Fires periodically, first after one `span`: at least 0.01 seconds, or text such as `"1h"`."""
+        """Fires periodically, first after one `span`: at least 0.01 seconds, or text such as `"1h"`.
+
+        With `overlap=False`, the timer skips its firings while its last job is waiting, running or due for a retry.
+        """
         interval = time_of("every(): span", span)
         if interval < MIN_INTERVAL_S:
             raise InvalidArgument(f"every({name!r}, {span!r}): the interval must be at least {MIN_INTERVAL_S} seconds")
-        return await self._place.call(
-            Queues.every,
-            self._names.stored(name),
-            interval,
-            self._names.stored(queue),
-            _data(name, value),
-            priority,
-            attempts,
-        )
+        return await self._schedule(name, interval, queue, value, priority, attempts, None, overlap)
 
     async def at(
         self, name: str, date: datetime, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
@@ -74,39 +101,98 @@ class Timers:
         return None
 
     async def cron(
-        self, name: str, text: str, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
+        self,
+        name: str,
+        text: str,
+        *,
+        queue: str,
+        value: Any = None,
+        priority: int = 0,
+        attempts: int = 5,
+        tz: str | tzinfo | None = None,
+        overlap: bool = True,
     ) -> bool:
-        """Fires on a cron schedule, in UTC: `"30 3 * * mon"` is every Monday at 03:30."""
-        return await self._place.call(
-            Queues.cron,
-            self._names.stored(name),
-            times_of(text),
-            self._names.stored(queue),
-            _data(name, value),
-            priority,
-            attempts,
-        )
+        """Fires on a cron schedule: `"30 3 * * mon"` is every Monday at 03:30. `overlap` works as in `every`.
+
+        `tz` is a time zone, such as `"Europe/Berlin"` or a `ZoneInfo`, and defaults to UTC. If daylight saving time
+        skips a scheduled time, the timer fires when the clocks change. If it repeats one, the timer fires only the
+        first time. A schedule that matches every hour fires whenever the clock shows a matching time.
+        """
+        return await self._schedule(name, times_of(text), queue, value, priority, attempts, zone_of(tz), overlap)
+
+    async def _schedule(
+        self,
+        name: str,
+        schedule: float | Times,
+        queue: str,
+        value: Any,
+        priority: int,
+        attempts: int,
+        zone: Zone | None,
+        overlap: bool,
+    ) -> bool:
+        job = self._names.stored(queue), _data(name, value), priority, attempts
+        name = self._names.stored(name)
+        if zone is not None or overlap is not True:
+            call = self._place.call(Queues.schedule_timer, name, schedule, *job, zone, overlap)
+            return await after_upgrade("a timer with tz or overlap=False", call)
+        if isinstance(schedule, Times):
+            return await self._place.call(Queues.cron, name, schedule, *job)
+        return await self._place.call(Queues.every, name, schedule, *job)
 
     async def cancel(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
         return await self._place.call(Queues.cancel_timer, self._names.stored(name))
 
+    async def get(self, name: str) -> TimerInfo | None:
+        """Returns a timer with its value, or None if no timer of this name will fire again."""
+        found = await after_upgrade("timers.get()", self._place.call(Queues.timer_named, self._names.stored(name)))
+        return None if found is None else self._info_of(found[0])._replace(value=value_of(found[1]))
+
+    async def page(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[TimerInfo]:
+        """Returns one page of the timers that will fire again, sorted by name.
+
+        Args:
+            after: The name of the last timer on the previous page.
+            limit: The size of the page, or None for all timers. A shorter page is the last.
+        """
+        return [self._info_of(timer) for timer in await by_name(self._page, self._names, after, limit)]
+
     async def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""
-        timers = await self._place.call(Queues.all_timers)
-        return {
-            self._names.local(name): _shown(timer)
-            for name, timer in timers.items()
-            if self._names.has(name) and (timer.seconds or timer.times or not timer.job)
-        }
+        try:
+            timers = await by_name(self._page, self._names, None, None)
+        except Refused as error:
+            if error.code != OLDER_RELEASE:
+                raise
+            found = (await self._place.call(Queues.all_timers)).items()
+            timers = [pending_of(name, timer) for name, timer in found if self._names.has(name) and is_pending(timer)]
+        return {self._names.local(timer.name): _shown(timer, self._names.local(timer.queue)) for timer in timers}
+
+    async def _page(self, after: str | None, size: int) -> list[Pending]:
+        call = self._place.call(Queues.timer_page, after, size, self._names.start)
+        return await after_upgrade("listing timers by page", call)
+
+    def _info_of(self, timer: Pending) -> TimerInfo:
+        name, queue = self._names.local(timer.name), self._names.local(timer.queue)
+        date = None if timer.next is None else datetime.fromtimestamp(timer.next, timezone.utc)
+        return TimerInfo(
+            name, queue, schedule_of(timer), timer.zone, date, timer.overlap, timer.priority, timer.attempts
+        )
+
+
+def schedule_of(timer: Pending) -> str:
+    if timer.seconds:
+        return f"every {timedelta(seconds=timer.seconds)}"
+    return "once" if timer.times is None else f"cron {text_of_times(timer.times)}"
 
 
 def _data(name: object, value: Any) -> bytes:
     return written("value", text_of("timer name", name) if value is None else value)
 
 
-def _shown(timer: Timer) -> str:
-    if timer.seconds:
-        return f"every {timedelta(seconds=timer.seconds)}, into {timer.queue}"
+def _shown(timer: Pending, queue: str) -> str:
+    if timer.next is None:
+        return f"{schedule_of(timer)}, into {queue}"
     date = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(timer.next))
-    return f"{'next ' if timer.times else ''}at {date} UTC, into {timer.queue}"
+    return f"{'next ' if timer.times else ''}at {date} UTC, into {queue}"

@@ -6,16 +6,22 @@ A timer that has missed several firings fires once to catch up.
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
+from itertools import islice
 from typing import Annotated, Final, NamedTuple
 
-from msgspec import Meta
+from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.formats import Added, Derived, added_in
 from .._common.lengths import check_length
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
+from .sorted_names import SortedNames
+from .zones import Zone, next_time_in
 
 #: The alarm for the next date. Dates are rechecked at least every `_RECHECK_INTERVAL_S`, because clocks can be
 #: adjusted.
@@ -31,6 +37,9 @@ MIN_INTERVAL_S: Final = 0.01
 #: Seconds since 1970, up to the year 9999.
 Date = Annotated[float, Meta(ge=0, le=253402300799)]
 Attempts = Annotated[int, Meta(ge=1, le=1_000_000)]
+#: The number of items in one page of a listing.
+MAX_PAGE_ITEMS: Final = 1000
+PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_ITEMS)]
 
 
 class Timer(NamedTuple):
@@ -51,16 +60,59 @@ class Timer(NamedTuple):
     job: int
 
 
+class Options(NamedTuple):
+    """The settings of a timer that library format 2 has added."""
+
+    #: The key of its time zone in `Timers._timer_zones`. Empty for UTC.
+    zone: bytes = b""
+    #: Whether it fires while its last job is unfinished.
+    overlap: bool = True
+    #: The queue of its last job, if a timer that it has replaced put that job into another queue.
+    earlier_queue: str | None = None
+
+
+class Pending(NamedTuple):
+    """A timer in a listing. It has no payload."""
+
+    name: str
+    queue: str
+    seconds: float
+    times: Times | None
+    #: The name of its time zone, or None for UTC.
+    zone: str | None
+    #: When it fires next, in seconds since 1970. None for a periodic timer, which does not use that clock.
+    next: float | None
+    overlap: bool
+    priority: int
+    attempts: int
+
+
+_DEFAULT_OPTIONS: Final = Options()
+
+
 class Timers(Timed):
     """Timers by name. A subclass provides the queues."""
 
     timers: dict[str, Timer]
     #: A heap with the next date of each timer that has one. It may contain stale entries.
     dates: list[tuple[float, str]]
+    #: The options of the timers that have any.
+    _timer_options: Annotated[dict[str, Options], Added(2, dict)]
+    #: By a hash of its contents: each time zone, and the number of timers that use it.
+    _timer_zones: Annotated[dict[bytes, tuple[Zone, int]], Added(2, dict)]
+    #: The timers that will fire again, the number of timers for each queue, and the names of all queues.
+    _timer_names: Annotated[SortedNames, Derived(SortedNames)]
+    _timers_per_queue: Annotated[dict[str, int], Derived(dict)]
+    _queue_names: Annotated[SortedNames, Derived(SortedNames)]
 
     def __init__(self) -> None:
         super().__init__()
         self.timers, self.dates = {}, []
+
+    def _finish_loading(self) -> Iterator[None]:
+        for name, timer in self.timers.items():
+            self._index_timer(name, timer)
+            yield
 
     @command
     def every(
@@ -81,17 +133,52 @@ class Timers(Timed):
     def cron(self, name: str, times: Times, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
         """Sets a timer with a cron schedule."""
         times = in_order(times)
-        date = next_time(times, self.raft.now, self.raft._format)
+        date = self._first_date(name, times, None)
+        return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
+
+    @added_in(2)
+    @command
+    def schedule_timer(
+        self,
+        name: str,
+        schedule: Seconds | Times,
+        queue: str,
+        data: bytes,
+        priority: int = 0,
+        attempts: Attempts = 5,
+        zone: Zone | None = None,
+        overlap: bool = True,
+    ) -> bool:
+        """Works like `every` or `cron`. A cron schedule can have a time zone. Without `overlap`, the timer skips its
+        firings while its last job is unfinished."""
+        if not isinstance(schedule, tuple):
+            return self._set(name, Timer(queue, data, priority, attempts, schedule, 0.0, None, 0.0, 0), overlap)
+        if zone is not None:
+            zone = zone._replace(changes=tuple(sorted(dict(zone.changes).items())))
+        times = in_order(schedule)
+        date = self._first_date(name, times, zone)
+        return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0), overlap, zone)
+
+    def _first_date(self, name: str, times: Times, zone: Zone | None) -> float:
+        date = self._next_date(times, zone)
         if date is None:
             text = "the timer {name!r} would never fire: no date matches its schedule"
             raise Refused(message_in(self.raft._format, text, name=name), code="never")
-        return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
+        return date
+
+    def _next_date(self, times: Times, zone: Zone | None) -> float | None:
+        now = self.raft.now
+        return next_time(times, now, self.raft._format) if zone is None else next_time_in(zone, times, now)
+
+    def _zone_of(self, name: str) -> Zone | None:
+        key = self._timer_options.get(name, _DEFAULT_OPTIONS).zone
+        return self._timer_zones[key][0] if key else None
 
     @command(frees_space=True)
     def cancel_timer(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
         self.alarms.cancel(_PERIODIC_ALARM_PREFIX + name)
-        was_set = self.timers.pop(name, None) is not None
+        was_set = self._delete_timer(name)
         if self.raft._format >= 2:
             self._drop_stale_dates()
         return was_set
@@ -107,19 +194,55 @@ class Timers(Timed):
         timer = self.timers.get(name)
         return None if timer is None or timer.seconds or timer.next != date else timer
 
-    def _set(self, name: str, timer: Timer) -> bool:
-        old = self.timers.get(name)
-        if old is not None and old[:7] == timer[:7]:
+    def _set(self, name: str, timer: Timer, overlap: bool = True, zone: Zone | None = None) -> bool:
+        old, old_options = self.timers.get(name), self._timer_options.get(name, _DEFAULT_OPTIONS)
+        if old is not None and old[:7] == timer[:7] and (old_options.overlap, self._zone_of(name)) == (overlap, zone):
             return False
         if old is None:
             check_length(self, "timer name", name)
         self._check_queue_name(timer.queue)
+        options = Options(b"" if zone is None else self._retain_zone(zone), overlap)
+        if old is not None and self.raft._format >= 2:
+            if timer.times is not None and timer.times == old.times and old.next <= self.raft.now:
+                timer = timer._replace(next=old.next)  # the firing that is due must not be lost
+            if not overlap and (queue := self._queue_of_unfinished(old, old_options)) is not None:
+                timer, options = timer._replace(job=old.job), options._replace(earlier_queue=queue)
         self.cancel_timer(name)
         self.timers[name] = timer
+        self._index_timer(name, timer)
+        if options != _DEFAULT_OPTIONS:
+            self._timer_options[name] = options
         if timer.seconds:
             self.alarms.set(_PERIODIC_ALARM_PREFIX + name, timer.seconds)
         else:
             self._wait_for(name, timer.next)
+        return True
+
+    def _retain_zone(self, zone: Zone) -> bytes:
+        key = hashlib.sha256(msgpack.encode(zone)).digest()
+        zone, users = self._timer_zones.get(key, (zone, 0))
+        self._timer_zones[key] = zone, users + 1
+        return key
+
+    def _index_timer(self, name: str, timer: Timer) -> None:
+        if is_pending(timer):
+            self._timer_names.add(name)
+        self._timers_per_queue[timer.queue] = self._timers_per_queue.get(timer.queue, 0) + 1
+        self._queue_names.add(timer.queue)
+
+    def _delete_timer(self, name: str) -> bool:
+        timer = self.timers.pop(name, None)
+        if timer is None:
+            return False
+        self._timer_names.discard(name)
+        if others := self._timers_per_queue.pop(timer.queue) - 1:
+            self._timers_per_queue[timer.queue] = others
+        elif not self._is_used_queue(timer.queue):
+            self._queue_names.discard(timer.queue)
+        if key := self._timer_options.pop(name, _DEFAULT_OPTIONS).zone:
+            zone, users = self._timer_zones.pop(key)
+            if users > 1:
+                self._timer_zones[key] = zone, users - 1
         return True
 
     def _wait_for(self, name: str, date: float) -> None:
@@ -149,15 +272,16 @@ class Timers(Timed):
         if timer is None:
             return
         if timer.times is None and timer.job:
-            del self.timers[name]  # it fired a day ago
+            self._delete_timer(name)  # it fired a day ago
             return
-        now = self.raft.now
-        after = now + DAY_S if timer.times is None else next_time(timer.times, now, self.raft._format)
-        job = self.on_timer(timer)
+        after = self.raft.now + DAY_S if timer.times is None else self._next_date(timer.times, self._zone_of(name))
+        job = self._fire_timer(name, timer)
         if after is None:
-            del self.timers[name]
+            self._delete_timer(name)
             return
-        self.timers[name] = timer._replace(next=after, job=job)
+        self.timers[name] = timer = timer._replace(next=after, job=job)
+        if not is_pending(timer):
+            self._timer_names.discard(name)
         self._wait_for(name, after)
 
     def _fire_again(self, name: str) -> None:
@@ -166,8 +290,27 @@ class Timers(Timed):
         interval = max(timer.seconds, MIN_INTERVAL_S) if self.raft._format >= 2 else timer.seconds
         late = max(0.0, passed - timer.next) % interval if timer.next else 0.0
         after = passed - late + interval
-        self.timers[name] = timer._replace(next=after, job=self.on_timer(timer))
+        self.timers[name] = timer._replace(next=after, job=self._fire_timer(name, timer))
         self.alarms.set_early(_PERIODIC_ALARM_PREFIX + name, after - passed)
+
+    def _fire_timer(self, name: str, timer: Timer) -> int:
+        """Returns the number of the timer's last job."""
+        options = self._timer_options.get(name, _DEFAULT_OPTIONS)
+        if not options.overlap and self._queue_of_unfinished(timer, options) is not None:
+            return timer.job
+        return self.on_timer(timer)
+
+    def _queue_of_unfinished(self, timer: Timer, options: Options) -> str | None:
+        """Returns the queue of the timer's last job, if that job may still run."""
+        queues = (timer.queue, options.earlier_queue)
+        return next((queue for queue in queues if queue is not None and self._may_still_run(queue, timer.job)), None)
+
+    def _may_still_run(self, queue: str, number: int) -> bool:
+        raise NotImplementedError
+
+    def _is_used_queue(self, queue: str) -> bool:
+        """Returns whether the queue exists regardless of its timers."""
+        raise NotImplementedError
 
     def _check_queue_name(self, queue: str, copies: int = 1) -> None:
         """Raises `Refused` if the name is too long for that many new jobs or workers."""
@@ -180,3 +323,29 @@ class Timers(Timed):
     @query
     def all_timers(self) -> dict[str, Timer]:
         return dict(sorted(self.timers.items()))
+
+    @query
+    def timer_page(self, after: str | None = None, limit: PageSize = MAX_PAGE_ITEMS, prefix: str = "") -> list[Pending]:
+        """Returns the timers that will fire again, by name. A page with fewer than `limit` is the last."""
+        return [self._pending(name) for name in islice(self._timer_names.scan(prefix, after), limit)]
+
+    @query
+    def timer_named(self, name: str) -> tuple[Pending, bytes] | None:
+        """Returns a timer that will fire again, with its payload."""
+        timer = self.timers.get(name)
+        return (self._pending(name), timer.data) if timer is not None and is_pending(timer) else None
+
+    def _pending(self, name: str) -> Pending:
+        zone = self._zone_of(name)
+        overlap = self._timer_options.get(name, _DEFAULT_OPTIONS).overlap
+        return pending_of(name, self.timers[name])._replace(zone=None if zone is None else zone.name, overlap=overlap)
+
+
+def pending_of(name: str, timer: Timer) -> Pending:
+    """Describes a timer without options."""
+    date = None if timer.seconds else timer.next
+    return Pending(name, timer.queue, timer.seconds, timer.times, None, date, True, timer.priority, timer.attempts)
+
+
+def is_pending(timer: Timer) -> bool:
+    return bool(timer.seconds or timer.times or not timer.job)

@@ -10,6 +10,8 @@ from datetime import datetime, timezone
 from msgspec import msgpack
 
 from raftify_ffi import RaftError, kit
+from raftify_ffi.kit._queues.job_table import DEAD, Record
+from raftify_ffi.kit._queues.state import STATES
 
 from .cluster import EPOCH, Entry
 from .holders import Holder, Holders
@@ -17,6 +19,10 @@ from .world import Client, World
 
 QUEUE = "mail"
 TICK_S = 0.5
+
+
+def stored_jobs(queues: kit.Queues, queue: str) -> dict[int, Record]:
+    return {job.number: job for state in STATES.values() for job in queues._scan_jobs(queue, state, 0)}
 
 
 class JobFailed(Exception):
@@ -87,6 +93,11 @@ class QueueModel:
                 assert was_held == (job.token == token)
                 if was_held:
                     job.is_done, job.token = True, 0
+        elif name == "renew_jobs":
+            for ((number, token), lease), was_held in zip(arguments["jobs"], entry.result):
+                assert was_held == (self.jobs[number].token == token)
+                if was_held:
+                    self.jobs[number].expires_at = now + lease
         elif name in ("renew", "fail"):
             job = self.jobs[arguments["number"]]
             assert entry.result == (job.token == arguments["token"])
@@ -102,15 +113,16 @@ class QueueModel:
     def _compare(self, entry: Entry) -> None:
         queues, now = self.world.cluster.state.queues, self.world.now
         pending = {number: job for number, job in self.jobs.items() if not job.is_done}
-        assert list(pending) == list(queues.jobs.keys(QUEUE)), "a job was lost, or has come back"
+        stored = stored_jobs(queues, QUEUE)
+        assert pending.keys() == stored.keys(), "a job was lost, or has come back"
         assigned = []
         for number, job in pending.items():
-            actual = queues.jobs.get(QUEUE, number)
+            actual = stored[number]
             if job.token != actual.token:
                 assert entry.name == "pass_time" and now >= job.expires_at, f"the lease of {job} has expired early"
                 assert not self.holders.working(number), f"the lease of {job} has expired while it is being worked on"
                 job.token, job.failures = 0, job.failures + 1
-            assert queues.dead.has(QUEUE, number) == (job.failures == job.attempts)
+            assert (actual.state == DEAD) == (job.failures == job.attempts)
             if actual.worker and actual.worker != job.worker:
                 assert now >= job.due_at, f"{job} has come early"
                 assigned.append((number, job, job.was_assigned))
@@ -219,8 +231,8 @@ class Queues:
         jobs, queues = self.model.jobs, self.world.cluster.state.queues
         await asyncio.sleep(9)  # the last puts arrive
         if self.has_timers:
-            assert queues.jobs.count("ticks") <= 1, "missed firings have not become one job"
-            assert queues.jobs.count("launches") <= 1, "a timer with a date has fired twice"
+            assert len(stored_jobs(queues, "ticks")) <= 1, "missed firings have not become one job"
+            assert len(stored_jobs(queues, "launches")) <= 1, "a timer with a date has fired twice"
             for name in ("tick", "launch"):
                 await self.world.live_clients[0].shared.timers.cancel(name)
 

@@ -17,11 +17,12 @@ from .cluster import EPOCH
 from .dicts import KEPT_CHANGES, Dicts
 from .locks import Barriers, Locks, Partitions
 from .loop import VirtualLoop
+from .queue_groups import QueueGroups
 from .queues import Queues
 from .world import World
 
 #: The seed selects the workload, so that any range of seeds covers them all.
-WORKLOADS = (Locks, Queues, Dicts, Locks, Queues, Dicts, Barriers, Locks, Dicts, Partitions)
+WORKLOADS = (Locks, Queues, Dicts, Locks, QueueGroups, Dicts, Barriers, Locks, Dicts, Partitions)
 CLIENTS = 3
 
 

@@ -1,0 +1,255 @@
+"""The layer of `Queues` that stores jobs and keeps their deadlines. `state.py` decides what happens to them.
+
+Library format 1 keeps jobs in `LinkedJobs`, and format 2 in a `JobTable`. Converting a large backlog in one step would
+block every node. So after an upgrade a job is in either of them, and an alarm moves the old ones in batches.
+
+A job changes its state by `_extract_job`, followed by `_insert_job` or `_forget_job`.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Annotated, Final
+
+from ..._replicated.formats import Added
+from .._common.rows import Rows, pair
+from .deadlines import DUE, EXPIRES, Deadline, Deadlines, has_passed
+from .job_table import DEAD, DELAYED, RETURNED_ORDER, TAKEN, WAITING, JobTable, Record
+from .linked_jobs import Jobs, Lines, LinkedJobs, Numbers
+from .timers import Timers
+
+#: The prefix of the alarm for a job's lease. Library format 1 uses it for delays too.
+JOB_ALARM_PREFIX: Final = "job "
+#: The alarms that start pending deadlines, that handle passed ones, and that move jobs into the table.
+_START_ALARM: Final = "_start job deadlines"
+_DEADLINE_ALARM: Final = "_job deadlines"
+_MIGRATION_ALARM: Final = "_migrate jobs"
+#: How many jobs each of these alarms handles before it lets other commands run.
+JOBS_PER_ALARM: Final = 500
+
+
+class Idle(Rows[str, str, int]):
+    """Waiting workers by queue, each with its position. Later workers have a higher one."""
+
+
+class Busy(Rows[str, str, int]):
+    """The numbers of the jobs that workers have, by queue and worker."""
+
+
+class JobStore(Timers):
+    """The jobs and workers of all queues."""
+
+    #: Has a key for each queue that has had a job or a worker. The value belongs to `LinkedJobs`: the priorities of
+    #: the waiting jobs, in ascending order.
+    priorities: dict[str, tuple[int, ...]]
+    #: The number of the newest job, and the position of the last worker to start waiting.
+    last: int
+    last_place: int
+    jobs: Jobs
+    waiting: Lines
+    dead: Numbers
+    #: Waiting workers. A queue never has both waiting workers and waiting jobs.
+    idle: Idle
+    busy: Busy
+    _job_table: Annotated[JobTable, Added(2, JobTable)]
+    _job_deadlines: Annotated[Deadlines, Added(2, Deadlines)]
+    #: The last index that a time report is known to have covered, and the index at which `_START_ALARM` was set. The
+    #: latter is 0 while that alarm is not set.
+    _reported_index: Annotated[int, Added(2, int)]
+    _unreported_index: Annotated[int, Added(2, int)]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.priorities, self.last, self.last_place = {}, 0, 0
+        self.jobs, self.waiting, self.dead = Jobs(), Lines(), Numbers()
+        self.idle, self.busy = Idle(), Busy()
+
+    def _finish_loading(self) -> Iterator[None]:
+        yield from super()._finish_loading()
+        for queue in self.priorities:
+            self._queue_names.add(queue)
+            yield
+
+    def _is_used_queue(self, queue: str) -> bool:
+        return queue in self.priorities
+
+    def _use_queue(self, queue: str) -> None:
+        if queue not in self.priorities:
+            self.priorities[queue] = ()
+            self._queue_names.add(queue)
+
+    # ---- reading -----------------------------------------------------------------------------------------------------
+
+    def _job_in(self, queue: str, number: int, *states: int) -> Record | None:
+        """Returns the job if it is in one of these states."""
+        for state in states:
+            if (job := self._job_table.get(queue, number, state)) is not None:
+                return job
+        job = LinkedJobs(self).get(queue, number) if self.jobs.ends else None
+        return job if job is not None and job.state in states else None
+
+    def _find_job(self, queue: str, number: int) -> Record | None:
+        return self._job_in(queue, number, TAKEN, WAITING, DELAYED, DEAD)
+
+    def _head_job(self, queue: str) -> Record | None:
+        """Returns the waiting job that is taken next."""
+        new = self._job_table.head(queue)
+        old = LinkedJobs(self).head(queue) if self.waiting.ends else None
+        if old is None or new is None:
+            return old or new
+        return new if (new.priority, new.order < RETURNED_ORDER) > (old.priority, False) else old
+
+    def _scan_jobs(self, queue: str, state: int, after: int) -> Iterator[Record]:
+        """Yields the jobs in a state with a number above `after`, in ascending order. They must not change meanwhile."""
+        if state == TAKEN:
+            numbers = sorted(self.busy.get(queue, worker) or 0 for worker in self.busy.keys(queue))
+            return filter(None, (self._job_in(queue, number, TAKEN) for number in numbers if number > after))
+        new = self._job_table.scan(queue, state, after)
+        if not self.jobs.count(queue) or not self._count_jobs(queue)[state] > self._job_table.count(queue, state):
+            return new
+        return heapq.merge(new, LinkedJobs(self).scan(queue, state, after), key=attrgetter("number"))
+
+    def _count_jobs(self, queue: str) -> list[int]:
+        """Returns the numbers of a queue's jobs, by state."""
+        table = self._job_table
+        counts = [*(table.count(queue, state) for state in (WAITING, DELAYED, DEAD)), self.busy.count(queue)]
+        if old := self.jobs.count(queue):
+            waiting, dead = LinkedJobs(self).count_waiting(queue), self.dead.count(queue)
+            taken = sum(self.jobs.has(queue, self.busy.get(queue, worker) or 0) for worker in self.busy.keys(queue))
+            counts[WAITING] += waiting
+            counts[DELAYED] += old - waiting - dead - taken
+            counts[DEAD] += dead
+        return counts
+
+    def _has_expired(self, job: Record) -> bool:
+        return bool(job.expires) and has_passed(job.expires, self.alarms.passed)
+
+    # ---- writing -----------------------------------------------------------------------------------------------------
+
+    def _insert_job(self, queue: str, job: Record, state: int, *, first: bool = False, delay: float = 0.0) -> None:
+        job.state = state
+        if state == TAKEN:
+            self.raft._changes("is_called", queue, job.worker)
+            self.busy.put(queue, job.worker, job.number)
+        if self.raft._format < 2:
+            LinkedJobs(self).insert(queue, job, first=first)
+            if delay:
+                self.alarms.set(job_alarm(queue, job.number), delay)
+            return
+        if delay:
+            job.due = self._add_deadline(DUE, queue, job.number, delay)
+        self._job_table.insert(queue, job, first=first)
+
+    def _extract_job(self, queue: str, job: Record) -> None:
+        if job.due:
+            self._cancel_deadline(job.due, DUE, job.number)
+            job.due = b""
+        elif job.state in (TAKEN, DELAYED):
+            self.alarms.cancel(job_alarm(queue, job.number))
+        if job.state == TAKEN:
+            self.raft._changes("is_called", queue, job.worker)
+            self.busy.pop(queue, job.worker)
+        if not (self.jobs.ends and self.jobs.has(queue, job.number)):
+            self._job_table.extract(queue, job)
+            return
+        LinkedJobs(self).extract(queue, job)
+        if self.raft._format >= 2:
+            LinkedJobs(self).forget(queue, job)
+
+    def _forget_job(self, queue: str, job: Record) -> None:
+        if self.raft._format < 2:
+            LinkedJobs(self).forget(queue, job)
+        self._keep_forever(job)
+
+    def _keep_forever(self, job: Record) -> None:
+        """Removes the TTL of an extracted job."""
+        if job.expires:
+            self._cancel_deadline(job.expires, EXPIRES, job.number)
+            job.expires = b""
+
+    def on_alarm(self, name: str) -> None:
+        if name == _START_ALARM:
+            self._reported_index, self._unreported_index = self._unreported_index, 0
+            self._start_deadlines(JOBS_PER_ALARM)
+            if self._job_deadlines.has_pending:
+                self._request_report()
+        elif name == _DEADLINE_ALARM:
+            try:
+                for _ in range(JOBS_PER_ALARM):
+                    if (deadline := self._job_deadlines.pop_passed(self.alarms.passed)) is None:
+                        break
+                    self._on_deadline(deadline)
+            finally:
+                self._set_deadline_alarm()
+        elif name == _MIGRATION_ALARM:
+            self._migrate_jobs()
+        else:
+            super().on_alarm(name)
+
+    # ---- deadlines ---------------------------------------------------------------------------------------------------
+
+    def _on_deadline(self, deadline: Deadline) -> None:
+        raise NotImplementedError
+
+    def _add_deadline(self, purpose: int, queue: str, number: int, seconds: float) -> bytes:
+        if not self._unreported_index:
+            self._request_report()
+        return self._job_deadlines.begin(purpose, queue, number, seconds)
+
+    def _cancel_deadline(self, when: bytes, purpose: int, number: int) -> None:
+        self._job_deadlines.cancel(when, purpose, number)
+        if not self._job_deadlines.count:
+            self.alarms.cancel(_DEADLINE_ALARM)
+
+    def _request_report(self) -> None:
+        self._unreported_index = self.raft.index
+        self.alarms.set(_START_ALARM, 0.0)
+
+    def _start_deadlines(self, limit: int) -> None:
+        """Starts pending deadlines, and updates their jobs. No job may be extracted at this point."""
+        started = self._job_deadlines.start(self._reported_index, self.alarms.passed, limit)
+        for when, purpose, number, queue in started:
+            if (job := self._find_job(queue, number)) is not None:
+                job.due, job.expires = (when, job.expires) if purpose == DUE else (job.due, when)
+                self._job_table.update(queue, job)
+        if started:
+            self._set_deadline_alarm()
+
+    def _set_deadline_alarm(self) -> None:
+        left = self._job_deadlines.next_in(self.alarms.passed)
+        # Setting an alarm that waits for the next report again would make it wait for a later one.
+        if left is not None and _DEADLINE_ALARM not in self.alarms.fresh:
+            if left > 0:
+                self.alarms.set_early(_DEADLINE_ALARM, left)
+            else:
+                self.alarms.set(_DEADLINE_ALARM, 0.0)
+
+    # ---- leaving library format 1 ------------------------------------------------------------------------------------
+
+    def _begin_migration(self) -> None:
+        alarms = self.alarms
+        if self.raft._format >= 2 and _MIGRATION_ALARM not in alarms.fresh and _MIGRATION_ALARM not in alarms.times:
+            alarms.set(_MIGRATION_ALARM, 0.0)
+
+    def _migrate_jobs(self) -> None:
+        """Moves a batch of jobs into the table. They keep their alarms. Each line is moved from its end, so that the
+        rest of it is always ahead."""
+        old = LinkedJobs(self)
+        for _ in range(JOBS_PER_ALARM):
+            if not self.jobs.ends:
+                for rows in (self.jobs, self.waiting, self.dead):
+                    rows.items.clear()  # frees the table, which never shrinks otherwise
+                    rows.ends.clear()
+                return
+            queue, job = old.last()
+            old.extract(queue, job)
+            old.forget(queue, job)
+            job.ready_at = int(self.raft.now * 1000)
+            self._job_table.insert(queue, job, is_migrated=True)
+        self._begin_migration()
+
+
+def job_alarm(queue: str, number: int) -> str:
+    return JOB_ALARM_PREFIX + pair(queue, str(number))

@@ -1,0 +1,211 @@
+"""A workload for several queues, batches, TTLs, purges, listings and timer options, in async and blocking code."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from dataclasses import dataclass
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+from msgspec import msgpack
+
+from raftify_ffi import Refused, kit
+from raftify_ffi.kit._queues.job_table import DEAD, TAKEN
+
+from .cluster import EPOCH, Entry
+from .holders import Holder, Holders
+from .queues import stored_jobs
+from .threads import in_thread
+from .world import Client, World
+
+QUEUES = ("high", "low", "bulk")
+ZONE = ZoneInfo("Asia/Kathmandu")
+TTL_S = 2.0
+
+
+@dataclass(frozen=True)
+class Task:
+    id: int
+
+
+@dataclass
+class Job:
+    queue: str
+    #: The earliest times at which it may be taken and may expire.
+    due_at: float
+    expires_at: float
+    token: int = 0
+
+
+class QueueGroups:
+    def __init__(self, world: World) -> None:
+        self.world, self.random, self.holders = world, world.random, Holders()
+        self.lease = self.random.choice([1, 4])
+        self.ids = itertools.count()
+        #: The stored jobs by number, the number of each task, and the jobs that a worker has reported as done.
+        self.jobs: dict[int, Job] = {}
+        self.numbers: dict[int, int] = {}
+        self.finished: set[int] = set()
+        self.stop = asyncio.Event()
+        self.alarm_at = (EPOCH + world.now) // 60 * 60 + 60
+        world.cluster.observers.append(self._observe)
+
+    # ---- the model
+
+    def _observe(self, entry: Entry) -> None:
+        if entry.part != "queues" or entry.refusal or entry.name.startswith("renew"):
+            return
+        queues, now, arguments = self.world.cluster.state.queues, self.world.now, entry.arguments
+        if entry.name.startswith("put"):
+            self._put_applied(entry)
+        stored = {number: job for queue in QUEUES for number, job in stored_jobs(queues, queue).items()}
+        assert stored.keys() <= self.jobs.keys(), "a job has come back"
+        for number, job in list(self.jobs.items()):
+            actual = stored.get(number)
+            if actual is None:
+                is_done = entry.name.startswith("done") and job.token and number in self.finished
+                is_purged = entry.name == "purge_jobs" and arguments["queue"] == job.queue and not job.token
+                assert is_done or is_purged or now >= job.expires_at, f"{job} was lost"
+                del self.jobs[number]
+            elif actual.token != job.token:
+                if actual.token:
+                    assert now >= job.due_at, f"{job} has come early"
+                    assert not queues._has_expired(actual), f"{job} was taken after it had expired"
+                job.token = actual.token
+        for queue in QUEUES:
+            assert not (queues.idle.count(queue) and queues._head_job(queue)), "a worker waits beside a job"
+        assert sum(job.state != DEAD for job in stored_jobs(queues, "ticks").values()) <= 1, "a periodic job overlaps"
+        assert not stored_jobs(queues, "alarms") or queues.raft.now >= self.alarm_at, "a cron timer has fired early"
+        assert len(queues._busy_slots) <= sum(job.state == TAKEN for job in stored.values()) + 1
+
+    def _put_applied(self, entry: Entry) -> None:
+        arguments, now = entry.arguments, self.world.now
+        if entry.name == "put":
+            jobs = [(([arguments["data"], 0, arguments["delay"]], None), entry.result)]
+        else:
+            jobs = zip(((job, None) if entry.name == "put_all" else job for job in arguments["jobs"]), entry.result)
+        for ((data, _, delay, *_), ttl), number in jobs:
+            assert self.numbers.setdefault(msgpack.decode(data)["id"], number) == number, "a task was put twice"
+            self.jobs[number] = Job(arguments["queue"], now + delay, now + (ttl or 1e9))
+
+    # ---- the clients
+
+    def start(self, client: Client) -> None:
+        client.spawn(self._repeat(client, self._produce, 9, until_healed=True))
+        client.spawn(self._repeat(client, self._operate, 8, until_healed=True))
+        client.spawn(self._repeat(client, self.random.choice([self._consume, self._consume_blocking]), 1))
+
+    async def _repeat(self, client: Client, step, pause: float, *, until_healed: bool = False) -> None:
+        while not (self.world.is_healed if until_healed else self.stop.is_set()):
+            await self.world.attempt(client, self._after_upgrade(step, client))
+            await asyncio.sleep(self.random.uniform(0, pause))
+
+    async def _after_upgrade(self, step, client: Client) -> None:
+        was_upgraded = self.world.cluster.format >= 2
+        try:
+            await step(client)
+        except Refused as error:
+            if error.code != "no_queue" and (was_upgraded or error.code != "raftify.older_release"):
+                raise
+
+    def _put_options(self) -> dict[str, object]:
+        choose = self.random.choice
+        return {"priority": choose([0, 1]), "delay": choose([0, 0, 1.5]), "ttl": choose([None, None, TTL_S])}
+
+    async def _produce(self, client: Client) -> None:
+        name = self.random.choice(QUEUES)
+        if self.random.random() < 0.2:
+            task, options = Task(next(self.ids)), self._put_options()
+            await in_thread(client, lambda shared, _: shared.queue(name, Task).put(task, **options))
+            return
+        queue = client.shared.queue(name, Task)
+        puts = [queue.put(Task(next(self.ids)), **self._put_options()) for _ in range(self.random.choice([1, 5]))]
+        for outcome in await asyncio.gather(*puts, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+
+    async def _operate(self, client: Client) -> None:
+        name, state = self.random.choice(QUEUES), self.random.choice(["waiting", "delayed", "taken"])
+        local = datetime.fromtimestamp(self.alarm_at, ZONE)
+        schedule = f"{local.minute} {local.hour} * * *"
+        call = self.random.choice(
+            [
+                lambda shared: shared.queue(name).purge(),
+                lambda shared: shared.queue(name, Task).jobs(state, after=2, limit=3),
+                lambda shared: shared.queue_stats(after="high"),
+                lambda shared: shared.timers.every("tick", 1.5, queue="ticks", value={"id": -1}, overlap=False),
+                lambda shared: shared.timers.cron("alarm", schedule, queue="alarms", tz=ZONE),
+            ]
+        )
+        results = []
+        if self.random.random() < 0.5:
+            await in_thread(client, lambda shared, _: results.append(call(shared)))
+        else:
+            results.append(await call(client.shared))
+        if isinstance(page := results[0], list) and page and isinstance(page[0], kit.JobInfo):
+            numbers = [job.number for job in page]
+            assert numbers == sorted(set(numbers)) and numbers[0] > 2 and len(page) <= 3
+            assert all(self.numbers[job.value.id] == job.number and job.state == state for job in page)
+
+    def _group(self, shared):
+        names = self.random.sample([*QUEUES, "ticks"], self.random.choice([1, 4, 4]))
+        return shared.queues(names, Task, round_robin=self.random.random() < 0.5)
+
+    def _take_options(self) -> dict[str, object]:
+        timeout = self.random.choice([0, 3, 15])
+        return {"count": self.random.choice([1, 4]), "lease": self.lease, "timeout": timeout, "auto_renew": True}
+
+    async def _consume(self, client: Client) -> None:
+        group = self._group(client.shared)
+        jobs = await group.take_many(**self._take_options())
+        try:
+            await self._run(client, jobs)
+            await group.renew_many(jobs, self.lease * 2)
+            await group.done_many(jobs)
+        finally:
+            self._release(client, jobs)
+
+    async def _consume_blocking(self, client: Client) -> None:
+        def program(shared: kit.BlockingShared, wait) -> None:
+            group = self._group(shared)
+            jobs = group.take_many(**self._take_options())
+            try:
+                wait(lambda: self._run(client, jobs))
+                group.renew_many(jobs, self.lease * 2)
+                group.done_many(jobs)
+            finally:
+                wait(lambda: self._release(client, [job._job for job in jobs]) or asyncio.sleep(0))
+
+        await in_thread(client, program)
+
+    def _release(self, client: Client, jobs: list[kit.Job]) -> None:
+        for job in jobs:
+            if job._settled is None:
+                client.spawn(job.release())
+
+    async def _run(self, client: Client, jobs) -> None:
+        assert len({job.number for job in jobs}) == len(jobs)
+        for job in jobs:
+            if not job.lost:
+                if job.queue != "ticks":
+                    assert self.jobs[job.number].queue == job.queue and self.numbers[job.value.id] == job.number
+                assert not self.holders.working(job.number), f"job {job.number} has two workers"
+                with self.holders.hold(job.number, Holder(client, job.token, sees_loss=lambda job=job: job.lost)):
+                    await self.world.think(1.5)
+            self.finished.add(job.number)
+
+    async def finish(self) -> None:
+        queues = self.world.cluster.state.queues
+        await asyncio.sleep(9)  # the last calls arrive
+        for name in ("tick", "alarm"):
+            await self.world.live_clients[0].shared.timers.cancel(name)
+
+        def is_drained() -> bool:
+            return all(job.state == DEAD for queue in QUEUES for job in stored_jobs(queues, queue).values())
+
+        await self.world.eventually(is_drained, 200, "every job is done, expired, purged or a dead letter")
+        self.stop.set()
+        for client in self.world.live_clients:
+            for call in client.calls:
+                self.world.cancel(client, call)
