@@ -30,7 +30,9 @@ class Withdrawals:
             self._pending.setdefault(withdraw, set()).add(waiter)
 
     def are_flushed(self) -> bool:
-        """Whether the library knows of every cancellation that was added."""
+        """Whether the library knows of every cancellation that was added. No signal handler runs under the lock,
+        because nothing is called there.
+        """
         with self._lock:
             return not self._pending
 

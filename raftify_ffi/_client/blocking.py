@@ -33,7 +33,7 @@ from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
-from .direct_calls import call_method, propose
+from .direct_calls import call_method, is_submitting, propose
 from .loop_thread import LoopThread, closed
 
 T = TypeVar("T")
@@ -93,7 +93,7 @@ class BlockingClient:
         self._close_was_called = True
         _end(self._threads)
         thread = self._threads.get(os.getpid())
-        if thread is not None:
+        if thread is not None and not is_submitting(thread):
             thread.join()
 
     def __enter__(self) -> BlockingClient:

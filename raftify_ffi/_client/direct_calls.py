@@ -8,6 +8,7 @@ Invariants:
 - A command is submitted here only after the library has learned of every earlier cancellation. Otherwise a cancelled
   command could be applied after this one.
 - Ctrl-C can interrupt this code anywhere, so it changes no state that other calls depend on.
+- A signal handler may make a call or close the client, so none runs while this code holds a lock.
 """
 
 from __future__ import annotations
@@ -63,6 +64,14 @@ def propose(thread: LoopThread[RaftServiceClient], data: Buffer, timeout: Timeou
     return _submit(thread, connection, lib.raftify_client_propose, data, timeout)
 
 
+def is_submitting(thread: LoopThread[RaftServiceClient]) -> bool:
+    """Whether the caller is a signal handler that has interrupted a submission. The client cannot finish closing until
+    that handler returns.
+    """
+    connection = thread.subject._connection
+    return connection is not None and connection.pointer is not None and connection.pointer.is_in_call_here()
+
+
 def _ready_connection(thread: LoopThread[RaftServiceClient]) -> Connection | None:
     """Returns the connection if a command may be submitted now."""
     client = thread.subject
@@ -82,9 +91,9 @@ def _submit(thread: LoopThread[Any], connection: Connection, function: Any, data
     token = TOKENS.one()
     try:
         pending[token] = call
-        return thread.wait_for(call, pointer.call, function, token, data, len(data), limit)
+        return thread.wait_for(call, pointer.call_unlocked, function, token, data, len(data), limit)
     except BaseException:
         if pending.pop(token, None) is not None:
             with contextlib.suppress(RaftError):  # the client was closed, which also ends the command
-                pointer.call(lib.raftify_client_withdraw, token)
+                pointer.call_unlocked(lib.raftify_client_withdraw, token)
         raise

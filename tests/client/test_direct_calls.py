@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,7 +15,9 @@ from cluster import one_node
 from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, RaftError, Refused, Replicated, command, connect_blocking, kit
+from raftify_ffi._client import direct_calls
 from raftify_ffi._client.loop_thread import LoopThread, ThreadCall
+from raftify_ffi._ffi.library import lib
 from raftify_ffi.testing import RaftClusters
 
 PATIENCE = 60.0
@@ -189,3 +192,29 @@ async def test_closing_the_client_ends_a_waiting_command(
     await asyncio.to_thread(client.close)
     with pytest.raises(Closed):
         await waiting
+
+
+async def test_a_signal_handler_may_use_and_close_the_client_during_a_submission(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def work(addr: str) -> None:
+        client = connect_blocking(addr)
+        client.propose(b"key=first", timeout=PATIENCE)
+
+        def propose_after_handler(*arguments: Any) -> int:
+            client.propose(bytearray(b"handler=ran"), timeout=PATIENCE)  # the event loop submits this one
+            client.close()
+            return lib.raftify_client_propose(*arguments)
+
+        functions = SimpleNamespace(
+            raftify_client_propose=propose_after_handler, raftify_client_withdraw=lib.raftify_client_withdraw
+        )
+        monkeypatch.setattr(direct_calls, "lib", functions)
+        with suppress(Closed):
+            client.propose(b"key=second", timeout=PATIENCE)
+        client.close()
+
+    store = KeyValue()
+    async with one_node(tmp_path, store) as raft:
+        await asyncio.to_thread(work, raft.status.addr)
+    assert store.data["handler"] == "ran"

@@ -41,7 +41,7 @@ def run(arguments: list[str], data: Path, **environment: str) -> subprocess.Comp
 @pytest.mark.parametrize(
     "drivers",
     [
-        ["python", "python-async", "python-call", "python-many", "pysyncobj", *RAFTIFY_PY],
+        ["python", "python-async", "python-many", "pysyncobj", *RAFTIFY_PY],
         pytest.param(
             ["hraft-wal", "hraft-boltdb", "etcd"],
             marks=[
@@ -60,7 +60,7 @@ def test_each_library_is_measured_and_ends_with_the_same_state_on_all_nodes(driv
     assert done.returncode == 0, done.stdout + done.stderr
     for cell in done.stdout.split(" B, ")[1:]:
         rows = {line.split("|")[1].strip(): line.split("|")[2:] for line in cell.splitlines() if line.startswith("| ")}
-        for name in [*drivers, *(["python, a client", "python-call, a client"] if "python" in drivers else [])]:
+        for name in [*drivers, *(["python, a client"] if "python" in drivers else [])]:
             assert float(rows[name][0].split()[0]) > 0, cell
     assert "the nodes of each hold the same state" in done.stdout
     assert not (tmp_path / "data").exists()
@@ -76,13 +76,26 @@ def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
 
 
 def test_what_programs_share_is_measured(tmp_path: Path) -> None:
-    done = run(
-        ["-m", "kit", "--only", "lock,insert,blocking", "--inflight", "8", "--windows", "1", "raftify"], tmp_path
-    )
+    done = run(["-m", "kit", "--only", "lock,insert", "--inflight", "8", "--windows", "1", "raftify"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith("| raftify_ffi")]
-    assert len(rows) == 2 + 6 and all(float(row[2]) > 0 for row in rows), done.stdout
+    assert len(rows) == 2 and all(float(row[2]) > 0 for row in rows), done.stdout
     assert not (tmp_path / "data").exists()
+
+
+@in_turns(1)
+def test_typed_calls_are_compared_with_proposals(tmp_path: Path) -> None:
+    done = run(["run.py", "--only", "128x16", "--windows", "1", "python", "python-call"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.count("times the rate of propose") == 2, done.stdout
+
+
+@in_turns(3)
+def test_blocking_calls_are_measured(tmp_path: Path) -> None:
+    done = run(["-m", "kit", "--only", "blocking", "--windows", "1", "raftify"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith("| raftify_ffi, blocking")]
+    assert len(rows) == 4 and all(float(row[2].split()[0]) > 0 for row in rows), done.stdout
 
 
 #: A driver that speaks the protocol and does nothing. It claims that a window of .2 s took `secs`
