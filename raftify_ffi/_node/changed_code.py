@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _FILE_NAME: Final = "code.json"
 _POLL_INTERVAL_S: Final = 0.25
-#: The engine's limit on a fingerprint. A larger one, of about 250 commands, is announced without its last commands.
+#: The engine's limit on a fingerprint, which is enough for about 250 commands.
 _MAX_ANNOUNCED_BYTES: Final = 16 << 10
 _MAX_NAMED_COMMANDS: Final = 5
 
@@ -68,6 +68,7 @@ class CodeWatch:
         except Exception as error:  # it inspects arbitrary objects, and must not keep the node from starting
             self._code = Fingerprint("", [])
             self._log(logging.WARNING, f"cannot inspect the commands, so changes to them will go unnoticed: {error!r}")
+        self._announced = self._code.within(_MAX_ANNOUNCED_BYTES)
 
     @property
     def has_rewritten_history(self) -> bool:
@@ -91,10 +92,7 @@ class CodeWatch:
         if history.runs and self._differs(history.runs[-1].code):
             # If the index is unknown, the engine uses the end of the log.
             changed_at = history.runs[-1].until or 1 << 62
-        announced = msgspec.json.decode(msgspec.json.encode(self._code), type=Fingerprint)
-        while len(text := msgspec.json.encode(announced)) > _MAX_ANNOUNCED_BYTES:
-            next(bodies for _, _, bodies in announced.classes if bodies).popitem()
-        return {"code": text.decode(), "code_changed_at": changed_at}
+        return {"code": msgspec.json.encode(self._announced).decode(), "code_changed_at": changed_at}
 
     def begin(self, node: RunningNode, held_index: int, snapshot_index: int) -> None:
         """Records that this code applies the log from now on. Called before the first command is applied."""
@@ -191,7 +189,9 @@ class CodeWatch:
             with suppress(msgspec.MsgspecError):  # it is from an application in another language
                 theirs = msgspec.json.decode(text, type=Fingerprint)
                 # Both will run the next version too, as soon as it is activated.
-                changes = self._code.changes(theirs, version + 1) | self._code.changes(theirs, version)
+                changes: dict[str, bool] = {}
+                for mine in (self._announced, self._code):
+                    changes |= mine.changes(theirs, version + 1) | mine.changes(theirs, version)
                 if found := {name for name, is_expected in changes.items() if is_expected == expected}:
                     nodes.append(node_id)
                     names |= found

@@ -27,7 +27,7 @@ _RETRY_DELAY_S: Final = 1.0
 async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
     tasks = [asyncio.ensure_future(keep_time(raft, machine))]
-    tasks.append(asyncio.ensure_future(monitor_size(raft, machine.size, node.report_state_size)))
+    tasks.append(asyncio.ensure_future(monitor_size(raft, machine.size, node)))
     if node.code is not None:
         tasks.append(asyncio.ensure_future(node.code.watch()))
     try:

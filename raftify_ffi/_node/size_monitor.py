@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,6 +12,7 @@ from .._model.quota import WARNING_FRACTION, quota_warning
 from .._replicated.state_size import TIME_SHARE, StateSize
 
 if TYPE_CHECKING:
+    from .lifecycle import RunningNode
     from .raft import Raft
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.
@@ -28,8 +28,8 @@ _QUOTA_INTERVAL_S: Final = 0.25
 _WARNING_INTERVAL_S: Final = 300.0
 
 
-async def monitor_size(raft: Raft[Any], size: StateSize, report: Callable[[], None]) -> None:
-    """Runs until it is cancelled. `report` passes the current estimate to the engine."""
+async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> None:
+    """Runs until it is cancelled."""
     saved, saved_at = _MAX_SAVED_S, time.monotonic()
     read_at = warned_at = -_WARNING_INTERVAL_S
     is_fast = is_full = False
@@ -38,15 +38,17 @@ async def monitor_size(raft: Raft[Any], size: StateSize, report: Callable[[], No
         await size.changed.wait()
         written = size.written
         await asyncio.sleep(_FAST_PAUSE_S if is_fast else _IDLE_AFTER_S)
+        if node.applier is not None and node.applier.turns.busy:
+            continue  # commands are waiting for a snapshot or a digest, which the walk would prolong
         now = time.monotonic()
         saved, saved_at = min(_MAX_SAVED_S, saved + (now - saved_at) * TIME_SHARE), now
         is_idle = size.written == written
-        # While writes are rejected, finding out whether there is room again matters more than throughput.
+        # While writes are rejected or throttled, finding out whether there is room again matters more than throughput.
         is_fast = is_full or size.is_guess or (is_idle and saved > _SLICE_S)
         if is_fast and not size.is_current:
             with suppress(MemoryError):  # the last size stays
                 saved = max(0.0, saved - size.advance(_SLICE_S))
-        report()
+        node.report_state_size()
         if size.is_current:
             size.changed.clear()
             is_fast = False
@@ -56,7 +58,7 @@ async def monitor_size(raft: Raft[Any], size: StateSize, report: Callable[[], No
         if (limit := size.limit) is None:
             continue
         estimate = size.estimate()
-        is_full = estimate >= limit
+        is_full = estimate >= limit - 1
         if estimate >= limit * WARNING_FRACTION and now - warned_at >= _WARNING_INTERVAL_S:
             quota = raft.status.quota
             if quota is not None and (text := quota_warning(estimate, quota.limit, quota.enforced, raft.addr)):

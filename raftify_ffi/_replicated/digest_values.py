@@ -15,17 +15,21 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
 import msgspec
 
 from .._util.canonical import SETS
+from .codec.additions import Addition
 from .codec.compare import field_names
 
 SEQUENCES: Final = (list, tuple, deque)
 #: A value weighs 1, which stands for about 0.2 microseconds of work. Strings weigh 1 more for each 2**8 items.
 LENGTH_WEIGHT_SHIFT: Final = 8
+#: The extra weight of a scalar that is converted to text.
+_TEXT_WEIGHT: Final = 6
 _MIN_INT: Final = -(1 << 63)
 _MAX_INT: Final = (1 << 64) - 1
 _MAX_SHOWN_CHARS: Final = 200
@@ -107,12 +111,13 @@ class Canonicalizer:
 
     Args:
         part_fields: The fields of each `Replicated` class in the state.
-        hidden: The fields of records that the active class version does not have, as (class, name).
+        hidden: The fields of records that the active class version does not have.
     """
 
-    def __init__(self, part_fields: Mapping[type, Collection[str]], hidden: Collection[tuple[type, str]] = ()) -> None:
+    def __init__(self, part_fields: Mapping[type, Collection[str]], hidden: Collection[Addition] = ()) -> None:
         self._part_fields = part_fields
-        self._hidden = hidden
+        self._hidden = {(one.cls, one.attribute) for one in hidden if one.cls and one.complete}
+        self._hidden_keys = {one.name: one.version for one in hidden if not one.complete}
         self._converters: dict[type, Callable[[Any], Any]] = {}
         #: The weight that may still be converted before `TooHeavy` is raised. Callers set it.
         self.allowance: float = math.inf
@@ -133,6 +138,8 @@ class Canonicalizer:
             elif value is not None and not (kind is int and _MIN_INT <= value <= _MAX_INT):
                 value = (self._converters.get(kind) or self._new_converter(kind))(value)
             converted.append(value)
+        if self.allowance < 0:
+            raise TooHeavy
         return converted
 
     def fields_of(self, kind: type) -> list[str] | None:
@@ -142,8 +149,28 @@ class Canonicalizer:
         if (names := field_names(kind)) is None:
             return None
         stored_names = getattr(kind, "__struct_encode_fields__", names)
-        hidden = {name for cls, name in self._hidden if issubclass(kind, cls)}
+        hidden = self.hidden_fields(kind)
         return [name for _, name in sorted(zip(stored_names, names)) if name not in hidden]
+
+    def hidden_fields(self, kind: type) -> set[str]:
+        return {name for cls, name in self._hidden if issubclass(kind, cls)}
+
+    def check_keys(self, value: dict[Any, Any]) -> None:
+        """Raises if the dict may be a TypedDict with a key that only the nodes with newer code have."""
+        for key, version in self._hidden_keys.items():
+            if key in value:
+                raise RuntimeError(f"a dict has the key {key!r}, which cannot be compared before version {version}")
+
+    def _dict(self, value: dict[Any, Any]) -> Any:
+        if self._hidden_keys:
+            self.check_keys(value)
+        return {"dict": [self.convert(value), self.convert(value.values())]}
+
+    def _weighed(self, converter: Callable[[Any], Any], value: Any) -> Any:
+        canonical = converter(value)
+        if type(canonical) is dict:
+            self.allowance -= _TEXT_WEIGHT
+        return canonical
 
     def _new_converter(self, kind: type) -> Callable[[Any], Any]:
         self._converters[kind] = converter = self._converter(kind)
@@ -153,9 +180,10 @@ class Canonicalizer:
         if issubclass(kind, enum.Enum):
             return lambda member: self._as_plain(member.value)
         if issubclass(kind, SEQUENCES):
-            return self.convert
+            count = len(self.hidden_fields(kind))
+            return (lambda value: self.convert(value[:-count])) if count else self.convert
         if issubclass(kind, dict):
-            return lambda value: {"dict": [self.convert(value), self.convert(value.values())]}
+            return self._dict
         if issubclass(kind, SETS):
             return lambda value: {"set": sorted(self.convert(value), key=encoded)}
         if (names := self.fields_of(kind)) is not None:
@@ -167,7 +195,7 @@ class Canonicalizer:
             return lambda value: self._as_plain(bytes(value))
         for base, converter in _SCALARS.items():
             if issubclass(kind, base):
-                return converter
+                return converter if base in (bool, int, float) else partial(self._weighed, converter)
         return lambda _: {"unsupported": kind.__name__}  # no snapshot can hold it, which is reported separately
 
     def _as_plain(self, value: Any) -> Any:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 import math
 from collections import deque
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, Final
@@ -34,6 +34,8 @@ _MAX_ENTRY_WEIGHT: Final = 4_000
 _ENTRY_OVERHEAD_WEIGHT: Final = 8
 _STRING_PIECE_LENGTH: Final = 1 << 18
 _KEYS_PER_COPY: Final = 20_000
+#: Commands wait for up to 45 ns per key, if the keys are scattered in memory.
+_MAX_KEYS_PER_PAUSE: Final = 750_000
 _MEMBERS_PER_BUCKET: Final = 1_000
 
 
@@ -74,14 +76,14 @@ def _fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:
     return child(fetch(), key)
 
 
-def _copied(keys: Collection[Any]) -> Generator[Pause, None, Iterator[Any]]:
-    """Copies references in chunks, and returns an iterator that frees each chunk after use."""
+def _copied(keys: Iterable[Any], count: int, is_reversed: bool = False) -> Generator[Pause, None, Iterator[Any]]:
+    """Copies the first `count` references in chunks, and returns an iterator that frees each chunk after use."""
     chunks: deque[Sequence[Any]] = deque()
-    for chunk in untracked_chunks(keys, len(keys), _KEYS_PER_COPY):
+    for chunk in untracked_chunks(keys, count, _KEYS_PER_COPY):
         chunks.append(chunk)
         if len(chunk) == _KEYS_PER_COPY:
             yield Pause.BREATHE
-    return chain.from_iterable(chunks.popleft() for _ in range(len(chunks)))
+    return chain.from_iterable(chunks.pop()[::-1] if is_reversed else chunks.popleft() for _ in range(len(chunks)))
 
 
 class StateWalk:
@@ -93,7 +95,7 @@ class StateWalk:
             if parent:
                 part_fields[interface.parts[parent].cls].add(name.rpartition(".")[2])
         hidden = [one for field in interface.fields.values() for one in field.own.hidden]
-        self._values = Canonicalizer(part_fields, {(one.cls, one.name) for one in hidden if one.cls})
+        self._values = Canonicalizer(part_fields, hidden)
         #: How to fetch each field, by its label. The fields of a dict of parts are covered by that dict.
         self._fields: dict[str, Fetch] = {}
         fetchers: dict[str, Fetch] = {"": lambda: state}
@@ -149,15 +151,16 @@ class StateWalk:
         header: Any
         # Keys are copied before the first pause, while the value still has the type that is seen here.
         if isinstance(value, dict):
-            keys = yield from _copied(value)
-            header, contents = "dict", self._children(partial(self._key_label, path), fetch, keys, _value_at, depth)
+            self._values.check_keys(value)
+            keys = yield from _copied(value, min(len(value), _MAX_KEYS_PER_PAUSE))
+            header, contents = "dict", self._items(path, fetch, keys, len(value) >= _MAX_KEYS_PER_PAUSE, depth)
         elif isinstance(value, SEQUENCES):
             if isinstance(value, deque):  # indexing is not O(1)
                 fetch = partial(tuple, tuple(value))
-            indexes = range(len(value))
+            indexes = range(len(value) - len(self._values.hidden_fields(type(value))))
             header, contents = "list", self._children(lambda at: f"{path}[{at}]", fetch, indexes, _item_at, depth)
         elif isinstance(value, SETS):
-            members = yield from _copied(value)
+            members = yield from _copied(value, len(value))
             header, contents = "set", self._members(path, members, len(value))
         elif isinstance(value, (str, bytes, bytearray)):
             header, contents = "string", self._pieces(path, bytes(value) if isinstance(value, bytearray) else value)
@@ -171,6 +174,15 @@ class StateWalk:
             yield Pause.FULL
         if contents is not None:
             yield from contents
+
+    def _items(self, path: str, fetch: Fetch, keys: Iterable[Any], may_have_more: bool, depth: int) -> Steps:
+        """Adds the items of a dict. The remaining keys of a very large one are copied later, starting from its end."""
+        label = partial(self._key_label, path)
+        yield from self._children(label, fetch, keys, _value_at, depth)
+        if may_have_more and isinstance(value := fetch(), dict):
+            keys = yield from _copied(reversed(value), max(0, len(value) - _MAX_KEYS_PER_PAUSE), is_reversed=True)
+            del value
+            yield from self._children(label, fetch, keys, _value_at, depth)
 
     def _children(self, label: Labeler, fetch: Fetch, keys: Iterable[Any], child: Child, depth: int) -> Steps:
         values, container = self._values, fetch()

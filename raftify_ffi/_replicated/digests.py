@@ -22,6 +22,8 @@ DIGEST_VERSION: Final = 1
 #: The first byte of a cursor: whether the slice hashes entries, or sorts the members of a set.
 _HASH: Final = b"h"
 _SORT: Final = b"s"
+#: What a slice costs in Python apart from its walk: waking the event loop, and passing on the request and the reply.
+_SLICE_OVERHEAD_S: Final = 0.0007
 
 
 class ClassDigests:
@@ -63,7 +65,7 @@ class ClassDigests:
             await self._advance(walk)
         parts = self._last_slice.parts()
         self._chain = short_hash(b"".join([self._chain, *(part.hash for part in parts)]))
-        seconds = time.thread_time() - self._started
+        seconds = time.thread_time() - self._started + _SLICE_OVERHEAD_S
         if not has_more:
             return StateDigest(parts, b"", 1.0, seconds)
         self._walk = walk

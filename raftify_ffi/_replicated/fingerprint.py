@@ -24,7 +24,7 @@ import sysconfig
 import types
 import typing
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
@@ -80,8 +80,27 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
                 found[name] = max(one.uses, its.uses) > newest
         return found
 
+    def within(self, max_bytes: int) -> Fingerprint:
+        """Returns a fingerprint whose JSON has at most this length. Commands that do not fit share one entry."""
+        fingerprint, kept = self, max((len(bodies) for _, _, bodies in self.classes), default=0)
+        while len(msgspec.json.encode(fingerprint)) > max_bytes and kept:
+            kept = kept * 7 // 8
+            fingerprint = Fingerprint(self.python, [(*one[:2], _merged(one[2], kept)) for one in self.classes])
+        return fingerprint
+
     def _bodies(self, version: int) -> dict[str, Body]:
         return next((bodies for oldest, newest, bodies in self.classes if oldest <= version <= newest), {})
+
+
+def _merged(bodies: dict[str, Body], kept: int) -> dict[str, Body]:
+    """Merges all but the first commands. Only nodes that have merged the same names compare the result."""
+    names = sorted(bodies)
+    if not (rest := [bodies[name] for name in names[kept:]]):
+        return bodies
+    source = _hash([one.source for one in rest]) if all(one.source for one in rest) else ""
+    merged = Body(source, _hash([one.bytecode for one in rest]), max(one.uses for one in rest))
+    label = f"one of the {len(rest)} commands from {names[kept][:50]} on ({_hash(names[kept:])[:6]})"
+    return {**{name: bodies[name] for name in names[:kept]}, label: merged}
 
 
 def command_name(kind: str, name: str) -> str:
@@ -113,7 +132,8 @@ class _Application:
         for kind in kinds:
             self._collect(kind.annotation)
         #: The version that added each field, by name.
-        self.added = {one.name: one.version for kind in kinds for one in kind.additions}
+        self.added = {one.attribute: one.version for kind in kinds for one in kind.additions}
+        self.added_keys = {one.name: one.version for kind in kinds for one in kind.additions if not one.complete}
         for cls in self._owners:
             self.added |= {name: one.version for name, one in layout_of(cls).marked.items()}
 
@@ -173,6 +193,14 @@ class _Application:
 
 def _default(where: str, text: str) -> tuple[str, Body]:
     return f"the default of {where}", Body(_hash([text]), _hash([text]))
+
+
+def _field_defaults(cls: Any) -> Iterable[tuple[str, Any]]:
+    if dataclasses.is_dataclass(cls):
+        return [(field.name, field.default) for field in dataclasses.fields(cls)]
+    if issubclass(cls, msgspec.Struct):
+        return zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__))
+    return cls._field_defaults.items() if issubclass(cls, tuple) and hasattr(cls, "_field_defaults") else ()
 
 
 def _is_standard(package: str, file: str | None) -> bool:
@@ -248,9 +276,9 @@ class _Walk:
             code = method.__code__ if isinstance(method, types.FunctionType) else None
             if code and code.co_name == name and not (dataclasses.is_dataclass(cls) and code.co_filename[:1] == "<"):
                 texts += [f"{name}={number}"] if (number := self.refer(method, cls)) else []
-        for field in dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ():
-            if field.name not in self._application.added and (text := _constant(field.default)):
-                texts.append(f"{field.name}={text}")
+        for name, default in _field_defaults(cls):
+            if name not in self._application.added and (text := _constant(default)):
+                texts.append(f"{name}={text}")
         return " ".join(texts)
 
     def _attribute(self, name: str, owner: type[Any] | None) -> str:
@@ -313,6 +341,8 @@ class _Walk:
             self._uses = max(self._uses, self._application.added.get(node.arg or "", 0))
         if isinstance(node, ast.Constant):
             node = node.value
+            if isinstance(node, str):  # it may be the key of a TypedDict
+                self._uses = max(self._uses, self._application.added_keys.get(node, 0))
         if not isinstance(node, ast.AST):
             return hex(node) if type(node) is int else ascii(node)
         fields = ((name, getattr(node, name, None)) for name in sorted(node._fields) if name not in _IGNORED_FIELDS)

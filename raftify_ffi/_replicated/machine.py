@@ -12,6 +12,7 @@ actual version, which is still the old one if the upgrade failed.
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
@@ -26,7 +27,7 @@ from .._ffi.logs import raft_log
 from .._model.call_format import EncodedCall, read_call
 from .._model.digests import StateDigest
 from .._model.store import Applied, StoreMethods, placed
-from .._util.collector import without_collections
+from .._util.collector import collections_paused
 from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
 from .class_checks import enums_of, problems_of, problems_of_upgrade
@@ -35,7 +36,7 @@ from .digests import DIGEST_VERSION, ClassDigests
 from .fingerprint import command_name
 from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
 from .frees_space import frees_space
-from .inactive_fields import Drafts, guard_fields
+from .inactive_fields import Drafts, guard_fields, reset_added_fields
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
 from .queries import answer_query, run_query
@@ -54,6 +55,8 @@ from .watch_index import Watched
 _YIELD_INTERVAL_S: Final = 0.004
 #: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
 _MAX_COPY_BYTES: Final = 4096
+#: A restore of this size ends with a full garbage collection.
+_COLLECT_AFTER_BYTES: Final = 4 << 20
 #: The maximum number of versions that a node can announce.
 _MAX_VERSIONS: Final = 64
 
@@ -96,7 +99,7 @@ class Machine:
         self._attributes = len(state.__dict__)
         self._watched = Watched(self, self._moment)
         self._digests = ClassDigests()
-        self.size = StateSize(lambda: self.state)
+        self.size = StateSize(lambda: self.state, lambda: self._moment.index)
         #: The current batch: the index, term and time of its remaining commands, and what they have in common.
         self._positions: Iterator[tuple[int, int, float]] = iter(())
         self._ticks_per_second, self._batch_version, self._batch_format = 1.0, 1, 1
@@ -388,6 +391,8 @@ class Machine:
         strict = new.format >= 2
         if strict and (problems := problems_of_upgrade(old, new)):
             raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
+        for _ in reset_added_fields(old, old_state):
+            await self._rest()
         moment._entry, RUNNING.moment = b"", moment
         RUNNING.drafts = Drafts(new.version) if guard_fields(new) else None
         try:
@@ -543,14 +548,17 @@ class Machine:
         reading = Reading(self.declared, self._moment)
         self._rested = time.monotonic()
         size = 0
-        async for chunk in chunks:
-            size += len(chunk)
-            for _ in without_collections(reading.take(chunk)):
-                check_headroom()
-                await self._rest()
-        if not reading.is_empty:
-            self._take(reading)
-            self.size.reset(size)
+        with collections_paused:  # the collector would scan the growing state again and again
+            async for chunk in chunks:
+                size += len(chunk)
+                for _ in reading.take(chunk):
+                    check_headroom()
+                    await self._rest()
+            if not reading.is_empty:
+                self._take(reading)
+                self.size.reset(size)
+        if size >= _COLLECT_AFTER_BYTES and gc.isenabled():
+            gc.collect()  # one scan now, instead of one for each generation while commands run
 
     def _take(self, reading: Reading) -> None:
         head, interface = reading.head, reading.interface

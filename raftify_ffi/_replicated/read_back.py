@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 
-from .codec.compare import difference, loss
+from .codec.compare import attribute_difference, difference, loss
+from .codec.stored import construct
 from .codec.values import Codec, has_large_ints, types_in
 from .layout import Field
 from .replicated import Interface
+
+_INVALID: Final = (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 
 
 class ReadBack:
@@ -30,9 +33,12 @@ class ReadBack:
         #: A description of the first tolerated change in each field.
         self._changes = changes
 
+    @property
+    def is_initial(self) -> bool:
+        return self._mode == "initial"
+
     def encode(self, field: Field, codec: Codec, value: Any, check: bool) -> bytes:
         """Encodes a field or a piece of one, and verifies it if `check` is set. Raises a `TypeError` that names the field."""
-        where = f"{self.interface.cls.__name__}.{field.name}"
         try:
             if not check:
                 return codec.encode(value)
@@ -45,17 +51,33 @@ class ReadBack:
             fails = self._mode == "strict" or _every_release_rejects(value, codec.read(data))
             if not fails and self._mode == "initial":
                 changed = loss(value, restored)
-        except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
-            raise TypeError(
-                f"{where} holds a value that is not a valid {field.kind.text}: {error}; run a command that corrects "
-                "the value"
-            ) from None
-        text = f"{where} holds {changed}; it is declared as {field.kind.text}"
+        except _INVALID as error:
+            raise self._invalid(field, error) from None
+        self._report(field, changed, fails)
+        return data
+
+    def construct(self, field: Field, record: Any, fields: dict[str, Any]) -> Any:
+        """Builds a record from copies of its fields as a restore does, and verifies what `__post_init__` derives."""
+        try:
+            restored = construct(type(record), fields)
+            changed = attribute_difference(record, restored)
+        except _INVALID as error:
+            raise self._invalid(field, error) from None
+        self._report(field, changed, bool(changed) and self._mode == "strict")
+        return restored
+
+    def _invalid(self, field: Field, error: Exception) -> TypeError:
+        return TypeError(
+            f"{self.interface.cls.__name__}.{field.name} holds a value that is not a valid {field.kind.text}: {error}; "
+            "run a command that corrects the value"
+        )
+
+    def _report(self, field: Field, changed: str, fails: bool) -> None:
+        text = f"{self.interface.cls.__name__}.{field.name} holds {changed}; it is declared as {field.kind.text}"
         if fails:
             raise TypeError(text)
         if changed:
             self._changes.setdefault(field.name, text)
-        return data
 
 
 def _every_release_rejects(value: Any, decoded: Any) -> bool:

@@ -1,36 +1,46 @@
 """Adds up the memory that a state uses, in small steps between which commands may change it.
 
-Every value is visited, because a sample would miss a few large values among many small ones. Containers are sized by
-their length and not by their capacity, so that deleting entries makes room immediately.
+Every value is visited, because a sample would miss a few large values among many small ones. Values are handled in
+columns of one type, which keeps the loops in C. Containers are sized by their length and not by their capacity, so that
+deleting entries makes room immediately.
 """
 
 from __future__ import annotations
 
 import enum
-import gc
 from collections import deque
-from collections.abc import Iterator
-from sys import getsizeof
-from typing import Any, Final, cast
+from collections.abc import Iterator, Sized
+from itertools import chain, compress, islice, repeat
+from operator import is_, itemgetter, methodcaller
+from sys import getrefcount, getsizeof
+from typing import Any, Final
 
-from .._util.collector import untracked
+from .._util.live_iteration import live_blocks
 from .codec.compare import field_names
 from .context import RESERVED_ATTRIBUTE
 from .replicated import Replicated
 
-#: The number of objects that one step visits.
-OBJECTS_PER_STEP: Final = 1000
-#: Larger containers are copied, and visited in blocks of this many items.
-_BLOCK_ITEMS: Final = 128
-#: A shared value of this size is counted once in the whole state. A smaller one is counted once in each step.
-_LARGE_VALUE_BYTES: Final = 2048
-#: Only a value that contains itself makes this many objects wait. The walk then ends early.
-_MAX_PENDING_OBJECTS: Final = 1 << 20
+#: The number of objects that one step visits, roughly.
+OBJECTS_PER_STEP: Final = 4000
+#: The most items that are taken from containers at a time.
+_BLOCK_ITEMS: Final = 2000
+#: Tuples of up to this length are visited by position.
+_MAX_TUPLE_COLUMNS: Final = 16
+#: What a column costs in addition to its objects.
+_COLUMN_OVERHEAD_OBJECTS: Final = 100
+#: How many values of a column are tested for other references.
+_SHARING_SAMPLES: Final = 32
+#: A shared value of this length is counted once in the whole state. A shorter one is counted once in each block.
+_LARGE_VALUE_LENGTH: Final = 2048
+#: Only a value that contains itself is nested more deeply.
+_MAX_DEPTH: Final = 40
+_MAX_WATCHED_CONTAINERS: Final = 128
 #: The average space that the allocator adds to an object.
 _PADDING_BYTES: Final = 8
+_NUMBER_BYTES: Final = 32
 #: The typical size of a container without its items, and of the slot for each item.
-_DICT_BYTES: Final = 140, 42
-_COLLECTION_BYTES: Final[dict[type, tuple[int, int]]] = {
+_CONTAINER_BYTES: Final[dict[type, tuple[int, int]]] = {
+    dict: (140, 42),
     tuple: (48, 8),
     list: (64, 9),
     deque: (624, 9),
@@ -39,85 +49,129 @@ _COLLECTION_BYTES: Final[dict[type, tuple[int, int]]] = {
 }
 
 
-class _Rest:
-    """The items of a large container that have not been visited. For a dict, it has the keys and the values."""
-
-    __slots__ = ("columns",)
-
-    def __init__(self) -> None:
-        self.columns: list[list[Any]] = []
-
-    def next_block(self) -> list[Any]:
-        block: list[Any] = [self] if any(len(column) > _BLOCK_ITEMS for column in self.columns) else []
-        for column in self.columns:
-            block += column[-_BLOCK_ITEMS:]
-            del column[-_BLOCK_ITEMS:]
-        return block
+def _most_references(column: list[Any]) -> int:
+    return max(map(getrefcount, column[:: len(column) // _SHARING_SAMPLES | 1]))
 
 
-def walk(state: Replicated) -> Iterator[int]:
-    """Yields the bytes found in each step."""
-    stack: list[Any] = [state]
-    large: set[int] = set()
-    entered: dict[int, Any] = {}
-    while 0 < len(stack) < _MAX_PENDING_OBJECTS:
-        size = 0
-        # Holding the values keeps their ids unique.
-        seen: dict[int, Any] = {}
-        for _ in range(OBJECTS_PER_STEP):
-            if not stack:
-                break
-            value = stack.pop()
-            kind = type(value)
-            if kind is _Rest:
-                stack += value.next_block()
-                continue
-            if (identity := id(value)) in seen:
-                continue
-            seen[identity] = value
-            if kind is str or kind is bytes:
-                own = value.__sizeof__() + _PADDING_BYTES
-                if own < _LARGE_VALUE_BYTES:
-                    size += own
-                elif identity not in large:
-                    large.add(identity)
-                    size += own
-            elif kind is int or kind is float:
-                size += 32
-            elif isinstance(value, tuple) and len(value) <= _BLOCK_ITEMS:
-                size += 48 + 8 * len(value)
-                stack += value
-            elif value is not None:
-                own, columns = _contents(value)
-                size += own
-                if not columns or len(columns[0]) <= _BLOCK_ITEMS:
-                    for column in columns:
-                        stack += column
-                elif identity not in entered:
-                    entered[identity] = value
-                    stack.append(rest := _Rest())
-                    for column in columns:
-                        rest.columns.append(cast("list[Any]", untracked(column)))
-                        if len(column) > 100 * OBJECTS_PER_STEP:
-                            yield 0  # the copy took as long as many steps
-        yield size
+def _references_of_unshared_value() -> int:
+    container = [object()]
+    return _most_references(list(container))
 
 
-def _contents(value: Any) -> tuple[int, tuple[Any, ...]]:
-    """Returns the size of an object without the values that it holds, and the collections of those values."""
-    if isinstance(value, dict):
-        return _DICT_BYTES[0] + _DICT_BYTES[1] * len(value), (value.keys(), value.values())
-    kind = type(value)
-    if (sizes := _COLLECTION_BYTES.get(kind)) is not None:
-        return sizes[0] + sizes[1] * len(value), (value,)
-    if isinstance(value, Replicated):
-        skipped = (RESERVED_ATTRIBUTE, *getattr(kind, "_UNMEASURED", ()))
-        fields = [one for name, one in list(value.__dict__.items()) if name not in skipped]
-        return getsizeof(value) + _DICT_BYTES[0], (fields,)
-    if isinstance(value, (enum.Enum, type, bool)):
-        return 0, ()
-    if field_names(kind) is None:
-        return getsizeof(value) + _PADDING_BYTES, ()
-    # Unlike `vars`, this does not make Python create a dict for each object.
-    fields = gc.get_referents(value)
-    return getsizeof(value) + 8 * len(fields) + 2 * _PADDING_BYTES, (fields,)
+_UNSHARED_REFERENCES: Final = _references_of_unshared_value()
+
+
+class SizeWalk:
+    """One pass over a state. Each item of `steps` is one step, and `size` is complete after the last."""
+
+    def __init__(self, state: Replicated) -> None:
+        self.size = 0
+        #: The containers in fields and the large ones, and their total length when they were visited.
+        self._watched: list[Sized] = []
+        self._watched_items = 0
+        self._visited = 0
+        #: The shared values of the current block and the large containers, by id. Holding them keeps the ids unique.
+        self._seen: dict[int, Any] = {}
+        self._entered: dict[int, Any] = {}
+        self._large_values: set[int] = set()
+        self.steps = self._walk(state)
+
+    @property
+    def added_items(self) -> int:
+        """How many items the main containers have gained since they were visited. It is negative if they have shrunk."""
+        return sum(map(len, self._watched)) - self._watched_items
+
+    def _walk(self, state: Replicated) -> Iterator[None]:
+        yield from self._column([state], 0)
+        self._seen, self._entered, self._large_values = {}, {}, set()
+
+    def _column(self, values: list[Any], depth: int) -> Iterator[None]:
+        if not values or depth > _MAX_DEPTH:
+            return
+        self._visited += len(values) + _COLUMN_OVERHEAD_OBJECTS
+        if self._visited >= OBJECTS_PER_STEP:
+            self._visited = 0
+            yield
+        if _most_references(values) > _UNSHARED_REFERENCES:
+            values = self._unseen(values)
+        kinds = set(map(type, values))
+        for kind in kinds:
+            group = values if len(kinds) == 1 else list(compress(values, map(is_, map(type, values), repeat(kind))))
+            if kind is int or kind is float:
+                self.size += _NUMBER_BYTES * len(group)
+            elif kind is str or kind is bytes:
+                self._strings(kind, group)
+            elif not issubclass(kind, (type(None), bool, enum.Enum, type)):
+                yield from self._objects(kind, group, depth + 1)
+
+    def _unseen(self, values: list[Any]) -> list[Any]:
+        if values[0] is values[-1] and all(map(is_, values, repeat(values[0]))):
+            values = values[:1]
+        seen, before = self._seen, len(self._seen)
+        seen.update(zip(map(id, values), values))
+        return list(islice(reversed(seen.values()), len(seen) - before))
+
+    def _strings(self, kind: Any, values: list[Any]) -> None:
+        length = sum(map(len, values))
+        is_wide = kind is str and not all(map(str.isascii, values))
+        self.size += _PADDING_BYTES * len(values)
+        self.size += sum(map(kind.__sizeof__, values)) if is_wide else length + kind().__sizeof__() * len(values)
+        if length >= _LARGE_VALUE_LENGTH and max(map(len, values)) >= _LARGE_VALUE_LENGTH:
+            for value in (one for one in values if len(one) >= _LARGE_VALUE_LENGTH):
+                self.size -= value.__sizeof__() if id(value) in self._large_values else 0
+                self._large_values.add(id(value))
+
+    def _objects(self, kind: Any, values: list[Any], depth: int) -> Iterator[None]:
+        base = next((one for one in kind.__mro__ if one in _CONTAINER_BYTES), None)
+        if base is not None:
+            yield from self._containers(base, values, depth)
+        elif issubclass(kind, Replicated):
+            self.size += (getsizeof(values[0]) + _CONTAINER_BYTES[dict][0]) * len(values)
+            skipped = (RESERVED_ATTRIBUTE, *getattr(kind, "_UNMEASURED", ()))
+            for name in [name for name in list(vars(values[0])) if name not in skipped]:
+                yield from self._column(list(map(methodcaller("get", name), map(vars, values))), depth)
+        elif (names := field_names(kind)) is None:
+            self.size += sum(map(getsizeof, values)) + _PADDING_BYTES * len(values)
+        else:
+            self.size += (getsizeof(values[0]) + 8 * len(names) + 2 * _PADDING_BYTES) * len(values)
+            for name in names:  # `vars` would make Python create a dict for each object
+                yield from self._column(list(map(getattr, values, repeat(name), repeat(None))), depth)
+
+    def _containers(self, base: type, containers: list[Any], depth: int) -> Iterator[None]:
+        items, (own, slot) = sum(map(len, containers)), _CONTAINER_BYTES[base]
+        if base is tuple and items <= _MAX_TUPLE_COLUMNS * len(containers) and len(set(map(len, containers))) == 1:
+            self.size += own * len(containers) + slot * items
+            for at in range(len(containers[0])):
+                yield from self._column(list(map(itemgetter(at), containers)), depth)
+            return
+        if items > _BLOCK_ITEMS and len(containers) > 1:
+            count = max(1, len(containers) // (1 + items // _BLOCK_ITEMS))
+            for at in range(0, len(containers), count):
+                yield from self._containers(base, containers[at : at + count], depth)
+            return
+        if items > _BLOCK_ITEMS and id(containers[0]) in self._entered:
+            return
+        self.size += own * len(containers) + slot * items
+        if len(containers) == 1 and base is not tuple and len(self._watched) < _MAX_WATCHED_CONTAINERS:
+            self._watched += containers
+            self._watched_items += items
+        if items > _BLOCK_ITEMS:
+            self._entered[id(containers[0])] = containers[0]
+            yield from self._large_container(containers[0], depth)
+            return
+        columns = [list(chain.from_iterable(containers))]
+        if base is dict:
+            columns.append(list(chain.from_iterable(map(dict.values, containers))))
+        for column in columns:
+            yield from self._column(column, depth)
+
+    def _large_container(self, container: Any, depth: int) -> Iterator[None]:
+        before, length, visited = self.size, len(container), 0
+        for columns in live_blocks(container, _BLOCK_ITEMS):
+            self._seen = {}
+            visited += len(columns[0])
+            for column in columns:
+                yield from self._column(column, depth)
+        # A dict that compacts its table moves items behind the iterator. They count as average ones.
+        if 0 < visited < (remaining := min(length, len(container))):
+            self.size += (self.size - before) * (remaining - visited) // visited

@@ -7,6 +7,8 @@ No step blocks the event loop for more than a few milliseconds.
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final
@@ -29,6 +31,9 @@ from .versions import Versions
 _MAGIC: Final = "raftify"
 #: The keys that the head of a state always has.
 _REQUIRED_HEAD_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
+
+#: After a pause, the commands that have waited get this long before the encoding competes with them.
+_HEAD_START_S: Final = 0.01
 
 #: The last value of each state.
 _END_MARKER: Final = row(msgpack.encode(None))
@@ -80,17 +85,20 @@ async def captured(
     the event loop.
     """
     interface = read_back.interface
+    started = time.monotonic()
     jobs: deque[Job] = deque([(head(interface, index, now, versions),)])
     for field in interface.fields.values():
         for job in without_collections(capture(read_back, field, state)):
             jobs.append(job)
             await rest()
     jobs.append((_END_MARKER,))
-    return _encoded(jobs, rest)
+    return _encoded(jobs, rest, time.monotonic() - started)
 
 
-async def _encoded(jobs: deque[Job], rest: Rest) -> AsyncIterator[bytes]:
+async def _encoded(jobs: deque[Job], rest: Rest, paused_s: float) -> AsyncIterator[bytes]:
     """Runs the jobs. Each one is freed in a step of its own, even if the snapshot fails."""
+    if paused_s > _HEAD_START_S:
+        await asyncio.sleep(_HEAD_START_S)
     try:
         for chunk in without_collections(chunks_of(jobs.popleft() for _ in range(len(jobs)))):
             if chunk:

@@ -20,10 +20,11 @@ from msgspec import msgpack
 
 from .._util.collector import untracked, untracked_chunks
 from .codec.annotations import look
-from .codec.shapes import Items, Shape
+from .codec.shapes import Items, Record, Shape
 from .layout import Field
 from .read_back import ReadBack
 from .snapshot_columns import Build, Columns, TooLarge
+from .snapshot_hooks import check_hook, has_hook
 from .snapshot_parts import PartValues, value_of
 
 #: The first byte of every row.
@@ -149,7 +150,10 @@ class _Writer:
                     yield partial(later._encoded_items, items, source)
             else:
                 yield from self._item_segments(items, _source(value))
-        elif (record := shape.record(value)) is not None:
+        elif (record := shape.record(value)) is not None and not (has_hook(value) and self._read_back.is_initial):
+            if has_hook(value):
+                steps = partial(check_hook, self._read_back, self._field, self, shape, value)
+                yield from steps() if later is not None else (lambda check: steps() if check else (),)
             yield _header(record.is_map, len(record.fields))
             for name, inner, item in record.fields:
                 yield name
@@ -158,6 +162,17 @@ class _Writer:
             yield partial(self._encoded_text, value)
         else:
             yield self._encode(shape, value, True)
+
+    def parts(self, shape: Shape, value: Any) -> Items | Record | None:
+        return None if _copy(shape, [(value,)]) else _items(shape, value) or shape.record(value)
+
+    def restored_batches(self, items: Items, container: Any) -> Iterator[tuple[Any, list[Any]]]:
+        if items.fixed:
+            yield from ((one[0] if items.key is None else zip(*one), []) for one in _slices(container))
+            return
+        for count, segment, large in self._batches(items, _source(container)):
+            data = b"".join(_encoded((_header(items.key is not None, count), segment), False))
+            yield items.batch.codec.restore(data), large
 
     def _item_segments(self, items: Items, source: _Source) -> Iterator[_Segment]:
         for _, segment, large in self._batches(items, source):

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import accumulate, chain, compress, islice, repeat
-from operator import attrgetter, is_, itemgetter, methodcaller
+from operator import attrgetter, is_, itemgetter
 from typing import Any, Final
 from uuid import UUID
 
@@ -37,7 +37,7 @@ class TooLarge(Exception):
     """The batch exceeds a limit."""
 
 
-class _Unchanged:
+class Unchanged:
     """A column that is kept by reference."""
 
     def __init__(self, values: Sequence[Any]) -> None:
@@ -49,6 +49,9 @@ class _Unchanged:
 
 class Columns:
     """Copies one batch. `path` arguments identify a column within the values."""
+
+    #: Whether a mutable container is kept by reference if all its items are.
+    _KEEPS_CONTAINERS = False
 
     def __init__(self, max_objects: int, max_bytes: int) -> None:
         self._max_objects, self._max_bytes = max_objects, max_bytes
@@ -72,8 +75,8 @@ class Columns:
         builds = {
             kind: self._of_type(kind, tuple(compress(values, map(is_, types, repeat(kind)))), path) for kind in kinds
         }
-        if all(isinstance(build, _Unchanged) for build in builds.values()):
-            return _Unchanged(values)
+        if all(isinstance(build, Unchanged) for build in builds.values()):
+            return Unchanged(values)
 
         def merge() -> Sequence[Any]:
             sources = {kind: iter(build()) for kind, build in builds.items()}
@@ -86,9 +89,6 @@ class Columns:
             raise TooLarge
 
     def _of_type(self, kind: Any, values: Sequence[Any], path: str) -> Build:
-        if kind is str or kind is bytes:
-            self._bytes += sum(map(len, values))
-            self._reserve(0)
         if kind in _SCALARS or issubclass(kind, enum.Enum):
             return self._scalars(kind, values, path)
         if kind is tuple or (issubclass(kind, tuple) and hasattr(kind, "_fields") and not kind.__dictoffset__):
@@ -101,27 +101,32 @@ class Columns:
         if names := field_names(kind):
             try:
                 build = self._records(kind, values, list(map(attrgetter, names)), path)
-                if _can_rebuild(kind, values, len(names)):
+                if self._can_rebuild(kind, values, len(names)):
                     return build
             except AttributeError:
                 pass  # the read-back check reports it
         elif issubclass(kind, (dict, list, tuple, set, frozenset)):
             self._containers(dict if issubclass(kind, dict) else list, values, path)  # only for its size
         self.is_complete = False
-        return _Unchanged(values)
+        return Unchanged(values)
 
     def _scalars(self, kind: type, values: Sequence[Any], path: str) -> Build:
-        return _Unchanged(values)
+        if kind is str or kind is bytes:
+            self._bytes += sum(map(len, values))
+            self._reserve(0)
+        return Unchanged(values)
 
     def _containers(self, kind: Any, values: Sequence[Any], path: str) -> Build:
         lengths = untracked(map(len, values))
         self._reserve(sum(lengths))
-        items = self.copy(tuple(chain.from_iterable(values)), f"{path}[]")
+        items = self.copy(_flattened(values), f"{path}[]")
         if kind is dict or kind is PartValues:
-            mapped = self.copy(tuple(chain.from_iterable(map(methodcaller("values"), values))), f"{path}{{}}")
+            mapped = self.copy(_flattened(tuple(map(kind.values, values))), f"{path}{{}}")
+            if self._KEEPS_CONTAINERS and isinstance(items, Unchanged) and isinstance(mapped, Unchanged):
+                return Unchanged(values)
             return lambda: tuple(map(dict, map(islice, repeat(zip(items(), mapped())), lengths)))
-        if isinstance(items, _Unchanged) and issubclass(kind, (tuple, frozenset)):
-            return _Unchanged(values)
+        if isinstance(items, Unchanged) and (self._KEEPS_CONTAINERS or issubclass(kind, (tuple, frozenset))):
+            return Unchanged(values)
 
         def build() -> Sequence[Any]:
             spans = map(slice, accumulate(lengths, initial=0), accumulate(lengths))
@@ -134,9 +139,17 @@ class Columns:
         fields = [self.copy(tuple(map(get, values)), f"{path}.{at}") for at, get in enumerate(getters)]
         # Encoding an object creates its `__dict__`, which would then use memory permanently. So even frozen objects
         # that can have one are copied.
-        if is_frozen(kind) and not kind.__dictoffset__ and all(isinstance(one, _Unchanged) for one in fields):
-            return _Unchanged(values)
+        if is_frozen(kind) and not kind.__dictoffset__ and all(isinstance(one, Unchanged) for one in fields):
+            return Unchanged(values)
         return lambda: self._build_records(kind, [build() for build in fields])
+
+    def _can_rebuild(self, kind: Any, records: Sequence[Any], fields: int) -> bool:
+        """Whether the fields are all there is to these records, and building one runs no code of the application."""
+        if issubclass(kind, msgspec.Struct):
+            return not hasattr(kind, "__post_init__") and not kind.__struct_config__.dict
+        if kind.__new__ is not object.__new__ or hasattr(kind, "__del__"):
+            return False
+        return not has_extra_attributes(kind, list(_with_dict(kind, records, fields)))
 
     def _build_records(self, kind: Any, fields: list[Sequence[Any]]) -> Sequence[Any]:
         if issubclass(kind, tuple):
@@ -150,20 +163,15 @@ class Columns:
         return records
 
 
+def _flattened(collections: Sequence[Any]) -> Sequence[Any]:
+    return tuple(collections[0] if len(collections) == 1 else chain.from_iterable(collections))
+
+
 def is_frozen(kind: Any) -> bool:
     """Whether the fields of a tuple, Struct or dataclass cannot be assigned."""
     if issubclass(kind, tuple):
         return True
     return bool((kind.__struct_config__ if issubclass(kind, msgspec.Struct) else kind.__dataclass_params__).frozen)
-
-
-def _can_rebuild(kind: Any, records: Sequence[Any], fields: int) -> bool:
-    """Whether the fields are all there is to these records, and building one runs no code of the application."""
-    if issubclass(kind, msgspec.Struct):
-        return not hasattr(kind, "__post_init__") and not kind.__struct_config__.dict
-    if kind.__new__ is not object.__new__ or hasattr(kind, "__del__"):
-        return False
-    return not has_extra_attributes(kind, list(_with_dict(kind, records, fields)))
 
 
 def _with_dict(kind: Any, records: Sequence[Any], fields: int) -> Iterator[Any]:

@@ -2,16 +2,19 @@
 
 Decoding creates a new object for each occurrence of a value. Within a row, all repetitions are merged. A table of
 every value in the state would need more memory than it saves, so only a sample of each column is indexed. A column
-enters the table once its samples turn up in other rows.
+enters the table once its samples turn up in other rows. Searching takes longer than decoding, so in a field without
+repetitions, most rows are only sampled.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from itertools import islice
+from operator import is_
 from typing import Any, Final
 from uuid import UUID
 
@@ -19,7 +22,7 @@ from msgspec import Struct, msgpack
 
 from .._util.collector import untracked
 from .codec.compare import field_names
-from .snapshot_columns import Build, Columns, TooLarge, is_frozen
+from .snapshot_columns import Build, Columns, TooLarge, Unchanged, is_frozen
 
 #: Equal values of these types are indistinguishable, apart from the sign of a float zero.
 _SHARED_TYPES: Final = frozenset((str, bytes, int, float, date, timedelta, UUID))
@@ -29,6 +32,8 @@ _SAMPLE_INTERVAL: Final = 64
 _MIN_OVERLAP: Final = 0.25
 #: Strings and bytes of this average length always enter the table, which costs little by comparison.
 _LONG_VALUE_BYTES: Final = 512
+#: After this many rows of a field without a repetition, only one in that many is searched.
+_SEARCH_INTERVAL_ROWS: Final = 8
 #: The number of objects that are copied at a time.
 _MAX_OBJECTS: Final = 1 << 18
 
@@ -57,39 +62,77 @@ class _Table:
                 self._indexed.add(source)
                 for values in self._unindexed.pop(source, ()):
                     self._known.update(zip(values, values))
-        is_long = isinstance(new[0], (str, bytes)) and sum(map(len, new)) >= _LONG_VALUE_BYTES * len(new)
-        if is_long or path in self._indexed:
+        if self.indexes(new, path):
             self._known.update(zip(new, new))
         else:
-            self._unindexed[path].append(new)
-            self._samples.update(dict.fromkeys(new[_SAMPLE_INTERVAL // 2 :: _SAMPLE_INTERVAL], path))
+            self.sample(new, path)
+
+    def indexes(self, values: Sequence[Any], path: str) -> bool:
+        """Whether these values belong in the table."""
+        is_long = isinstance(values[0], (str, bytes)) and sum(map(len, values)) >= _LONG_VALUE_BYTES * len(values)
+        return is_long or path in self._indexed
+
+    def sample(self, values: Sequence[Any], path: str) -> None:
+        self._unindexed[path].append(values)
+        self._samples.update(dict.fromkeys(values[_SAMPLE_INTERVAL // 2 :: _SAMPLE_INTERVAL], path))
 
 
 class _SharingColumns(Columns):
     """Rebuilds one row from shared values. Rebuilt dataclasses also store their fields inline, unlike decoded ones."""
 
-    def __init__(self, tables: defaultdict[type, _Table]) -> None:
+    _KEEPS_CONTAINERS = True
+
+    def __init__(self, tables: defaultdict[type, _Table], searches: bool = True) -> None:
         super().__init__(_MAX_OBJECTS, 1 << 62)
-        self._tables = tables
+        self._tables, self._searches = tables, searches
+        self.has_repetitions = False
         self._in_row: defaultdict[type, dict[Any, Any]] = defaultdict(dict)
 
     def _scalars(self, kind: type, values: Sequence[Any], path: str) -> Build:
         if kind is Decimal or kind is datetime:
             # Equal values of these types can differ in precision or time zone.
-            return lambda: tuple(map(self._in_row[kind].setdefault, map(str, values), values))
-        if kind not in _SHARED_TYPES or (kind is float and _NEGATIVE_ZERO in msgpack.encode(values)):
-            return lambda: values
-        return lambda: self._tables[kind].share(values, path, self._in_row[kind])
+            shared: Sequence[Any] = tuple(map(self._in_row[kind].setdefault, map(str, values), values))
+        elif kind not in _SHARED_TYPES or (kind is float and _NEGATIVE_ZERO in msgpack.encode(values)):
+            shared = values
+        else:
+            shared = self._through_table(kind, values, path)
+        if shared is values or all(map(is_, shared, values)):
+            return Unchanged(values)
+        self.has_repetitions = True
+        return lambda: shared
+
+    def _through_table(self, kind: type, values: Sequence[Any], path: str) -> Sequence[Any]:
+        table = self._tables[kind]
+        if self._searches or table.indexes(values, path):
+            return table.share(values, path, self._in_row[kind])
+        table.sample(untracked(values), path)
+        return values
+
+    def _records(self, kind: Any, values: Sequence[Any], getters: Sequence[Callable[[Any], Any]], path: str) -> Build:
+        build = super()._records(kind, values, getters, path)
+        if not (self._searches and isinstance(build, Unchanged)) or _has_unique(map(get, values) for get in getters):
+            return build
+        self.has_repetitions = True
+        return lambda: self._build_records(kind, [tuple(map(get, values)) for get in getters])
+
+    def _can_rebuild(self, kind: Any, records: Sequence[Any], fields: int) -> bool:
+        """Only `__post_init__` can give a decoded record other attributes than its fields."""
+        return super()._can_rebuild(kind, records if hasattr(kind, "__post_init__") else (), fields)
 
     def _build_records(self, kind: Any, fields: list[Sequence[Any]]) -> Sequence[Any]:
         records = super()._build_records(kind, fields)
         has_eq = kind.__struct_config__.eq if issubclass(kind, Struct) else kind.__eq__ is not object.__eq__
         if not (is_frozen(kind) and has_eq):
             return records
-        if any(len(set(map(id, column))) == len(records) for column in fields):
+        if _has_unique(fields):
             return records
         first: dict[tuple[int, ...], Any] = {}
         return tuple(map(first.setdefault, zip(*(map(id, column) for column in fields)), records))
+
+
+def _has_unique(columns: Iterable[Iterable[Any]]) -> bool:
+    """Whether some column holds a different object in each row."""
+    return any(len(set(ids)) == len(ids) for ids in (list(map(id, column)) for column in columns))
 
 
 class Sharing:
@@ -97,13 +140,17 @@ class Sharing:
 
     def __init__(self) -> None:
         self._tables: defaultdict[type, _Table] = defaultdict(_Table)
+        #: The number of rows since the last repetition, by path.
+        self._plain_rows: Counter[str] = Counter()
 
     def shared(self, value: Any, path: str) -> Any:
         """Returns an equal value that shares objects with earlier ones. `value` may be modified."""
-        try:
-            return _SharingColumns(self._tables).copy((value,), path)()[0]
-        except TooLarge:
-            pass
+        rows = self._plain_rows[path]
+        columns = _SharingColumns(self._tables, rows < _SEARCH_INTERVAL_ROWS or not rows % _SEARCH_INTERVAL_ROWS)
+        with suppress(TooLarge):
+            build = columns.copy((value,), path)
+            self._plain_rows[path] = 0 if columns.has_repetitions else rows + 1
+            return build()[0]
         # A long row is rebuilt piece by piece, so that it is never in memory twice.
         if type(value) is dict:
             keys = self._shared_list(list(value), f"{path}[]")

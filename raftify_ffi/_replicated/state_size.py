@@ -8,12 +8,12 @@ the quota, the more of it each command pays for.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
 from .replicated import Replicated
-from .size_walk import OBJECTS_PER_STEP, walk
+from .size_walk import OBJECTS_PER_STEP, SizeWalk
 
 #: What a command counts for in `StateSize.written`, in addition to its length.
 COMMAND_OVERHEAD_BYTES: Final = 64
@@ -22,21 +22,24 @@ TIME_SHARE: Final = 0.01
 #: How long a walk runs at a time: normally, and when commands are about to outrun it.
 _SLICE_S: Final = 0.001
 _MAX_SLICE_S: Final = 0.01
-#: The growth for each written byte that the pace allows for at least, and that the estimate assumes at most.
-_MIN_PACED_GROWTH: Final = 2.0
+#: The most growth that the estimate extrapolates for each written byte.
 _MAX_EXPECTED_GROWTH: Final = 16.0
-#: Close to the quota, a walk ends before the state can have grown by this fraction of the quota.
-_MAX_UNSEEN_FRACTION: Final = 1 / 4
+#: Close to the quota, a walk ends before the written bytes reach this fraction of the quota.
+_MAX_UNSEEN_FRACTION: Final = 1 / 8
+#: By this fraction of the quota, an expected size may exceed it before commands are rejected.
+_BENEFIT_OF_DOUBT: Final = 0.02
+#: The memory that a new item of a container typically needs, apart from its data.
+_NEW_ITEM_BYTES: Final = 96
 _NO_LIMIT_BYTES: Final = 1 << 63
 #: The assumed size of an object in a snapshot, until the restored state has been walked.
 _SNAPSHOT_BYTES_PER_OBJECT: Final = 16
 
 
 class StateSize:
-    """The estimate for one node. It is used on the node's event loop."""
+    """The estimate for one node. It is used on the node's event loop. `index` returns the last command's index."""
 
-    def __init__(self, state: Callable[[], Replicated]) -> None:
-        self._state = state
+    def __init__(self, state: Callable[[], Replicated], index: Callable[[], int]) -> None:
+        self._state, self._index = state, index
         #: The bytes of all applied commands, with their overhead.
         self.written = 0
         #: The quota, or None while it is not known.
@@ -53,11 +56,14 @@ class StateSize:
         #: The last walk's result and steps, and `written` at its start.
         self._measured, self._measured_at = snapshot_bytes, self.written - 1
         self._steps = 1 + snapshot_bytes // (_SNAPSHOT_BYTES_PER_OBJECT * OBJECTS_PER_STEP)
+        #: That walk, the index at its start, and the average length of the commands before it.
+        self._last_walk: SizeWalk | None = None
+        self._measured_index, self._usual_length = 0, 0.0
         #: The running walk, and the same figures for it.
-        self._walk: Iterator[int] | None = None
-        self._found = self._found_steps = self._started_at = 0
-        #: The growth and the written bytes between recent walks, as decaying sums, and their ratio.
-        self._recent_growth, self._recent_written, self._growth = 0.0, 0.0, 1.0
+        self._walk: SizeWalk | None = None
+        self._found_steps = self._started_at = self._started_index = 0
+        #: `written` in the middle of the last walk, the bytes since the one before, and the growth for each of them.
+        self._seen_at, self._recent_written, self._growth = 0, 0, 1.0
         #: The steps that the commands up to `_paced_at` still have to pay for.
         self._debt, self._paced_at = 0.0, self.written
         self._next_slice_at = 0.0
@@ -76,21 +82,35 @@ class StateSize:
         self.changed.set()
         self._debt += (written - self._paced_at) * self._steps_per_byte
         self._paced_at = written
-        if self.limit is not None and self._measured < self.limit <= self._measured + self._expected_growth():
-            self.advance(_MAX_SLICE_S)  # avoid rejecting commands on an expectation alone
+        measured_at, expected = self._measured_at, self._expected_growth()
+        if self.limit is not None and self._measured < self.limit <= self._measured + expected:
+            self.advance(_MAX_SLICE_S)
         elif self._debt >= 1:
             self.advance(_MAX_SLICE_S, self._debt)
         elif (now := monotonic()) >= self._next_slice_at:
             self._next_slice_at = now + self.advance(_SLICE_S) / TIME_SHARE
-        expected = self._expected_growth()
-        return self._measured + expected - expected % self._resolution
+        if measured_at != self._measured_at:
+            expected = self._expected_growth()
+        estimate, limit = self._measured + expected - expected % self._resolution, self.limit
+        if limit is not None and self._measured < limit <= estimate < limit * (1 + _BENEFIT_OF_DOUBT):
+            return limit - 1  # the leader then admits one command at a time, until the walk has decided
+        return estimate
 
     def _expected_growth(self) -> int:
-        """Small commands grow the state by a multiple of their size, and large ones do not. So a ratio above 1 is only
+        """Extrapolates the observed growth, unless the workload shows signs of growing faster than it did.
+
+        Small commands grow the state by a multiple of their size, and large ones do not. So a ratio above 1 is only
         applied to about as many bytes as it was observed for.
         """
         written, growth = self.written - self._measured_at, min(self._growth, _MAX_EXPECTED_GROWTH)
-        return int(written * min(growth, 1) + min(written, 2 * self._recent_written) * max(growth - 1, 0))
+        observed = written * min(growth, 1) + min(written, 2 * self._recent_written) * max(growth - 1, 0)
+        if self._last_walk is None or not written:
+            return int(observed)
+        commands, added = max(1, self._index() - self._measured_index), self._last_walk.added_items
+        data = max(0, written - commands * COMMAND_OVERHEAD_BYTES)
+        from_new_items = added * _NEW_ITEM_BYTES + data * min(added / commands, 1)
+        from_longer_commands = min(data, written - 2 * commands * self._usual_length)
+        return int(max(observed, from_new_items, from_longer_commands))
 
     def set_limit(self, limit: int | None) -> None:
         self.limit = limit
@@ -102,33 +122,35 @@ class StateSize:
         # If a step raises, the next call starts a new walk.
         running, self._walk = self._walk, None
         if running is None:
-            running, self._started_at = walk(self._state()), self.written
-            self._found = self._found_steps = 0
+            running, self._found_steps = SizeWalk(self._state()), 0
+            self._started_at, self._started_index = self.written, self._index()
         last_step = self._found_steps + steps
-        for size in running:
-            self._found += size
+        for _ in running.steps:
             self._found_steps += 1
             self._debt = max(0.0, self._debt - 1)
             if self._found_steps > last_step or monotonic() - begun >= seconds:
                 self._walk = running
                 break
         else:
-            self._finish()
+            self._finish(running)
         return monotonic() - begun
 
-    def _finish(self) -> None:
+    def _finish(self, walk: SizeWalk) -> None:
+        seen_at = (self._started_at + self.written) // 2
         if not self.is_guess:
-            self._recent_growth = self._recent_growth / 2 + max(0, self._found - self._measured)
-            self._recent_written = self._recent_written / 2 + self._started_at - self._measured_at
-            self._growth = self._recent_growth / max(1.0, self._recent_written)
-        self._measured, self._measured_at, self._steps = self._found, self._started_at, self._found_steps
+            if (commands := self._started_index - self._measured_index) > 0:
+                self._usual_length = (self._started_at - self._measured_at) / commands
+            self._recent_written = seen_at - self._seen_at
+            self._growth = max(0, walk.size - self._measured) / max(1, self._recent_written)
+        self._measured, self._measured_at, self._steps = walk.size, self._started_at, 1 + self._found_steps
+        self._last_walk, self._measured_index, self._seen_at = walk, self._started_index, seen_at
         self.is_guess, self._debt = False, 0.0
         self._set_pace()
 
     def _set_pace(self) -> None:
         limit = self.limit or _NO_LIMIT_BYTES
         room = max(limit - self._measured, 0)
-        unseen = max(room, limit * _MAX_UNSEEN_FRACTION, 1)
-        self._steps_per_byte = self._steps * max(self._growth, _MIN_PACED_GROWTH) / unseen
+        unseen = max(room / 2, limit * _MAX_UNSEEN_FRACTION, 1)
+        self._steps_per_byte = self._steps * max(self._growth / 2, 1) / unseen
         #: Smaller changes of the estimate are not worth a call to the engine.
         self._resolution = 1 + min(room, self._measured) // 256

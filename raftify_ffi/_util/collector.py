@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+import os
+import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -33,7 +35,7 @@ def untracked(items: Iterable[Any]) -> Sequence[Any]:
 
 
 def untracked_chunks(items: Iterable[Any], length: int, chunk_length: int) -> Iterator[Sequence[Any]]:
-    """Like `untracked`, but copies one chunk per step. `length` must be the number of items."""
+    """Like `untracked`, but copies one chunk per step. It copies the first `length` items, which must exist."""
     iterator = iter(items)
     full_chunks, remainder = divmod(length, chunk_length)
     if full_chunks:
@@ -43,7 +45,41 @@ def untracked_chunks(items: Iterable[Any], length: int, chunk_length: int) -> It
             _untrack(chunk)
             yield chunk
     if remainder:
-        yield untracked(iterator)
+        yield untracked(islice(iterator, remainder))
+
+
+class _Pause:
+    """Disables the collector until every user, on any thread, has left."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()  # a collection can finalize a generator that is a user
+        self._users = 0
+        self._was_enabled = False
+
+    def __enter__(self) -> None:
+        with self._lock:
+            self._users += 1
+            if self._users == 1:
+                self._was_enabled = gc.isenabled()
+                gc.disable()
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            self._users = max(0, self._users - 1)
+            if not self._users and self._was_enabled:
+                gc.enable()
+
+    def after_fork(self) -> None:
+        """The users do not run in a forked child."""
+        self._lock = threading.RLock()
+        if self._users and self._was_enabled:
+            gc.enable()
+        self._users = 0
+
+
+#: A context in which the collector does not run.
+collections_paused: Final = _Pause()
+os.register_at_fork(after_in_child=collections_paused.after_fork)
 
 
 def without_collections(steps: Iterator[T]) -> Iterator[T]:
@@ -53,14 +89,9 @@ def without_collections(steps: Iterator[T]) -> Iterator[T]:
     and trigger full collections of the whole state.
     """
     while True:
-        was_enabled = gc.isenabled()
-        try:
-            if was_enabled:
-                gc.disable()
-            result = next(steps)
-        except StopIteration:
-            return
-        finally:
-            if was_enabled:
-                gc.enable()
+        with collections_paused:
+            try:
+                result = next(steps)
+            except StopIteration:
+                return
         yield result

@@ -25,7 +25,7 @@ def test_chunks_hold_every_item_in_order_and_are_not_scanned(length: int, chunk_
 
 def test_a_digest_copies_keys_in_steps_without_running_the_garbage_collector() -> None:
     keys = dict.fromkeys(range(2 * _KEYS_PER_COPY + 1))
-    steps, collections = _copied(keys), []
+    steps, collections = _copied(keys, len(keys)), []
     gc.collect(0)
     gc.callbacks.append(lambda _, info: collections.append(info))
     try:

@@ -9,8 +9,9 @@ import types
 from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypedDict
 
+import msgspec
 import pytest
 from cluster import free_addrs, quick_config
 from deploys import switched, three
@@ -326,6 +327,15 @@ class Outer:
 
 class Pair(NamedTuple):
     left: Annotated[int, Since(2)] = 0
+    right: int = 0
+
+
+class Required(TypedDict):
+    key: Annotated[int, Since(2)]
+
+
+class Closed(msgspec.Struct, forbid_unknown_fields=True):
+    size: Annotated[int, Since(2)] = 0
 
 
 @dataclass(frozen=True)
@@ -346,7 +356,9 @@ class Random:
         ("x: Annotated[int, Since(3)] = 0", r"A\.x is marked with version 3.*version=3"),
         ("x: Annotated[int, Since(2)] | None = None", "must wrap the whole type"),
         ("x: Annotated[int, Since(1)] = 0", "at least 2"),
-        ("x: list[Pair]", "can only add fields to dataclasses.*before="),
+        ("x: list[Pair]", r"Pair\.right follows.*at the end"),
+        ("x: list[Required]", "make it optional.*NotRequired"),
+        ("x: list[Closed]", "forbid_unknown_fields"),
         ("x: set[Key]", "set member or a dict key"),
         ("x: list[Random]", "same on every node"),
         ("@command\n def f(self, x: Annotated[int, Since(2)]) -> None: ...", "needs a default"),

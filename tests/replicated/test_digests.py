@@ -22,6 +22,7 @@ from hypothesis import strategies as st
 from machines import Replica, holder_of
 
 from raftify_ffi import Replicated, Since
+from raftify_ffi._replicated import digest_walk
 
 SEEDS = int(os.environ.get("DIGEST_SEEDS", "2"))
 LARGE = 5000
@@ -220,3 +221,16 @@ async def test_fields_count_once_their_class_version_is_active() -> None:
     assert await differences(first.machine.digest, second.machine.digest) == []
     second.state.users["ann"].tags.append("new")
     assert await differences(first.machine.digest, second.machine.digest) == ["Club.users['ann']"]
+
+
+@pytest.mark.parametrize("number", [0, 999, 1000, 1001, LARGE - 1])
+async def test_a_dict_whose_keys_are_copied_in_two_pauses_is_compared_completely(
+    number: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(digest_walk, "_MAX_KEYS_PER_PAUSE", 1000)
+    monkeypatch.setattr(digest_walk, "_KEYS_PER_COPY", 300)
+    replicas = [Replica(Shop), Replica(Shop)]
+    for replica in replicas:
+        replica.state.files = {str(key): b"" for key in range(LARGE)}
+    del replicas[1].state.files[str(number)]
+    assert await differences(*(one.machine.digest for one in replicas)) == [f"Shop.files['{number}']"]

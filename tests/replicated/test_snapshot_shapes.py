@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import gc
 import os
 import random
@@ -47,6 +46,41 @@ class Derived:
 
     def __post_init__(self) -> None:
         self.kind = "derived"
+
+
+@dataclass
+class Ledger:
+    """Its hook validates, derives an attribute, and changes the fields in place."""
+
+    balances: dict[int, int]
+    accounts: list[Account]
+
+    def __post_init__(self) -> None:
+        if min(self.balances.values()) < 0:
+            raise ValueError("overdrawn")
+        self.count = len(self.balances)
+        self.accounts.reverse()
+        self.accounts[0].history.append(1)
+
+
+@dataclass
+class Scores:
+    by_name: dict[int, int]
+    sorts: bool = False
+
+    def __post_init__(self) -> None:
+        if isinstance(self.by_name, dict) and -1 in self.by_name.values():
+            raise ValueError("negative score")
+        if self.sorts:
+            self.by_name[0] = self.by_name.pop(0)
+
+
+class Frozen(msgspec.Struct, frozen=True):
+    numbers: tuple[int, ...]
+
+    def __post_init__(self) -> None:
+        if not self.numbers[0]:
+            raise ValueError("starts with zero")
 
 
 class Event(msgspec.Struct, tag=True, rename="camel"):
@@ -208,6 +242,10 @@ LARGE: list[tuple[Any, Callable[[], Any]]] = [
     (list[Account], lambda: [Account("ann", [n]) for n in range(BATCH_OBJECTS)]),
     (Profile, lambda: {"scores": list(range(10_000))}),
     (Pair, lambda: Pair("a", set(range(COUNT)))),
+    (Frozen, lambda: Frozen((1,) * COUNT)),
+    (Scores, lambda: Scores(dict.fromkeys(range(COUNT), 1))),
+    (Scores, lambda: Scores(dict.fromkeys(range(COUNT), 1), sorts=True)),
+    (Derived, lambda: Derived(list(range(COUNT)))),
 ]
 
 
@@ -227,12 +265,37 @@ async def test_every_step_and_every_chunk_is_bounded(
     replica.state.values["a"] = make()
     monkeypatch.setattr(ReadBack, "encode", counted)
     stream = await chunks_of(replica)
-    assert not steps, "commands do not wait for any encoding"
+    assert annotation is Scores or not steps, "commands do not wait for any encoding"
     chunks = [chunk async for chunk in stream]
     assert max(objects for objects, _ in steps) <= BATCH_OBJECTS + 1
     assert max(size for _, size in steps) <= 2 * BATCH_BYTES + 9 * BATCH_OBJECTS
     assert max(map(len, chunks)) <= MAX_CHUNK_BYTES
     assert restored(holder, b"".join(chunks)).values == {"a": make()}
+
+
+async def test_post_init_of_a_large_object_is_verified_on_a_copy_that_is_built_in_steps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def make() -> Ledger:
+        return Ledger(dict.fromkeys(range(COUNT), 1), [Account("ann", [n]) for n in range(BATCH_OBJECTS)])
+
+    def bounded(*arguments: Any) -> bytes:
+        assert sum(len(found) for _, found in contents(arguments[3])) <= BATCH_OBJECTS + 1
+        return encode(*arguments)
+
+    holder, encode = holder_of(Ledger), ReadBack.encode
+    replica = Replica(holder)
+    monkeypatch.setattr(ReadBack, "encode", bounded)
+    replica.state.values["a"] = ledger = make()
+    snapshot = await replica.snapshot()
+    assert ledger == make() == restored(holder, snapshot).values["a"]
+    ledger.balances[COUNT] = 1
+    with pytest.raises(TypeError, match=r"the attribute Ledger\.count"):
+        await replica.snapshot()
+    ledger.balances[COUNT] = -1
+    with pytest.raises(TypeError, match="overdrawn"):
+        await replica.snapshot()
+    assert gc.isenabled()
 
 
 async def test_format_1_never_repeats_a_key_because_older_releases_would_overwrite_its_value() -> None:
@@ -250,6 +313,18 @@ async def test_format_1_never_repeats_a_key_because_older_releases_would_overwri
     assert len(rows[2]) > 3
 
 
+def _starting_with_zero() -> Frozen:
+    frozen = Frozen((1,))
+    msgspec.structs.force_setattr(frozen, "numbers", (0,) * COUNT)
+    return frozen
+
+
+def _negative_scores() -> Scores:
+    scores = Scores(dict.fromkeys(range(COUNT), 1))
+    scores.by_name[5] = -1
+    return scores
+
+
 def _with_attribute(account: Account) -> Account:
     cast("Any", account).note = "not a field"
     return account
@@ -264,13 +339,15 @@ def _with_attribute(account: Account) -> Account:
         (Profile, {"scores": [1] * 10_001}, "length <= 10000"),
         (Profile, {"scores": [1] * 10_000, "age": 5}, "the key 'age'"),
         (list[int], (1,) * COUNT, "holds tuple"),
+        (Scores, _negative_scores(), "negative score"),
+        (Frozen, _starting_with_zero(), "starts with zero"),
     ],
 )
 async def test_the_read_back_check_covers_values_that_are_taken_apart(
     annotation: Any, value: Any, message: str
 ) -> None:
     replica = Replica(holder_of(annotation))
-    replica.state.values["a"] = copy.deepcopy(value)
+    replica.state.values["a"] = value
     with pytest.raises(TypeError, match=message):
         await replica.snapshot()
 

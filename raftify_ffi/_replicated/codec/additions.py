@@ -1,7 +1,7 @@
 """`Since`, and the conversion of encoded values between the versions of a class.
 
-An added argument or dataclass field is one more key in a MessagePack map. So the encoding of an older version is that of
-the newest one without those keys. The conversion works on the bytes and leaves all others as they are, because nodes
+An added argument or field is one more key in a MessagePack map, or one more item at the end of an array. So the encoding
+of an older version is that of the newest one without those. The conversion works on the bytes and leaves all others as they are, because nodes
 that run the older code must produce the same results and read the same snapshots.
 """
 
@@ -24,6 +24,10 @@ _encode: Final = msgpack.Encoder().encode
 _read_record: Final = msgpack.Decoder(dict[str, msgspec.Raw]).decode
 _read_array: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 
+#: These may wrap the type of a TypedDict's key. They come from `typing` or from `typing_extensions`.
+_KEY_QUALIFIERS: Final = (".NotRequired", ".Required", ".ReadOnly")
+_RECORD_KINDS: Final = (seen.DataclassType, seen.StructType, seen.NamedTupleType, seen.TypedDictType)
+
 #: The steps that lead into an encoded value: `("key", name)` and `("index", number)` select one entry of a map or an
 #: array, and `("values", 0)` and `("items", 0)` select all. `("tag", (key or index, tag))` only passes a tagged Struct.
 Path = tuple[tuple[str, Any], ...]
@@ -33,9 +37,10 @@ Path = tuple[tuple[str, Any], ...]
 class Since:
     """Marks a field or an argument as added in a version of a `Replicated` class.
 
-    Use it on a field of the class, of a part or of a dataclass, or on an argument of a command or query. It needs a
-    default, which existing data and the calls of older clients get. Until the version is active, it always starts with
-    that default, and what a command stores in it is discarded when the command ends.
+    Use it on an argument of a command or query, or on a field of the class, a part, a dataclass, a `NamedTuple` or a
+    `msgspec.Struct`. It needs a default, which existing data and the calls of older clients get. Until the version is
+    active, it always starts with that default, and what a command stores in it is discarded. A key of a `TypedDict` has
+    no default, so it must be `NotRequired`.
 
     Example:
         ```python
@@ -60,7 +65,10 @@ class Default(msgspec.Struct, frozen=True, array_like=True):
     version: int
     path: Path
     name: str
+    #: Empty for a key of a TypedDict, which is absent by default.
     data: bytes
+    #: The field's position, if its record is encoded as an array.
+    index: int | None = None
 
 
 class Addition(NamedTuple):
@@ -70,8 +78,10 @@ class Addition(NamedTuple):
     annotation: Any
     #: The encoded default in the newest version. `default` lacks the fields that were added to it later.
     complete: bytes
-    #: The dataclass that has the field. None for an argument, or a field of a `Replicated` class.
+    #: The record class that has the field, and the field's name in Python. None for an argument, or a field of a
+    #: `Replicated` class.
     cls: type[Any] | None = None
+    attribute: str = ""
 
     @property
     def version(self) -> int:
@@ -87,7 +97,7 @@ class Addition(NamedTuple):
     def is_default(self, data: msgspec.Raw) -> bool:
         if bytes(data) == self.default.data:
             return True
-        return bool(
+        return bool(self.default.data) and bool(
             msgpack.decode(data, type=self.annotation) == msgpack.decode(self.default.data, type=self.annotation)
         )
 
@@ -123,21 +133,18 @@ def reject_misplaced(annotation: Any) -> None:
 
 
 def marked_fields(cls: type[Any]) -> dict[str, tuple[Any, int]]:
-    """Returns the type and version of each added field of a dataclass."""
+    """Returns the type and version of each added field of a record class."""
     hints: dict[str, Any] = {}
     with suppress(Exception):  # msgspec resolves them too, and reports what is wrong
         hints = typing.get_type_hints(cls, include_extras=True)
     found = {}
     for name, hint in hints.items():
+        while str(typing.get_origin(hint)).endswith(_KEY_QUALIFIERS):
+            (hint,) = typing.get_args(hint)
         annotation, marker = split_marker(hint)
         reject_misplaced(annotation)
         if marker is not None:
             found[name] = annotation, marker.version
-    if found and not dataclasses.is_dataclass(cls):
-        raise TypeError(
-            f"{cls.__name__}.{next(iter(found))}: Since(…) can only add fields to dataclasses; to change {cls.__name__}, "
-            "keep the old classes and name the old version with `before=`"
-        )
     return found
 
 
@@ -151,7 +158,7 @@ def factory_of(field: dataclasses.Field[Any]) -> Callable[[], Any] | None:
 def added(
     where: str, name: str, version: int, annotation: Any, factory: Callable[[], Any] | None, inner: Iterable[Addition]
 ) -> list[Addition]:
-    """Returns an addition, followed by those of `inner`, the additions within its type, that are newer. Raises
+    """Returns an addition, followed by the newer additions within its type, which `inner` lists. Raises
     `TypeError` unless its default is valid and always the same.
     """
     if factory is None:
@@ -176,46 +183,87 @@ def _canonical(value: Any) -> bytes:
 
 
 def additions_in(kind: Any) -> Iterator[Addition]:
-    """Yields the added dataclass fields within a type, which is given as msgspec's `type_info`."""
+    """Yields the added fields of the records within a type, which is given as msgspec's `type_info`."""
+    return _within(kind, _of_record)
+
+
+def unknown_items_in(kind: Any) -> Iterator[Addition]:
+    """Yields an addition for the items that a later version may have appended to each NamedTuple within a type."""
+
+    def of_record(record: Any) -> Iterator[Addition]:
+        if isinstance(record, seen.NamedTupleType):
+            yield Addition(Default(0, (), "", b"", len(record.fields)), None, b"")
+        for field, step in _steps_to_fields(record):
+            yield from (one.below(step) for one in _within(field.type, of_record))
+
+    return _within(kind, of_record)
+
+
+def _within(kind: Any, of_record: Callable[[Any], Iterator[Addition]]) -> Iterator[Addition]:
+    """Yields the results of `of_record` for the outermost records within a type, with their paths."""
     if isinstance(kind, seen.Metadata):
-        yield from additions_in(kind.type)
+        yield from _within(kind.type, of_record)
     elif isinstance(kind, seen.UnionType):
         for member in kind.types:
-            yield from additions_in(member)
+            yield from _within(member, of_record)
     elif isinstance(kind, (seen.SetType, seen.FrozenSetType)):
         _reject_in_key(kind.item_type)
     elif isinstance(kind, (seen.ListType, seen.VarTupleType)):
-        yield from (one.below(("items", 0)) for one in additions_in(kind.item_type))
+        yield from (one.below(("items", 0)) for one in _within(kind.item_type, of_record))
     elif isinstance(kind, seen.TupleType):
         for index, item in enumerate(kind.item_types):
-            yield from (one.below(("index", index)) for one in additions_in(item))
+            yield from (one.below(("index", index)) for one in _within(item, of_record))
     elif isinstance(kind, seen.DictType):
         _reject_in_key(kind.key_type)
-        yield from (one.below(("values", 0)) for one in additions_in(kind.value_type))
-    elif isinstance(kind, seen.DataclassType):
-        yield from _of_dataclass(kind)
-    elif isinstance(kind, (seen.StructType, seen.NamedTupleType, seen.TypedDictType)):
-        is_array = isinstance(kind, seen.NamedTupleType) or getattr(kind, "array_like", False)
-        tag = getattr(kind, "tag", None)
-        tagged = [] if tag is None else [("tag", (0 if is_array else getattr(kind, "tag_field", None), tag))]
-        for index, field in enumerate(kind.fields, start=len(tagged)):
-            step = ("index", index) if is_array else ("key", field.encode_name)
-            yield from (one.below(*tagged, step) for one in additions_in(field.type))
+        yield from (one.below(("values", 0)) for one in _within(kind.value_type, of_record))
+    elif isinstance(kind, seen.StructType) and kind.tag is not None:
+        step = "tag", (0 if kind.array_like else kind.tag_field, kind.tag)
+        yield from (one.below(step) for one in of_record(kind))
+    elif isinstance(kind, _RECORD_KINDS):
+        yield from of_record(kind)
 
 
-def _of_dataclass(kind: seen.DataclassType) -> Iterator[Addition]:
-    cls: Any = typing.get_origin(kind.cls) or kind.cls
-    marked = marked_fields(cls)
-    for field in kind.fields:
-        inner = additions_in(field.type)
-        if field.name not in marked:
-            yield from (one.below(("key", field.name)) for one in inner)
-            continue
-        annotation, version = marked[field.name]
-        factory = factory_of(cls.__dataclass_fields__[field.name])
-        first, *rest = added(f"{cls.__name__}.{field.name}", field.name, version, annotation, factory, inner)
-        yield first._replace(cls=cls)
-        yield from rest
+def _steps_to_fields(record: Any) -> Iterator[tuple[seen.Field, tuple[str, Any]]]:
+    is_array = isinstance(record, seen.NamedTupleType) or getattr(record, "array_like", False)
+    for index, field in enumerate(record.fields, start=int(getattr(record, "tag", None) is not None)):
+        yield field, ("index", index) if is_array else ("key", field.encode_name)
+
+
+def _of_record(record: Any) -> Iterator[Addition]:
+    cls: Any = typing.get_origin(record.cls) or record.cls
+    marked, newest = marked_fields(cls), 0
+    for field, step in _steps_to_fields(record):
+        where, inner = f"{cls.__name__}.{field.name}", additions_in(field.type)
+        annotation, version = marked.get(field.name, (None, 0))
+        if step[0] == "index" and version < newest:
+            raise TypeError(
+                f"{where} follows a field that is added in version {newest}, but {cls.__name__} is encoded by position; "
+                "put each new field at the end"
+            )
+        newest = max(newest, version)
+        if version:
+            first = _added_field(where, record, field, annotation, version)
+            default = msgspec.structs.replace(first.default, index=step[1] if step[0] == "index" else None)
+            yield first._replace(default=default, cls=cls, attribute=field.name)
+        yield from (one.below(step) for one in inner if one.version > version)
+
+
+def _added_field(where: str, record: Any, field: seen.Field, annotation: Any, version: int) -> Addition:
+    if getattr(record, "forbid_unknown_fields", False):
+        raise TypeError(
+            f"{where} is added in version {version}, but older clients would reject it because of "
+            "forbid_unknown_fields=True; remove that option, and upgrade the clients first"
+        )
+    if not isinstance(record, seen.TypedDictType):
+        factory = None if field.default is msgspec.NODEFAULT else lambda: field.default
+        factory = factory if field.default_factory is msgspec.NODEFAULT else field.default_factory
+        return added(where, field.encode_name, version, annotation, factory, additions_in(field.type))[0]
+    if field.required:
+        raise TypeError(
+            f"{where} is added in version {version}, so existing data and older callers lack it; make it optional: "
+            f"`{field.name}: NotRequired[Annotated[…, Since({version})]]`"
+        )
+    return Addition(Default(version, (), field.name, b""), None, b"")
 
 
 def _reject_in_key(kind: seen.Type) -> None:
@@ -232,13 +280,17 @@ def _reject_in_key(kind: seen.Type) -> None:
 def strip(data: Any, additions: Iterable[Addition], *, only_defaults: bool = False) -> bytes:
     """Removes the added keys. With `only_defaults`, raises `NotDefault` instead of dropping another value."""
 
-    def remove(addition: Addition, record: dict[str, msgspec.Raw]) -> None:
-        value = record.pop(addition.name, None)
+    def remove(addition: Addition, record: Any) -> None:
+        if (index := addition.default.index) is None:
+            value = record.pop(addition.name, None)
+        else:
+            value = record[index] if index < len(record) else None
+            del record[index:]
         if only_defaults and value is not None and not addition.is_default(value):
             raise NotDefault(addition)
 
-    for one in sorted(additions, key=lambda one: -one.version):
-        data = _edited(data, one.default.path, functools.partial(remove, one))
+    for one in reversed(sorted(additions, key=lambda one: one.version)):  # noqa: C413  (later items go first)
+        data = _edited(data, one.default.path, one.default.index is not None, functools.partial(remove, one))
     return bytes(data)
 
 
@@ -247,23 +299,26 @@ def fill(data: Any, defaults: Iterable[Default], active: int | None = None) -> A
     text that the older code has for it.
     """
 
-    def add(default: Default, record: dict[str, msgspec.Raw]) -> None:
-        if default.name not in record:
-            record[default.name] = msgspec.Raw(default.data)
-        elif active is not None and default.version > active:
-            name = default.name
-            raise ValueError(
-                f"unknown or missing: {name}" if default.path else f"Object contains unknown field `{name}`"
-            )
+    def add(default: Default, record: Any) -> None:
+        name, index = default.name, default.index
+        if name in record if index is None else index < len(record):
+            if active is not None and default.version > active:
+                raise ValueError(
+                    f"unknown or missing: {name}" if default.path else f"Object contains unknown field `{name}`"
+                )
+        elif index == len(record):
+            record.append(msgspec.Raw(default.data))
+        elif index is None and default.data:
+            record[name] = msgspec.Raw(default.data)
 
     for one in defaults:
-        data = _edited(data, one.path, functools.partial(add, one))
+        data = _edited(data, one.path, one.index is not None, functools.partial(add, one))
     return data
 
 
-def _edited(data: Any, path: Path, edit: Callable[[dict[str, msgspec.Raw]], None]) -> Any:
-    """Calls `edit` on each map at `path`. A value of another shape stays as it is: it is another member of a union, or
-    the decoder will reject it.
+def _edited(data: Any, path: Path, is_array: bool, edit: Callable[[Any], None]) -> Any:
+    """Calls `edit` on each map or array at `path`. A value of another shape stays as it is: it is another member of a
+    union, or the decoder will reject it.
     """
     at: Any
     entries: Any
@@ -272,7 +327,7 @@ def _edited(data: Any, path: Path, edit: Callable[[dict[str, msgspec.Raw]], None
     try:
         if step == "values":
             header, entries = _map_as_array(bytes(data))
-        elif step in ("items", "index") or (step == "tag" and at[0] == 0):
+        elif step in ("items", "index") or (step == "tag" and at[0] == 0) or (is_array and not step):
             entries = _read_array(data)
         else:
             entries = _read_record(data)
@@ -280,14 +335,14 @@ def _edited(data: Any, path: Path, edit: Callable[[dict[str, msgspec.Raw]], None
     except (LookupError, ValueError, msgspec.MsgspecError):
         return data
     if step == "tag":
-        return _edited(data, rest, edit) if msgpack.decode(selected) == at[1] else data
+        return _edited(data, rest, is_array, edit) if msgpack.decode(selected) == at[1] else data
     if step == "values":
-        entries[1::2] = [_edited(value, rest, edit) for value in entries[1::2]]
+        entries[1::2] = [_edited(value, rest, is_array, edit) for value in entries[1::2]]
         return b"".join([header, *entries])
     if step == "items":
-        entries = [msgspec.Raw(_edited(item, rest, edit)) for item in entries]
+        entries = [msgspec.Raw(_edited(item, rest, is_array, edit)) for item in entries]
     elif step:
-        entries[at] = msgspec.Raw(_edited(selected, rest, edit))
+        entries[at] = msgspec.Raw(_edited(selected, rest, is_array, edit))
     else:
         edit(entries)
     return _encode(entries)

@@ -87,6 +87,8 @@ class Kind(NamedTuple):
     #: Whether it contains a dataclass field with `init=False`. msgspec leaves out such a field while only the class
     #: holds its default.
     unassigned: bool
+    #: Whether it contains a NamedTuple, whose decoder rejects the fields of a later version.
+    named_tuples: bool
     #: The enums in it, by their path within the type. Each maps member names to values as JSON.
     enums: dict[str, dict[str, str]]
     #: The reasons why a new cluster rejects the type. Existing clusters only log a warning.
@@ -101,7 +103,7 @@ class Kind(NamedTuple):
     container: type | None
     #: The class version that `text` describes, or None for the newest.
     version: int | None = None
-    #: The dataclass fields in it that are marked with `Since`, and those of them that this version lacks.
+    #: The fields of records in it that are marked with `Since`, and the subset that this version lacks.
     additions: tuple[Addition, ...] = ()
     hidden: tuple[Addition, ...] = ()
 
@@ -114,7 +116,7 @@ class _Look:
 
     def __init__(self, version: int | None = None) -> None:
         self._version = version
-        self.has_additions = False
+        self.has_additions = self.named_tuples = False
         self.fixed = True
         self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = (
             self.unassigned
@@ -192,6 +194,7 @@ class _Look:
                 "store the objects in one dict, and refer to children by key"
             )
         ordered = isinstance(kind, seen.NamedTupleType)
+        self.named_tuples |= ordered
         tag = ""
         self.loose = True
         self.hooks |= isinstance(kind, (seen.StructType, seen.DataclassType)) and hasattr(cls, "__post_init__")
@@ -312,6 +315,7 @@ def look(annotation: Any, version: int | None = None) -> Kind:
         dates=found.dates,
         hooks=found.hooks,
         unassigned=found.unassigned,
+        named_tuples=found.named_tuples,
         enums=found.enums,
         problems=tuple(found.problems),
         scalar=all(type(bare(part)) in _LOSSLESS_TYPES for part in parts),
@@ -327,7 +331,7 @@ def look(annotation: Any, version: int | None = None) -> Kind:
 
 
 def kind_at(kind: Kind, version: int) -> Kind:
-    """Returns the type as a class version sees it: without the dataclass fields that were added later."""
+    """Returns the type as a class version sees it: without the fields that were added later."""
     return look(kind.annotation, version) if any(one.version > version for one in kind.additions) else kind
 
 

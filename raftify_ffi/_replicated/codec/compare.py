@@ -80,6 +80,11 @@ def loss(value: Any, decoded: Any) -> str:
     return "" if identical(value, decoded) else next(_Walk(exact=False).compare(value, decoded), "")
 
 
+def attribute_difference(record: Any, restored: Any) -> str:
+    """Like `difference`, but only for the attributes of two records that are not fields."""
+    return next(_Walk(exact=True).attributes(record, restored), "")
+
+
 def _identical(left: list[Any], right: list[Any]) -> bool:
     """Compares whole columns of values at a time, which keeps the loops in C."""
     kinds = list(map(type, left))
@@ -174,10 +179,10 @@ class _Walk:
                 yield from self._dicts(value, decoded)
             else:
                 yield from self._named(value, entries, decoded_entries)
-            yield from self._attributes(value, decoded)
+            yield from self.attributes(value, decoded)
         elif isinstance(value, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
             yield from self._items(value, decoded)
-            yield from self._attributes(value, decoded)
+            yield from self.attributes(value, decoded)
         elif not self._same_scalar(value, decoded):
             yield _changed(value, decoded)
 
@@ -204,7 +209,7 @@ class _Walk:
         for item, decoded_item in zip(value, decoded):
             yield from self.compare(item, decoded_item)
 
-    def _attributes(self, value: Any, decoded: Any) -> Iterator[str]:
+    def attributes(self, value: Any, decoded: Any) -> Iterator[str]:
         if type(value).__module__ in ("builtins", "collections"):
             return
         mine, theirs = _extra_attributes(value), _extra_attributes(decoded)

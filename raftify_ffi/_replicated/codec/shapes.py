@@ -48,6 +48,8 @@ class Record(NamedTuple):
     is_map: bool
     #: For each field: its encoded name (empty in an array), its type and its value.
     fields: list[tuple[bytes, Shape, Any]]
+    #: The types of the fields of a dataclass or Struct, by attribute.
+    attributes: dict[str, Shape] = {}  # noqa: RUF012  (it is never changed)
 
 
 class Shape:
@@ -105,28 +107,33 @@ class Shape:
     def record(self, value: Any) -> Record | None:
         cls = type(value)
         info = self._members.get(cls)
+        declared_class = typing.get_origin(getattr(info, "cls", None)) or getattr(info, "cls", None)
+        hidden = {one.attribute for one in self.kind.hidden if one.cls is declared_class}
         if isinstance(info, (seen.TupleType, seen.NamedTupleType)):
             types = info.item_types if isinstance(info, seen.TupleType) else [one.type for one in info.fields]
             if len(types) != len(value) or has_extra_attributes(cls, [value]):
                 return None
+            types = types[: len(types) - len(hidden)]
             return Record(False, [(b"", self._shape_of(one), item) for one, item in zip(types, value)])
         if isinstance(info, seen.TypedDictType):
             declared = {one.name: one.type for one in info.fields}
             if not {one.name for one in info.fields if one.required} <= value.keys() <= declared.keys():
                 return None
-            return Record(True, [(msgpack.encode(key), self._shape_of(declared[key]), value[key]) for key in value])
-        # `__post_init__` must see the whole object.
-        if not isinstance(info, (seen.DataclassType, seen.StructType)) or hasattr(cls, "__post_init__"):
+            keys = [key for key in value if key not in hidden]
+            return Record(True, [(msgpack.encode(key), self._shape_of(declared[key]), value[key]) for key in keys])
+        if not isinstance(info, (seen.DataclassType, seen.StructType)):
             return None
-        hidden = {one.name for one in self.kind.hidden if one.cls is cls}
         active = [one for one in info.fields if one.name not in hidden]
         fields = [(one.encode_name, self._shape_of(one.type), getattr(value, one.name, _UNSET)) for one in active]
-        if has_extra_attributes(cls, [value]) or any(item is _UNSET for _, _, item in fields):
+        # `__post_init__` may derive other attributes, which the caller must verify.
+        has_strays = not hasattr(cls, "__post_init__") and has_extra_attributes(cls, [value])
+        if has_strays or any(item is _UNSET for _, _, item in fields):
             return None
         if isinstance(info, seen.StructType) and info.tag_field is not None:
             fields.insert(0, (info.tag_field, self._nested(type(info.tag)), info.tag))
         is_map = not getattr(info, "array_like", False)
-        return Record(is_map, [(msgpack.encode(name) if is_map else b"", *rest) for name, *rest in fields])  # type: ignore[misc]
+        named = [(msgpack.encode(name) if is_map else b"", shape, item) for name, shape, item in fields]
+        return Record(is_map, named, {one.name: self._shape_of(one.type) for one in active})
 
 
 _UNSET: Final[Any] = msgspec.UNSET

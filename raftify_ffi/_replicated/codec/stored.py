@@ -94,11 +94,11 @@ class StoredDecoder:
         stored = {name: getattr(record, name) for name in field_names(cls) or ()}
         fields = {name: self._build(value) for name, value in stored.items()}
         if not hasattr(cls, "__post_init__"):
-            return _construct(cls, fields)
+            return construct(cls, fields)
         # The hook still runs, because it may derive attributes that are not fields. Its changes to the
         # fields are undone.
         before = {name: self._encode(value) for name, value in fields.items() if value is not msgspec.UNSET}
-        built = _construct(cls, fields)
+        built = construct(cls, fields)
         set_field: Any = object.__setattr__ if dataclasses.is_dataclass(cls) else msgspec.structs.force_setattr
         for name, data in before.items():
             if not self._encodes_to(getattr(built, name), data):
@@ -134,7 +134,7 @@ def _takes_ints(kind: seen.Type) -> bool:
     return any(isinstance(value, int) for value in kind.values) if isinstance(kind, seen.LiteralType) else False
 
 
-def _construct(cls: type[Any], fields: dict[str, Any]) -> Any:
+def construct(cls: type[Any], fields: dict[str, Any]) -> Any:
     """Creates a dataclass or a Struct as msgspec does: without `__init__`, but with `__post_init__`."""
     if issubclass(cls, msgspec.Struct):
         return cls(**fields)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +17,7 @@ from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
-from .additions import fill, strip
+from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
 from .compare import identical, loss
 from .stored import StoredDecoder
@@ -48,6 +49,15 @@ class Codec:
         self._stored: dict[bool, StoredDecoder] = {}
         self.read = self._read_ints if kind.ints else self._strict
         self.read_result = self._read_stored if kind.hooks else self.read
+        if kind.named_tuples:
+            self.read_result = partial(self._read_known_fields, self.read_result)
+
+    def _read_known_fields(self, read: Callable[[Any], Any], data: Any) -> Any:
+        """Decodes a result in which a later class version may have added fields to a NamedTuple."""
+        try:
+            return read(data)
+        except msgspec.ValidationError:
+            return read(strip(data, unknown_items_in(msgspec.inspect.type_info(self._kind.annotation))))
 
     def _read_ints(self, data: Any) -> Any:
         try:
@@ -106,7 +116,7 @@ class Codec:
 
 
 class _OlderCodec(Codec):
-    """The codec of a class version that lacks some dataclass fields. They are not encoded, and decode as defaults."""
+    """The codec of a class version that lacks some fields of records. They are not encoded, and decode as defaults."""
 
     def __init__(self, kind: Kind) -> None:
         super().__init__(kind)
