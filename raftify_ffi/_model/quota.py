@@ -1,10 +1,11 @@
-"""The default state quota, which follows from the memory that the process may use, and the warning about it."""
+"""The default state quota, which follows from the memory or the disk space of a node, and the warning about it."""
 
 from __future__ import annotations
 
 import os
 import resource
-from collections.abc import Iterator
+import shutil
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,8 @@ _NODE_OVERHEAD_BYTES: Final = 128 << 20
 _MEMORY_PER_STATE_BYTE: Final = 3
 #: With very little memory, the state still gets this fraction of it.
 _MIN_STATE_FRACTION: Final = 1 / 16
+#: A member that receives a database holds up to four copies of it. The fifth share is for its log and its WAL.
+_DISK_PER_STATE_BYTE: Final = 5
 
 
 def default_quota(local_members: int = 1) -> int:
@@ -25,6 +28,15 @@ def default_quota(local_members: int = 1) -> int:
     rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
     memory = min([shared // local_members, *(limit for limit in rlimits if limit > 0)])
     return max((memory - _NODE_OVERHEAD_BYTES) // _MEMORY_PER_STATE_BYTE, int(memory * _MIN_STATE_FRACTION))
+
+
+def default_disk_quota(directories: Sequence[Path], local_members: int = 1) -> int:
+    """Returns the size of database that a node can hold. Its own files are in `directories`, of which the first exists."""
+    used = 0
+    for file in (file for directory in directories for file in directory.rglob("*")):
+        with suppress(OSError):
+            used += file.lstat().st_blocks * 512
+    return max(1, (used + shutil.disk_usage(directories[0]).free // local_members) // _DISK_PER_STATE_BYTE)
 
 
 def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
@@ -71,6 +83,6 @@ def quota_warning(size: int, limit: int | None, enforced: bool, addr: str) -> st
         return ""
     effect = ", so commands that add data are rejected" if enforced and size >= limit else ""
     return (
-        f"{quota_usage(size, limit, enforced)}{effect}; delete data, or if the members have enough memory, run: "
+        f"{quota_usage(size, limit, enforced)}{effect}; delete data, or if the members have enough room, run: "
         f"raftify_cli quota set {addr} SIZE"
     )

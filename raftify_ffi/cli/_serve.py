@@ -12,7 +12,7 @@ import click
 from .._errors import StorageError
 from .._model.address import checked_address
 from .._model.paths import expand_path
-from .._model.quota import default_quota
+from .._model.quota import default_disk_quota, default_quota
 from . import _arguments, _cluster
 from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
@@ -48,7 +48,7 @@ _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
 @click.option(
     "--state-quota",
     type=Size("none"),
-    help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory; none with --sql]",
+    help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory; with --sql, a fifth of the disk space]",
 )
 @click.option("--sql", is_flag=True, help="Serve an SQLite database instead of the kit. Use it on every node.")
 @click.option(
@@ -93,11 +93,13 @@ def _serve(
         _check_default_peers(config.log_dir, node_id)
         peers = (_DEFAULT_PEERS,)
     nodes = parse_peers(peers)
+    database = _database_path(config.log_dir, node_id, sql)
     if state_quota is not None:
         config.state_quota = state_quota
-    elif config.state_quota is None and not sql:
-        config.state_quota = default_quota(_local_members(nodes or config.initial_peers or {}, node_id))
-    database = _database_path(config.log_dir, node_id, sql)
+    elif config.state_quota is None:
+        members = _local_members(nodes or config.initial_peers or {}, node_id)
+        directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
+        config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
     store: Any = kit.SqliteStore(database) if sql else kit.SharedState()
     run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 
@@ -136,7 +138,7 @@ def _holds_sql(directory: Path) -> bool:
 
 
 def _local_members(nodes: Mapping[int, str], node_id: int) -> int:
-    """Returns how many members run on this node's host, and therefore share its memory."""
+    """Returns how many members run on this node's host, and therefore share its memory and disk."""
     hosts = {member: str(addr).rpartition(":")[0] for member, addr in nodes.items()}
     return max(1, list(hosts.values()).count(hosts.get(node_id, "")))
 

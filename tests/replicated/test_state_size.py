@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import random
+import shutil
+import sys
 import tracemalloc
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
 from raftify_ffi import QuotaExceeded, Replicated, command
-from raftify_ffi._model.quota import cgroup_limits, default_quota
+from raftify_ffi._model.quota import cgroup_limits, default_disk_quota, default_quota
 from raftify_ffi._replicated.replicated import versions_of
-from raftify_ffi._replicated.size_walk import walk
-from raftify_ffi._replicated.state_size import StateSize
+from raftify_ffi._replicated.size_walk import SizeWalk
+from raftify_ffi._replicated.state_size import COMMAND_OVERHEAD_BYTES, StateSize
+from raftify_ffi._util.live_iteration import live_blocks
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
@@ -44,6 +51,16 @@ class Cache(Replicated):
         self.items.clear()
 
 
+class Blob(msgspec.Struct, gc=False):
+    data: bytes
+
+
+def size_of(state: Replicated) -> int:
+    walk = SizeWalk(state)
+    deque(walk.steps, maxlen=0)
+    return walk.size
+
+
 def kit_state() -> SharedState:
     state = SharedState()
     state.sets.add("set", [b"member %d" % number for number in range(3000)])
@@ -58,6 +75,8 @@ SHAPES: dict[str, Callable[[], object]] = {
     "nested": lambda: {str(outer): {str(inner): [inner / 3] for inner in range(200)} for outer in range(20)},
     "records": lambda: [Account(f"owner {number}", [number / 3, number / 7]) for number in range(3000)],
     "shared value": lambda: [bytes(500_000)] * 5000,
+    "untracked structs": lambda: [Blob(bytes(1000 + number)) for number in range(100)],
+    "wide strings": lambda: {f"{number:😀>30}" for number in range(5000)},
     "kit": kit_state,
 }
 
@@ -72,22 +91,71 @@ def test_the_size_is_close_to_the_allocated_memory(shape: str) -> None:
         allocated, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert 0.75 < sum(walk(state)) / allocated < 1.6
+    assert 0.75 < size_of(state) / allocated < 1.6
 
 
 def test_a_walk_continues_while_the_state_changes() -> None:
     state: Any = Holder()
-    state.value = {number: bytes(100 + number % 2) for number in range(5000)}
-    before, size = sum(walk(state)), 0
-    for step, found in enumerate(walk(state)):
-        size += found
+    state.value = {number: bytes(100 + number % 2) for number in range(20_000)}
+    before, walk = size_of(state), SizeWalk(state)
+    for step, _ in enumerate(walk.steps):
         state.value[-1 - step] = b""
-    assert step > 5 and size == before
+    assert step > 5 and (walk.size, walk.added_items) == (before, step + 1)
+
+
+def test_a_walk_of_a_value_that_contains_itself_ends() -> None:
+    state: Any = Holder()
+    state.value = []
+    state.value += [state.value, {"again": state.value}] * 3000
+    assert size_of(state) < 100_000
+
+
+@pytest.mark.parametrize("kind", [dict.fromkeys, set, list])
+@pytest.mark.parametrize("seed", range(5))
+def test_live_iteration_copies_nothing_and_survives_any_change(kind: Any, seed: int) -> None:
+    rng, items = random.Random(seed), [object() for _ in range(2000)]
+    container = kind(items)
+    assert sorted(id(one) for keys, *_ in live_blocks(container, 300) for one in keys) == sorted(map(id, items))
+    last, visited = list(container)[-1], 0
+    references = sys.getrefcount(last)
+    for keys, *_ in live_blocks(container, 100):
+        assert visited or sys.getrefcount(last) == references
+        assert set(map(type, keys)) <= {object}
+        visited += len(keys)
+        for _ in range(min(len(container), rng.choice((0, 10, 1500)))):
+            container.popitem() if isinstance(container, dict) else container.pop()
+        if rng.random() < 0.1:
+            container.clear()
+        more = kind([object() for _ in range(rng.choice((0, 10, 9000)))])
+        container.extend(more) if kind is list else container.update(more)
+    assert 100 <= visited <= len(items)
+
+
+@pytest.mark.parametrize(("key_count", "length"), [(10**6, 100), (2000, 5000)], ids=["new keys", "longer values"])
+def test_the_estimate_follows_a_changed_workload_before_the_next_walk(
+    key_count: int, length: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state, index = Cache(), 0
+    size = StateSize(lambda: state, lambda: index)
+
+    def write(key_count: int, length: int) -> None:
+        nonlocal index
+        for number in range(5000 if key_count > 2000 else 2000):
+            state.items[f"key {number % key_count}"] = bytes(length)
+            index += 1
+            size.written += length + 30 + COMMAND_OVERHEAD_BYTES
+
+    for _ in range(3):
+        write(2000, 100)
+        size.advance(60)
+    monkeypatch.setattr(size, "advance", lambda *_: 0.0)  # like a large state, whose walk takes long
+    write(key_count, length)
+    assert 0.8 < size.estimate() / size_of(state) < 1.2
 
 
 def test_growth_from_small_commands_is_not_expected_of_large_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     state = Cache()
-    size = StateSize(lambda: state)
+    size = StateSize(lambda: state, lambda: 0)
     size.advance(60)
     state.items["small command"] = bytes(1000)
     size.written += 100
@@ -96,6 +164,19 @@ def test_growth_from_small_commands_is_not_expected_of_large_ones(monkeypatch: p
     state.items["large command"] = bytes(100_000)
     size.written += 100_000
     assert 100_000 < size.estimate() < 110_000
+
+
+def test_an_expected_size_just_above_the_quota_does_not_reject_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = Cache()
+    state.items["large"] = bytes(900_000)
+    size = StateSize(lambda: state, lambda: 0)
+    size.advance(60)
+    size.set_limit(1_000_000)
+    monkeypatch.setattr(size, "advance", lambda *_: 0.0)  # like a large state, whose walk takes long
+    size.written += 110_000
+    assert size.estimate() == 999_999
+    size.written += 20_000
+    assert size.estimate() > 1_000_000
 
 
 def test_marks_do_not_change_the_version_hash() -> None:
@@ -140,3 +221,14 @@ def test_cgroup_limits(tmp_path: Path, groups: str, files: dict[str, str], expec
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert list(cgroup_limits(tmp_path)) == expected
+
+
+def test_the_default_disk_quota_does_not_shrink_as_the_database_grows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directories, free = [tmp_path, tmp_path / "absent"], 10 << 20
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
+    assert (default_disk_quota(directories), default_disk_quota(directories, 2)) == (2 << 20, 1 << 20)
+    (tmp_path / "data.db").write_bytes(random.randbytes(5 << 20))
+    free -= (tmp_path / "data.db").stat().st_blocks * 512
+    assert default_disk_quota(directories) == 2 << 20
