@@ -50,6 +50,7 @@ from .._model.store_requests import (
     DigestRequest,
     PrepareRequest,
     Request,
+    RestoreRequest,
     SnapshotRequest,
     commands_of,
     positions_of,
@@ -206,7 +207,7 @@ class Applier:
         try:
             self.report_state_size()
             while not self._stopping:
-                if self._requests and not (self._held and all(type(one) is ApplyRequest for one in self._requests)):
+                if self._requests and not (self._held and self._must_wait()):
                     if self.turns.reading and not isinstance(self._requests[0], SnapshotRequest):
                         await self.turns.unread()
                         if self._stopping:
@@ -484,6 +485,11 @@ class Applier:
     def hold(self) -> None:
         """Applies no further batch, except those that precede a snapshot or a restore."""
         self._held = True
+
+    def _must_wait(self) -> bool:
+        """Whether the next request is a batch that no snapshot or restore waits for."""
+        kinds = [type(one) for one in self._requests]
+        return kinds[0] is ApplyRequest and SnapshotRequest not in kinds and RestoreRequest not in kinds
 
     @property
     def is_applying(self) -> bool:

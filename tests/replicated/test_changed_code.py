@@ -10,11 +10,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import pytest
 from cluster import free_addrs, quick_config
 
 from raftify_ffi import Closed, Raft, Replicated, Since, command, query
-from raftify_ffi._replicated.fingerprint import Fingerprint, fingerprint_of
+from raftify_ffi._replicated.fingerprint import Body, Fingerprint, fingerprint_of
 from raftify_ffi._replicated.replicated import versions_of
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import Cluster
@@ -57,8 +58,9 @@ async def until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.02)
 
 
-async def test_a_graceful_stop_under_load_leaves_nothing_to_replay(tmp_path: Path) -> None:
-    addr, config = free_addrs(1)[0], quick_config(tmp_path)
+@pytest.mark.parametrize("quota", [None, 1500], ids=["no quota", "with the prepare step"])
+async def test_a_graceful_stop_under_load_leaves_nothing_to_replay(tmp_path: Path, quota: int | None) -> None:
+    addr, config = free_addrs(1)[0], quick_config(tmp_path, state_quota=quota)
 
     async def load() -> None:
         with pytest.raises(Closed):
@@ -194,3 +196,14 @@ def test_the_hash_is_the_same_on_every_python_version(fingerprint: Callable[[str
 
 def test_the_kit_has_no_fingerprint() -> None:
     assert fingerprint_of(versions_of(SharedState)).classes == []
+
+
+def test_a_change_beyond_the_size_limit_of_the_handshake_is_still_noticed() -> None:
+    def announced(last: str) -> Fingerprint:
+        bodies = {f"Bank.command_{number:03}": Body("a" * 12, "b" * 12) for number in range(999)}
+        return Fingerprint("python", [(1, 1, bodies | {"Bank.last": Body(last, last)})]).within(16 << 10)
+
+    assert len(msgspec.json.encode(announced("old"))) <= 16 << 10
+    assert not announced("old").changes(announced("old"), 1)
+    (name,) = announced("old").changes(announced("new"), 1)
+    assert name.startswith("one of the ")
