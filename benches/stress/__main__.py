@@ -1,6 +1,6 @@
 """`make bench-stress`: figures beside their goals.
 
-make bench-stress BENCH="[--full] [half_load] [failover] [catching_up] [starting] [idle] [many] [clients] [snapshots]"
+make bench-stress BENCH="[--full] [half_load] [failover] [catching_up] [starting] [idle] [many] [clients] [snapshots] [digests]"
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from cluster import OUT
 
-from . import catching_up, clients, failover, half_load, idle, many, snapshots, starting
+from . import catching_up, clients, digests, failover, half_load, idle, many, snapshots, starting
 from .report import Report
 
 SCENARIOS: dict[str, Callable[[Report, bool], None]] = {
@@ -23,6 +23,7 @@ SCENARIOS: dict[str, Callable[[Report, bool], None]] = {
     "many": many.run,
     "clients": clients.run,
     "snapshots": snapshots.run,
+    "digests": digests.run,
 }
 
 

@@ -1,16 +1,21 @@
-"""A node of the `snapshots` scenario: `python -m stress.snapshot_node measure|restart|serve SHAPE ENTRIES DIR ID ADDRS`."""
+"""A node of the `snapshots` and `digests` scenarios:
+
+python -m stress.snapshot_node measure|restart|drift|serve SHAPE ENTRIES DIR ID ADDRS
+"""
 
 from __future__ import annotations
 
 import asyncio
 import gc
 import json
+import os
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftify_ffi import Config, Raft, Replicated, command, kit, query
+from raftify_ffi import Config, Raft, Replicated, Verification, command, kit, query
 
 ENTRIES_PER_COMMAND = 10_000
 LARGE_VALUE_BYTES = 20 << 20
@@ -27,6 +32,14 @@ class Account:
 class Price:
     currency: str
     cents: int
+
+
+@dataclass
+class Ledger:
+    balances: dict[str, int]
+
+    def __post_init__(self) -> None:
+        self.currency = "EUR"
 
 
 class Cart(Replicated):
@@ -46,11 +59,20 @@ class Shapes(Replicated):
     blobs: dict[int, bytes]
     accounts: dict[str, Account]
     carts: dict[int, Cart]
+    ledger: Ledger
     queues: kit.Queues
+    dicts: kit.Dicts
+    #: Its name sorts last, so a comparison reaches it last.
+    writer: int
 
     def __init__(self) -> None:
         self.calls, self.members, self.events, self.queues = 0, set(), [], kit.Queues()
         self.numbers, self.prices, self.tenants, self.blobs, self.accounts, self.carts = {}, {}, {}, {}, {}, {}
+        self.ledger, self.dicts, self.writer = Ledger({}), kit.Dicts(), 0
+
+    @command
+    def drift(self) -> None:
+        self.writer = os.getpid()
 
     @command
     def touch(self) -> None:
@@ -62,7 +84,11 @@ class Shapes(Replicated):
 
     @command
     def fill(self, shape: str, first: int) -> None:
-        for n in range(first, first + ENTRIES_PER_COMMAND):
+        numbers = range(first, first + ENTRIES_PER_COMMAND)
+        if shape == "kit dict":
+            self.dicts.write("users", {f"user:{n}": b"%20d" % n for n in numbers}, {}, {})
+            return
+        for n in numbers:
             match shape:
                 case "dict":
                     self.numbers[f"user:{n}"] = n
@@ -84,6 +110,8 @@ class Shapes(Replicated):
                     self.tenants.setdefault(f"tenant {n // 5}", {})[f"user:{n}"] = n
                 case "mutable dataclasses":
                     self.accounts[f"user:{n}"] = Account(f"name {n}", n, [])
+                case "post-init":
+                    self.ledger.balances[f"user:{n}"] = n
                 case "parts":
                     self.carts[n] = Cart()
 
@@ -97,23 +125,51 @@ def reset_peak_memory() -> None:
     Path("/proc/self/clear_refs").write_text("5")
 
 
-async def measure(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, float]:
-    empty = megabytes("VmRSS")
+async def fill(raft: Raft[Shapes], shape: str, entries: int) -> None:
+    gc.disable()
     for first in range(0, entries, ENTRIES_PER_COMMAND):
         await raft.call(Shapes.fill, shape, first)
     await asyncio.sleep(0.2)
+    gc.enable()
     gc.collect()
+
+
+async def drift(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, float]:
+    """Makes the nodes differ. Then measures this node's CPU time while checks follow each other, and while it is idle."""
+
+    async def load_until(condition: Callable[[Verification], object]) -> tuple[float, float]:
+        started, cpu = time.perf_counter(), time.process_time()
+        while not condition(raft.status.verification or Verification()):  # noqa: ASYNC110
+            await asyncio.sleep(0.25)
+        took = time.perf_counter() - started
+        return took, (time.process_time() - cpu) / max(took, 0.25)
+
+    await fill(raft, shape, entries)
+    await raft.call(Shapes.drift)
+    took, _ = await load_until(lambda status: status.differences)
+    await raft.call(Shapes.touch)
+    index = raft.status.applied_index
+    _, checking = await load_until(lambda status: status.last and status.last.started_index > index)
+    end = time.perf_counter() + 4
+    _, idle = await load_until(lambda _: time.perf_counter() > end)
+    return {"took": took, "share": checking - idle}
+
+
+async def measure(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, float]:
+    empty = megabytes("VmRSS")
+    await fill(raft, shape, entries)
     state = megabytes("VmRSS") - empty
     reset_peak_memory()
     started, snapshot = time.perf_counter(), asyncio.ensure_future(raft.snapshot())
-    blocked = slowest = 0.0
+    blocked = slowest = paused = 0.0
 
     async def call() -> None:
-        nonlocal slowest
+        nonlocal slowest, paused
         while not snapshot.done():
-            sent = time.perf_counter()
+            sent, cpu = time.perf_counter(), time.thread_time()
             await raft.call(Shapes.touch)
             slowest = max(slowest, time.perf_counter() - sent)
+            paused = max(paused, time.thread_time() - cpu)
 
     calling = asyncio.ensure_future(call())
     while not snapshot.done():
@@ -122,17 +178,21 @@ async def measure(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, flo
         blocked = max(blocked, time.thread_time() - before)
     await asyncio.gather(snapshot, calling)
     took, peak = time.perf_counter() - started, megabytes("VmHWM") - empty
-    return {"empty": empty, "state": state, "peak": peak, "blocked": blocked, "slowest": slowest, "took": took}
+    times = {"blocked": blocked, "slowest": slowest, "paused": paused, "took": took}
+    return {"empty": empty, "state": state, "peak": peak, **times}
 
 
 async def main(task: str, shape: str, entries: str, directory: str, node_id: str, *addrs: str) -> None:
     peers = dict(enumerate(addrs, 1))
     config = Config(log_dir=directory, request_timeout=120, snapshot_entries=0, snapshot_bytes=0)
+    config.shutdown_snapshot_timeout = 0
     started = time.perf_counter()
     async with Raft.build(int(node_id), peers[int(node_id)], Shapes(), config, peers=peers) as raft:
         await raft.call(Shapes.touch)
         if task == "measure":
             print(json.dumps(await measure(raft, shape, int(entries))))
+        elif task == "drift":
+            print(json.dumps(await drift(raft, shape, int(entries))))
         elif task == "restart":
             took = time.perf_counter() - started
             print(json.dumps({"state": megabytes("VmRSS"), "peak": megabytes("VmHWM"), "took": took}))

@@ -1,11 +1,14 @@
 """Snapshots of a replicated class with 1.5 million entries of various shapes. Measured are the longest block of the
 event loop in CPU time, the slowest call, peak memory, and the memory after a restart. Memory is relative to the state.
+
+`BENCH_SHAPES="set,kit queue"` selects shapes. The name of the run with clients is `three nodes`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -24,14 +27,22 @@ IMMUTABLE = (
     "set",
     "list",
     "large among small",
+    "kit dict",
     "kit queue",
     "delayed kit jobs",
 )
-MUTABLE = ("small dicts", "mutable dataclasses", "parts")
+MUTABLE = ("small dicts", "mutable dataclasses", "post-init", "parts")
 GOAL_BLOCKED_MS = 50.0
 GOAL_CALL_MS = 100.0
 GOAL_PEAK = 1.3
 GOAL_RESTORED = 1.1
+
+
+def selected(shapes: tuple[str, ...]) -> list[str]:
+    names = os.environ.get("BENCH_SHAPES")
+    if names and (unknown := set(names.split(",")) - {*IMMUTABLE, *MUTABLE, "three nodes"}):
+        raise SystemExit(f"bench: BENCH_SHAPES has the unknown shape {min(unknown)!r}")
+    return names.split(",") if names else list(shapes)
 
 
 def addresses(count: int) -> list[str]:
@@ -52,6 +63,7 @@ def one_node(report: Report, shape: str, entries: int, quick: bool) -> None:
     immutable, state = shape in IMMUTABLE, taken["state"]
     report.figure(name, "event loop blocked", taken["blocked"] * 1e3, "ms", below=GOAL_BLOCKED_MS)
     report.figure(name, "slowest own call", taken["slowest"] * 1e3, "ms", below=GOAL_CALL_MS if immutable else None)
+    report.figure(name, "most CPU time during a call", taken["paused"] * 1e3, "ms")
     report.figure(name, "snapshot takes", taken["took"], "s")
     report.figure(name, "restart takes", restored["took"], "s")
     # Buffers of a fixed size dominate a small state.
@@ -99,6 +111,8 @@ def three_nodes(report: Report, entries: int) -> None:
 
 def run(report: Report, quick: bool) -> None:
     entries = 100_000 if quick else 1_500_000
-    for shape in (*IMMUTABLE, *MUTABLE):
-        one_node(report, shape, entries, quick)
-    three_nodes(report, entries)
+    for shape in selected((*IMMUTABLE, *MUTABLE, "three nodes")):
+        if shape == "three nodes":
+            three_nodes(report, entries)
+        else:
+            one_node(report, shape, entries, quick)

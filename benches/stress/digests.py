@@ -1,0 +1,35 @@
+"""The background comparison of three nodes with 100,000 entries: how soon it reports a difference in the last field,
+and the share of a core that it takes from a node. `BENCH_SHAPES` selects shapes, as for `snapshots`.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import tempfile
+
+from .report import Report
+from .snapshots import addresses, node, selected
+
+SHAPES = ("dict", "set", "mutable dataclasses", "kit dict", "kit queue")
+GOAL_REPORTED_S = 60.0
+GOAL_CPU_PERCENT = 2.0
+
+
+def run(report: Report, quick: bool) -> None:
+    entries = 20_000 if quick else 100_000
+    for shape in selected(SHAPES[:1] if quick else SHAPES):
+        addrs = addresses(3)
+        with tempfile.TemporaryDirectory() as directory:
+            others = [subprocess.Popen(node("serve", "", 0, directory, n, *addrs)) for n in (2, 3)]
+            try:
+                found = json.loads(subprocess.check_output(node("drift", shape, entries, directory, 1, *addrs)))
+            finally:
+                for process in others:
+                    process.kill()
+                    process.wait()
+        name = f"digests of {entries:,}: {shape}"
+        report.figure(name, "difference reported after", found["took"], "s", below=GOAL_REPORTED_S)
+        report.figure(
+            name, "CPU time of the check", found["share"] * 100, "%", below=None if quick else GOAL_CPU_PERCENT
+        )
