@@ -1,6 +1,6 @@
 """Waits for a comparison or a repair of the members' states, for nodes and clients alike.
 
-Both are log entries that the cluster carries out by itself, so a caller only starts them and then polls the status.
+Both are log entries that the cluster carries out automatically, so a caller only starts them and then polls the status.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ _TRANSFER_AFTER_S: Final = 0.1
 
 
 async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float) -> None:
-    """Stops applying commands, and takes a snapshot of those that were applied, within `limit` seconds."""
+    """Stops applying commands, and takes a snapshot of the resulting state, within `limit` seconds."""
     applier, begun = node.applier, time.monotonic()
     assert applier is not None
     last = node.status().last_index

@@ -323,7 +323,9 @@ def newest_of(found: Mapping[str, Mapping[str, Any]]) -> str:
         reasons = "; ".join(problem for one in found.values() for problem in one["problems"])
         raise CliError(f"no directory can be read: {reasons}; restore a backup", ExitCode.CORRUPT)
     if len({one["incarnation"] for one in readable.values()}) > 1:
-        raise CliError("the directories belong to different clusters; pass only those of one cluster", ExitCode.USAGE)
+        raise CliError(
+            "the directories belong to different clusters; pass the directories of one cluster only", ExitCode.USAGE
+        )
     # A directory with damage may still be of use, but only if there is no other.
     return max(readable, key=lambda name: (readable[name]["whole"], readable[name]["term"], readable[name]["index"]))
 

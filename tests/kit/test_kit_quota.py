@@ -58,7 +58,7 @@ async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft
                 shared.counter("new").add(),
                 shared.set("set").add(2),
                 shared.within(30).lock("other").__aenter__(),
-                shared.election("office").run(lambda _: asyncio.sleep(0)),
+                shared.election("scheduler").run(lambda _: asyncio.sleep(0)),
             ):
                 with pytest.raises(QuotaExceeded):
                     await rejected

@@ -33,7 +33,7 @@ async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
         try:
             return await call()
         except QuotaExceeded:
-            raise  # it lasts until somebody makes room
+            raise  # a retry would fail too, until data is deleted
         except TRANSIENT as error:
             log_failure(error)
         await asyncio.sleep(backoff)
