@@ -1,6 +1,6 @@
 """Sends a command of a `Replicated` class, or of one of its parts, from a client.
 
-The first attempt takes the route of the previous call (`routes.py`). A command is sent again only after a refusal that
+The first attempt takes the route of the previous call (`routes.py`). A command is retried only after a refusal that
 proves that it did not run: the cluster has no initial state yet, or knows the class by another version or name.
 """
 
