@@ -23,6 +23,8 @@ nav:
       - kit/locks.md
       - kit/queues.md
       - kit/dicts.md
+      - kit/rate-limits.md
+      - kit/channels.md
   - Operations:
       - operations/deploy.md
       - operations/operating.md

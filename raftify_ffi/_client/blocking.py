@@ -10,6 +10,7 @@ import _thread
 import asyncio
 import builtins
 import os
+import threading
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
@@ -83,6 +84,8 @@ class BlockingClient:
             _refuse_green_threads()
             # If several threads race here, all use the `LoopThread` that is stored first. The others never start.
             thread = self._threads.setdefault(os.getpid(), LoopThread(self._new()))
+        elif self._allow_in_event_loop and thread._thread is threading.current_thread():
+            raise InvalidArgument(f"{what} would deadlock on the client's own thread; call it from another thread")
         return thread
 
     # ---- shutdown

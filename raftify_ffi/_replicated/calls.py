@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any, Final, Generic
 import msgspec
 from msgspec import msgpack
 
-from .._errors import InvalidArgument
+from .._errors import InvalidArgument, Refused
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .description import query_at
+from .formats import NEWEST_FORMAT
 from .methods import Command, Method, P, Query, R, S
 from .part_paths import PartMethod, Place
 from .replicated import Interface
@@ -80,6 +81,8 @@ class Path:
 
     def _look_up_on(self, machine: Machine, method: Method[Any, Any, Any]) -> tuple[PartMethod, bytes | None]:
         interface = machine.interface
+        if interface.format < NEWEST_FORMAT:
+            interface = self._interface_for(machine, method)
         place, name, signature = self.look_up(interface, method)
         if signature is None:
             raise refused(
@@ -91,6 +94,22 @@ class Path:
             beginning = beginning_of(place.part.kind, interface.version, name)
             return machine.of_part(place, signature, self.data), beginning
         return machine.of_part(place, signature, None), None
+
+    def _interface_for(self, machine: Machine, method: Method[Any, Any, Any]) -> Interface:
+        """Returns the newest library format's interface for a command that the active one lacks.
+
+        A state enters a new format only with its next command. So a member sends such a command as a client would, and
+        the log decides whether it exists.
+        """
+        active = machine.interface
+        newest = machine.declared[active.version].in_format(NEWEST_FORMAT)
+        place, _, signature = self.look_up(newest, method)
+        if isinstance(method, Command):
+            return active if signature is None else newest
+        if place.name and place.name not in active.parts:
+            text = f"{active.name} has no part {place.name!a} in library format {active.format}"
+            raise Refused(text, code="raftify.wrong_call").of_the_library()
+        return active
 
 
 def owner_of(method: object) -> type[Any]:

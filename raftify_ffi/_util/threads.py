@@ -108,7 +108,7 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
     return await future
 
 
-def start_daemon(body: Callable[[], None], name: str, *, awaited: bool = True) -> threading.Thread:
+def start_daemon(body: Callable[[], object], name: str, *, awaited: bool = True) -> threading.Thread:
     """Starts a daemon thread. Unless `awaited` is False, process exit waits for it for a limited time."""
 
     def run() -> None:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from . import _calls, _cluster, _options, _render, _service
+from . import _calls, _cluster, _options, _paging, _render, _service
+from ._exit import CliError
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
 
@@ -153,4 +154,68 @@ def _locks(addr: str, name: str, output: str | None) -> None:
     _render.console().print(_render.table(None, ("name", "who", "token", "passes on after"), rows))
 
 
-COMMANDS = (_lock, _elect, _locks)
+@click.group("lease", short_help="List, inspect and break locks, elections and other leases.")
+def _lease() -> None:
+    """List, inspect and break locks, semaphores, elections, groups and other leases.
+
+    NAME is the name of a lock, or a name with its kind, such as election/mailer or semaphore/seats.
+    """
+
+
+@_lease.command("list", short_help="List the leases that have holders or waiters.")
+@_options.any_node
+@_paging.options
+def _list(addr: str, **page: Any) -> None:
+    """List the leases that have holders or waiters, sorted by name:
+
+        raftify_cli lease list --prefix election/
+
+    The prefix may be a kind, the start of a name, or both.
+    """
+    columns = ("name", "holders", "waiters", "token", "expires in (s)")
+    _paging.print_page(addr, lambda shared: shared.list_locks, columns, **page)
+
+
+@_lease.command("show", short_help="Show the holders and waiters of one lease.")
+@_options.any_node
+@click.argument("name")
+@click.option("--offset", type=click.IntRange(0, 2**62), default=0, help="Skip this many rows.")
+@_paging.limit_option
+@_options.output_option
+def _show(addr: str, name: str, offset: int, limit: int, output: str | None) -> None:
+    """Show the holders of NAME, and then its waiters in FIFO order. A waiter's token is 0."""
+    rows = _service.ask(addr, lambda shared: shared._leases().claimant_page(name, offset, limit + 1))
+    if not rows and not offset:
+        raise _not_held(name, "no holders or waiters")
+    _paging.print_rows(rows[:limit], ("name", "who", "token", "expires in (s)"), output)
+    if len(rows) > limit:
+        _render.line(f"there are more; continue with --offset {offset + limit}", err=True)
+
+
+@_lease.command("break", short_help="Take a lock or other lease away from its holders.")
+@_options.sentence_option
+@_options.any_node
+@click.argument("name")
+@click.option("--token", type=click.IntRange(1, 2**63), help="Only break it for the holders with this fencing token.")
+def _break(addr: str, name: str, token: int | None, output: str) -> None:
+    """Take NAME away from its holders:
+
+        raftify_cli lease break report --token 1234
+
+    The next waiter gets it immediately, with a higher fencing token. The former holders are told that they have lost
+    it, but may still be running then. The exit code is 1 if there was no such holder.
+    """
+    broken = _service.ask(addr, lambda shared: shared.break_lock(name, token=token))
+    if not broken:
+        raise _not_held(name, "no holder" if token is None else f"no holder with the token {token}")
+    who = ", ".join(f"{one.value} (token {one.token})" for one in broken)
+    _render.say(output, f"{name} was taken from {who}", {"name": name, "holders": _calls.plain(broken)})
+
+
+def _not_held(name: str, lacks: str) -> CliError:
+    from ..kit._leases.listing import with_kind
+
+    return CliError(f"{with_kind(name)} has {lacks}; `raftify_cli lease list` shows the names and tokens")
+
+
+COMMANDS = (_lock, _elect, _locks, _lease)

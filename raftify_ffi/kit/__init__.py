@@ -1,4 +1,4 @@
-"""Coordination primitives: distributed locks, leader election, job queues, timers, dicts, counters and rate limits.
+"""Coordination primitives: distributed locks, leader election, job queues, timers, dicts, channels and rate limits.
 
 ```python
 async with kit.connect("10.0.0.1:7001", "10.0.0.2:7001") as shared:
@@ -14,7 +14,9 @@ replicated SQLite database, is a separate store.
 from __future__ import annotations
 
 from ._blocking_shared import BlockingShared, connect_blocking
-from ._common.errors import LeaseLost, NotAcquired, QueueEmpty, WrongType
+from ._channels.handles import BlockingChannel, Channel, Subscription
+from ._channels.state import Channels
+from ._common.errors import LeaseLost, MessagesMissed, NotAcquired, QueueEmpty, WrongType
 from ._connect import Shared, connect
 from ._counters import BlockingCounter, Counter, Counters
 from ._dicts.blocking import BlockingDict, BlockingTransaction
@@ -26,12 +28,13 @@ from ._leases.blocking import (
     BlockingGroup,
     BlockingLease,
     BlockingReadWriteLock,
-    Held,
 )
 from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
+from ._leases.held import Held
 from ._leases.partition import Partition
 from ._leases.state import Leases
-from ._limiters import BlockingLimiter, Limiter, Limits
+from ._limiters.handles import BlockingLimiter, Limiter
+from ._limiters.state import Limits
 from ._on import on
 from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
 from ._queues.handles import JobInfo, Queue, QueueGroup
@@ -46,6 +49,7 @@ __all__ = [
     "Barrier",
     "BeginAgain",
     "BlockingBarrier",
+    "BlockingChannel",
     "BlockingCounter",
     "BlockingDatabase",
     "BlockingDict",
@@ -62,6 +66,8 @@ __all__ = [
     "BlockingSqlTransaction",
     "BlockingTimers",
     "BlockingTransaction",
+    "Channel",
+    "Channels",
     "Counter",
     "Counters",
     "Database",
@@ -77,6 +83,7 @@ __all__ = [
     "Leases",
     "Limiter",
     "Limits",
+    "MessagesMissed",
     "NotAcquired",
     "Partition",
     "Queue",
@@ -92,6 +99,7 @@ __all__ = [
     "SharedState",
     "SqlTransaction",
     "SqliteStore",
+    "Subscription",
     "TimerInfo",
     "Timers",
     "Transaction",

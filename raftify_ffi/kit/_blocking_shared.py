@@ -12,6 +12,8 @@ from .._client.blocking import BlockingClient
 from .._client.blocking import connect_blocking as connect_client
 from .._ffi.durations import Duration
 from .._model.tls import TlsConfig
+from ._channels.handles import BlockingChannel
+from ._channels.state import ChannelInfo
 from ._common.runner import Runner
 from ._connect import Paths, Shared
 from ._counters import BlockingCounter
@@ -24,8 +26,9 @@ from ._leases.blocking import (
     BlockingReadWriteLock,
 )
 from ._leases.handles import DEFAULT_TTL_S, Lease
-from ._leases.state import Claimant
-from ._limiters import BlockingLimiter
+from ._leases.state import Claimant, Holder, LeaseInfo
+from ._limiters.handles import BlockingLimiter
+from ._limiters.state import LimiterInfo
 from ._queues.blocking import BlockingQueue, BlockingQueueGroup, BlockingTimers
 from ._queues.consumer import list_of
 from ._queues.state import QueueStats
@@ -101,6 +104,14 @@ class BlockingShared:
         """Returns the current holders and waiters of locks, elections and other leases, like `Shared.locks`."""
         return self._runner.run("locks()", lambda shared: shared.locks(name))
 
+    def list_locks(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[LeaseInfo]:
+        """Returns a page of the locks and other leases in use, like `Shared.list_locks`."""
+        return self._runner.run("list_locks()", lambda shared: shared.list_locks(prefix, after=after, limit=limit))
+
+    def break_lock(self, name: str, *, token: int | None = None) -> list[Holder]:
+        """Takes a lease away from its holders, and returns them, like `Shared.break_lock`."""
+        return self._runner.run("break_lock()", lambda shared: shared.break_lock(name, token=token))
+
     # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
     @overload
@@ -151,6 +162,30 @@ class BlockingShared:
     def limiter(self, name: str, rate: float, burst: int = 1) -> BlockingLimiter:
         """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
         return BlockingLimiter(self._runner, lambda shared: shared.limiter(name, rate, burst))
+
+    def list_limiters(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[LimiterInfo]:
+        """Returns a page of the rate limiters in use, like `Shared.list_limiters`."""
+        return self._runner.run(
+            "list_limiters()", lambda shared: shared.list_limiters(prefix, after=after, limit=limit)
+        )
+
+    # ---- publish and subscribe ---------------------------------------------------------------------------------------
+
+    @overload
+    def channel(self, name: str) -> BlockingChannel[Any]: ...
+    @overload
+    def channel(self, name: str, type: type[T]) -> BlockingChannel[T]: ...
+    @overload
+    def channel(self, name: str, type: object) -> BlockingChannel[Any]: ...
+    def channel(self, name: str, type: object = None) -> BlockingChannel[Any]:
+        """Returns a channel for publish and subscribe. With `type`, its messages are checked and decoded."""
+        return BlockingChannel(self._runner, lambda shared: shared.channel(name, type))
+
+    def list_channels(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[ChannelInfo]:
+        """Returns a page of the channels that have buffered messages, like `Shared.list_channels`."""
+        return self._runner.run(
+            "list_channels()", lambda shared: shared.list_channels(prefix, after=after, limit=limit)
+        )
 
     # ---- closing -----------------------------------------------------------------------------------------------------
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from copy import copy
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, TypeVar, overload
 
@@ -14,19 +15,25 @@ from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.tls import TlsConfig
 from .._node.raft import Raft
 from .._replicated.replicated import layout_of
+from ._channels.handles import Channel, Publisher
+from ._channels.state import ChannelInfo, Channels
 from ._common.namespace import Namespace
 from ._common.part import Place, bounded
 from ._common.releases import Releases
 from ._common.typed import value_codec
+from ._common.upgrade import after_upgrade
 from ._common.values import text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
 from ._dicts.handles import Dict
-from ._leases.handles import DEFAULT_TTL_S, Barrier, Election, Group, Lease, ReadWriteLock, claimants, count, terms
+from ._leases.handles import DEFAULT_TTL_S, Barrier, Election, Group, Lease, ReadWriteLock, count, terms
 from ._leases.keeper import Keeper
+from ._leases.listing import Listing
 from ._leases.partition import Partition
-from ._leases.state import ANY, Claimant
-from ._limiters import Limiter
+from ._leases.state import ANY, Claimant, Holder, LeaseInfo
+from ._limiters.handles import Limiter
+from ._limiters.state import LimiterInfo, Limits
+from ._limiters.waiters import Waiters
 from ._queues.calls import QueueCalls
 from ._queues.handles import Queue, QueueGroup, queue_stats
 from ._queues.state import QueueStats
@@ -35,8 +42,8 @@ from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import Set
 from ._shared import SharedState
 
-S = TypeVar("S", bound="Shared")
 T = TypeVar("T")
+S = TypeVar("S", bound="Shared")
 
 #: The path of each part of a state, by its field name in `SharedState`.
 Paths = dict[str, str | tuple[object, ...]]
@@ -50,7 +57,7 @@ class Shared:
     """
 
     def __init__(self, cluster: Raft[Any] | RaftServiceClient, parts: Paths) -> None:
-        known = sorted(layout_of(SharedState).parts)
+        known = sorted(name.removeprefix("_") for name in layout_of(SharedState).parts)
         if unknown := sorted(parts.keys() - known):
             raise InvalidArgument(
                 f"{unknown[0]}={parts[unknown[0]]!r}: unknown part; the kit's parts are {', '.join(known)}"
@@ -60,10 +67,13 @@ class Shared:
         #: The deadline set by `within`.
         self._limit: Timeout = DEFAULT
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
+        self._paths.setdefault("channels", ("_channels",))
         self._releases = Releases()
         self._keeper = Keeper(self._part("leases"), self._releases)
         self._dicts = DictCalls(self._part("dicts"), cluster._abandoned)
         self._queues = QueueCalls(self._part("queues"), self._releases, cluster._abandoned)
+        self._waiters = Waiters(self._part("limits"), self._releases, cluster._abandoned)
+        self._publisher = Publisher(self._part("channels"), cluster._abandoned)
 
     def _part(self, name: str) -> Place:
         """Returns the part that corresponds to this field of `SharedState`."""
@@ -174,10 +184,31 @@ class Shared:
 
         The list has at most 10,000 entries. To see only one lease, pass its name: `"lock/report"` or `"report"`.
         """
-        kind, slash, rest = text_of("locks()", name).partition("/")
-        stored = f"{kind}/{self._names.stored(rest)}" if slash else name and self._names.stored(name)
-        found = await claimants(self._part("leases"), stored)
-        return [one for one in found if self._names.has(one.name.partition("/")[2])]
+        return await self._leases().claimants(text_of("locks()", name))
+
+    async def list_locks(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[LeaseInfo]:
+        """Returns a page of the locks, semaphores, elections and other leases in use, sorted by name.
+
+        Args:
+            prefix: The start of the names, with or without their kind: `"rep"`, `"lock/rep"` or `"election/"`.
+            after: The last name of the previous page. The page after the last one is empty.
+            limit: The maximum number of results.
+        """
+        return await self._leases().page(text_of("list_locks()", prefix), after and text_of("after", after), limit)
+
+    async def break_lock(self, name: str, *, token: int | None = None) -> list[Holder]:
+        """Takes a lease away from its holders, and returns them. The next waiter gets it, with a higher fencing token.
+
+        The former holders are told that they have lost it, but may still be running when the next one starts.
+
+        Args:
+            name: The name of a lock, or a name with its kind, such as `"election/mailer"`.
+            token: Only break the lease of holders with this fencing token, not that of a later holder.
+        """
+        return await self._leases().break_lease(text_of("break_lock()", name), token)
+
+    def _leases(self) -> Listing:
+        return Listing(self._part("leases"), self._names)
 
     # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
@@ -235,7 +266,37 @@ class Shared:
 
     def limiter(self, name: str, rate: float, burst: int = 1) -> Limiter:
         """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
-        return Limiter(self._part("limits"), self._names.stored(name), rate, burst, self._limit)
+        return Limiter(self._waiters, self._names.stored(name), rate, burst, self._limit)
+
+    async def list_limiters(
+        self, prefix: str = "", *, after: str | None = None, limit: int = 1000
+    ) -> list[LimiterInfo]:
+        """Returns a page of the rate limiters that do not have their full burst, like `list_locks`."""
+        stored = self._names.stored
+        found = await after_upgrade(
+            "listing rate limiters", self._part("limits").call(Limits.limit_page, stored(prefix), stored(after), limit)
+        )
+        return [replace(one, name=self._names.local(one.name)) for one in found]
+
+    # ---- publish and subscribe ---------------------------------------------------------------------------------------
+
+    @overload
+    def channel(self, name: str) -> Channel[Any]: ...
+    @overload
+    def channel(self, name: str, type: type[T]) -> Channel[T]: ...
+    @overload
+    def channel(self, name: str, type: object) -> Channel[Any]: ...
+    def channel(self, name: str, type: object = None) -> Channel[Any]:
+        """Returns a channel for publish and subscribe. With `type`, its messages are checked and decoded."""
+        return Channel(self._publisher, self._names.stored(name), value_codec("channel()", type), self._limit)
+
+    async def list_channels(
+        self, prefix: str = "", *, after: str | None = None, limit: int = 1000
+    ) -> list[ChannelInfo]:
+        """Returns a page of the channels that have messages in the cluster's buffer, like `list_locks`."""
+        stored = self._names.stored
+        found = await self._publisher.query(self._limit, Channels.channel_page, stored(prefix), stored(after), limit)
+        return [replace(one, name=self._names.local(one.name)) for one in found]
 
     # ---- closing -----------------------------------------------------------------------------------------------------
 

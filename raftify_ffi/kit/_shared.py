@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from .. import Replicated
+from .._replicated.formats import Added
+from ._channels.state import Channels
 from ._counters import Counters
 from ._dicts.state import Dicts
 from ._leases.state import Leases
-from ._limiters import Limits
+from ._limiters.state import Limits
 from ._queues.state import Queues
 from ._sets import Sets
 
@@ -20,6 +24,7 @@ class SharedState(Replicated):
     counters: Counters
     sets: Sets
     limits: Limits
+    _channels: Annotated[Channels, Added(2, Channels)]
 
     def __init__(self) -> None:
         self.leases, self.queues, self.dicts = Leases(), Queues(), Dicts()

@@ -110,6 +110,17 @@ def test_three_commands_start_what_the_overview_says(tmp_path: Path) -> None:
         assert program.wait(PATIENCE) == 0
 
 
+@pytest.mark.parametrize(("page", "line"), [("channels.md", "hello"), ("rate-limits.md", "letter 3")])
+def test_the_guides_to_channels_and_rate_limits_do_what_they_say(service: Service, page: str, line: str) -> None:
+    guide = of(page)
+    assert guide.keys() == {"save", "run beside the service"}
+    for block in guide["save"]:
+        with service.start("program.py", block.text) as program:
+            program.wait_for_line(line, PATIENCE)
+    for command in guide["run beside the service"][0].text.splitlines():
+        service.type(command)
+
+
 def test_the_guide_to_locks_does_what_it_says(service: Service) -> None:
     guide = of("locks.md")
     assert guide.keys() == {"save", "in a program", "run beside the service"}

@@ -6,7 +6,7 @@ from raftify_ffi import Timed
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._counters import Counters
 from raftify_ffi.kit._dicts.state import Dicts
-from raftify_ffi.kit._limiters import Limits
+from raftify_ffi.kit._limiters.state import Limits
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.state import Queues
 from raftify_ffi.kit._sets import Sets

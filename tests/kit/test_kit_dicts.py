@@ -9,7 +9,7 @@ from raftify_ffi import Refused
 from raftify_ffi.kit._counters import Counters
 from raftify_ffi.kit._dicts import state
 from raftify_ffi.kit._dicts.state import Change, Dicts, Item
-from raftify_ffi.kit._limiters import Limits
+from raftify_ffi.kit._limiters.state import Limits
 from raftify_ffi.kit._sets import Sets
 
 

@@ -9,14 +9,14 @@ from contextlib import ExitStack
 import pytest
 
 from raftify_ffi import kit
-from raftify_ffi.kit import Leases, SharedState, _counters, _limiters, _sets
+from raftify_ffi.kit import Leases, SharedState, _counters, _sets
 from raftify_ffi.kit._dicts import blocking as _blocking_dicts
 from raftify_ffi.kit._leases import blocking as _blocking_leases
 from raftify_ffi.kit._queues import blocking as _blocking_queues
 
 BLOCKING = {
     name.removeprefix("Blocking"): cls
-    for module in (kit, _counters, _limiters, _sets, _blocking_dicts, _blocking_leases, _blocking_queues)
+    for module in (kit, _counters, _sets, _blocking_dicts, _blocking_leases, _blocking_queues)
     for name, cls in vars(module).items()
     if name.startswith("Blocking") and hasattr(kit, name.removeprefix("Blocking"))
 }
@@ -32,7 +32,7 @@ def parameters(member):
 
 def test_every_handle_has_a_blocking_form():
     handles = "Barrier Counter Database Dict Election Group Job Lease Limiter Queue QueueGroup ReadWriteLock Set Shared Timers"
-    assert set(BLOCKING) == {*handles.split(), "SqlTransaction", "Transaction"}
+    assert set(BLOCKING) == {*handles.split(), "Channel", "SqlTransaction", "Transaction"}
 
 
 @pytest.mark.parametrize("name", sorted(BLOCKING))

@@ -17,7 +17,7 @@ from raftify_ffi.kit._counters import Counters
 from raftify_ffi.kit._dicts import state as dicts
 from raftify_ffi.kit._dicts.state import Dicts
 from raftify_ffi.kit._leases.state import ANY
-from raftify_ffi.kit._limiters import Limits
+from raftify_ffi.kit._limiters.state import Limits
 from raftify_ffi.kit._queues.state import STATES, New, Queues, Taker
 from raftify_ffi.kit._sets import Sets
 
@@ -30,7 +30,9 @@ SLOTS = [f"{worker}/0" for worker in WHO]
 
 def on_leases(leases: Leases, draw: random.Random) -> None:
     name, owners = draw.choice(NAMES), draw.sample(WHO, draw.randrange(4))
-    match draw.randrange(5):
+    match draw.randrange(6):
+        case 5:
+            leases.break_lease(name)
         case 0 | 1:
             together = draw.choice([1, 1, 1, 2])
             leases.claim(name, draw.choice(WHO), 5.0, draw.choice([1, 2, ANY]), together, wait=draw.random() < 0.9)
@@ -91,6 +93,15 @@ def on_dicts(shared: Dicts, draw: random.Random) -> None:
         shared.write(draw.choice(NAMES), values, versions, dict.fromkeys(keys, 4.0) if draw.random() < 0.5 else {})
 
 
+def on_limits(limits: Limits, draw: random.Random) -> None:
+    name = draw.choice(NAMES)
+    (reservation,) = limits.reserve_permits(name, draw.choice([0.01, 0.01, 0.02]), 1, [(1, None)])
+    if draw.random() < 0.3:
+        limits.cancel_permits(name, reservation.queue, [(reservation.ticket, 1)])
+    elif draw.random() < 0.1:
+        limits.reset_limit(name)
+
+
 def on_counters(counters: Counters, draw: random.Random) -> None:
     draw.choice([counters.add, counters.set])(draw.choice(NAMES), draw.randrange(-1, 2))
 
@@ -104,6 +115,7 @@ PARTS: dict[type[Any], tuple[Callable[[Any, random.Random], None], dict[str, Ite
     Leases: (
         on_leases,
         {
+            "latest_break": [()],
             "token": [(owner,) for owner in WHO],
             "head": [*itertools.product(NAMES, LEVELS)],
             **{query: [(name,) for name in NAMES] for query in ("holders", "leader", "members")},
@@ -124,6 +136,7 @@ PARTS: dict[type[Any], tuple[Callable[[Any, random.Random], None], dict[str, Ite
             **{query: [("a",), ("b",), ("none",)] for query in ("all_data", "newest")},
         },
     ),
+    Limits: (on_limits, {"limit_schedule": [(name,) for name in NAMES]}),
     Counters: (on_counters, {"value": [(name,) for name in NAMES]}),
     Sets: (on_sets, {query: [(name,) for name in NAMES] for query in ("size", "contents")}),
 }
@@ -157,9 +170,5 @@ def test_a_command_names_every_query_whose_answer_it_changes(
 
 def test_python_3_10_can_read_the_parts() -> None:
     """It refuses a `ClassVar` that does not say of what."""
-    for kind in (*PARTS, Limits):
+    for kind in PARTS:
         assert kind.__annotations__["_NAMED_CHANGES"] == "ClassVar[frozenset[str]]"
-
-
-def test_limits_have_no_query_to_name() -> None:
-    assert not Limits._NAMED_CHANGES

@@ -155,7 +155,7 @@ async def test_what_is_no_command_is_refused(tmp_path: Path) -> None:
         for bad in ("text", 5, None, memoryview(b"abcd")[::2]):
             with pytest.raises(InvalidArgument):
                 await raft.propose(bad)  # type: ignore[arg-type]
-        for timeout in (-1, "5", float("nan")):
+        for timeout in (-1, "soon", float("nan")):
             with pytest.raises(InvalidArgument):
                 await raft.propose(b"a=1", timeout=timeout)  # type: ignore[arg-type]
 

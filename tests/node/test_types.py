@@ -304,7 +304,7 @@ def test_timeouts_are_never_shortened() -> None:
     assert milliseconds(0) == 0
     assert milliseconds(float("inf")) == -1
     assert milliseconds(10**400) == 2**62
-    for bad in (-1, float("nan"), True, "5"):
+    for bad in (-1, float("nan"), True, "soon"):
         with pytest.raises(InvalidArgument):
             milliseconds(bad)  # type: ignore[arg-type]
 

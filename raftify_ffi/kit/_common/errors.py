@@ -8,8 +8,8 @@ from ..._errors import NoLeader, RaftError, RaftTimeout
 
 
 class LeaseLost(RaftError):
-    """A lock, election or job was lost before its block ended, because no renewal was confirmed within its TTL.
-    Another client may hold it now."""
+    """A lock, election or job was lost before its block ended, because no renewal was confirmed within its TTL, or
+    because an operator broke it. Another client may hold it now."""
 
     def __init__(
         self, message: str = "", *, lease: str | None = None, committed: bool | None = None, **facts: Any
@@ -25,6 +25,10 @@ class NotAcquired(RaftTimeout):
 
 class QueueEmpty(RaftTimeout):
     """The cluster is reachable, but the queue had no job for the caller in time."""
+
+
+class MessagesMissed(RaftError):
+    """A subscriber fell behind, and the cluster has dropped messages that it may not have received."""
 
 
 class WrongType(RaftError, ValueError):

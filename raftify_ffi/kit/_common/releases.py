@@ -21,7 +21,7 @@ _SHUTDOWN_WAIT_S: Final = 3.0
 
 
 class Releases:
-    """The releases that are in flight or about to start, on one event loop."""
+    """The releases that are in flight or about to start."""
 
     def __init__(self) -> None:
         self._under_way: set[asyncio.Future[Any]] = set()
@@ -47,8 +47,10 @@ class Releases:
                 ended.set_result(None)
 
     async def finish(self) -> None:
-        """Waits for all pending releases, for at most `_SHUTDOWN_WAIT_S` seconds."""
+        """Waits for this event loop's pending releases, for at most `_SHUTDOWN_WAIT_S` seconds."""
         loop = asyncio.get_running_loop()
         end = loop.time() + _SHUTDOWN_WAIT_S
-        while self._under_way and (left := end - loop.time()) > 0:
-            await asyncio.wait([*self._under_way], timeout=left)
+        while (left := end - loop.time()) > 0:
+            if not (pending := [one for one in [*self._under_way] if one.get_loop() is loop]):
+                break
+            await asyncio.wait(pending, timeout=left)

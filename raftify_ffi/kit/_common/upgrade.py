@@ -12,15 +12,23 @@ T = TypeVar("T")
 OLDER_RELEASE: Final = "raftify.older_release"
 
 
+def is_older_release(error: Refused) -> bool:
+    """Returns whether a call was rejected because the node's release or the cluster's library format lacks it."""
+    lacks = ("has no command", "has no query", "has no part '_channels'")
+    return error.code == "raftify.wrong_call" and any(text in error.text for text in lacks)
+
+
 async def after_upgrade(feature: str, call: Awaitable[T]) -> T:
     """Awaits a call that earlier releases lack. Raises `Refused` with the code `OLDER_RELEASE` if it is unknown."""
     try:
         return await call
     except Refused as error:
-        if error.code != "raftify.wrong_call" or " has no " not in error.text:
+        if not is_older_release(error):
             raise
+        hint = '; if it runs your own class, add a field of type kit.Channels and pass channels="…" to kit.on'
         raise Refused(
             f"{feature} is not available while a member of the cluster runs an older release of raftify_ffi; upgrade "
-            "all members, and check the library format with `raftify_cli version show`",
+            "all members, and check the library format with `raftify_cli version show`"
+            + (hint if "has no part" in error.text else ""),
             code=OLDER_RELEASE,
         ).of_the_library() from None

@@ -105,5 +105,5 @@ def seconds_of(where: str, span: object) -> float:
     if math.isnan(length):
         raise InvalidArgument(f"{where}: {span!r} is not a valid duration; use {DURATION_FORMS}")
     if math.isinf(length):
-        raise InvalidArgument(f"{where}: the duration must be between 0 and {MAX_DURATION_S:,.0f} seconds")
+        raise InvalidArgument(f"{where}: the duration must be at least 0 and at most {MAX_DURATION_S:,.0f} seconds")
     return length

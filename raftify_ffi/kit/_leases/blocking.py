@@ -8,44 +8,24 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from types import FrameType, TracebackType
 from typing import NamedTuple, TypeVar
 
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.durations import Duration
+from ..._ffi.timeouts import DEFAULT, Timeout
+from ..._util.threads import start_daemon
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, Runner, plain, refuse_async
 from .._connect import Shared
-from .handles import Barrier, Election, Group, Lease, ReadWriteLock
-from .keeper import Claimed
+from .handles import Barrier, Election, Group, Lease, ReadWriteLock, check_callback
+from .held import Acquisitions, Held
 from .state import Holder
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Lease)
-
-
-class Held:
-    """A lock or other lease that a thread holds: `with shared.lock("report") as held:`."""
-
-    __slots__ = ("_claimed", "_pid")
-
-    def __init__(self, claimed: Claimed) -> None:
-        self._claimed = claimed
-        self._pid = os.getpid()
-
-    @property
-    def token(self) -> int:
-        """The fencing token. Later holders get a higher one."""
-        return self._claimed.token
-
-    @property
-    def lost(self) -> bool:
-        """Whether another client may hold the lease by now.
-
-        A thread cannot be cancelled, so check this before each step that must not run twice.
-        """
-        return self._pid != os.getpid() or self._claimed.lost
 
 
 class Term(int):
@@ -100,6 +80,29 @@ class BlockingLease(BlockingHandle[L]):
     def __init__(self, runner: Runner, make: Callable[[Shared], L]) -> None:
         super().__init__(runner, make)
         self._blocks: list[_Block] = []
+        self._acquisitions = Acquisitions()
+
+    def acquire(self, *, timeout: Timeout = DEFAULT, on_lost: Callable[[], object] | None = None) -> Held:
+        """Waits for the lease, and holds it until `release`, like `Lease.acquire`. `on_lost` runs on a new thread."""
+        check_callback(on_lost)
+        notify = None if on_lost is None else partial(start_daemon, on_lost, "raftify-lost", awaited=False)
+        claimed = self._begin(
+            "acquire()", lambda lease: lease._acquire(timeout, notify), lambda lease, one: lease._release(one)
+        )
+        return self._acquisitions.add(claimed, threading.current_thread())
+
+    def release(self, held: Held | None = None) -> None:
+        """Releases a lease that `acquire` has returned, like `Lease.release`. Any thread may call this. On a thread
+        that must not block its event loop, the release continues in the background."""
+        name = self._make(self._runner.checker)._terms.name
+        claimed = self._acquisitions.take(name, held, threading.current_thread())
+        try:
+            with suppress(RaftError):  # if the release fails, the lease expires
+                self._run("release()", lambda lease: lease._release(claimed))
+        finally:
+            claimed.keeper.release_soon(claimed)
+        if claimed.lost:
+            raise claimed.error()
 
     def __enter__(self) -> Held:
         caller = _Caller.current()
@@ -126,10 +129,7 @@ class BlockingLease(BlockingHandle[L]):
         claimed = held._claimed
         if held._pid != os.getpid():
             if kind is None:
-                raise LeaseLost(
-                    f"{claimed.terms.name} was acquired before this process was forked, so only the parent process "
-                    "holds it"
-                )
+                held._check_process()
             return
         with suppress(RaftError):  # if the release fails, the lease expires
             self._run("a lease", lambda lease: lease._release(claimed))

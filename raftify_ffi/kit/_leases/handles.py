@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import socket
 from collections.abc import Awaitable, Callable
@@ -11,18 +12,19 @@ from functools import partial
 from types import TracebackType
 from typing import Final, TypeVar
 
-from ..._errors import InvalidArgument, RaftError, Refused
+from ..._errors import InvalidArgument, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._model.watch import Watch
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
-from .._common.part import Place, bounded
+from .._common.part import bounded
 from .._common.renewal import MIN_TTL_S
 from .._common.retry import log_failure
 from .._common.values import MAX_DURATION_S, result_of, seconds_of
+from .held import Acquisitions, Held
 from .keeper import Claimed, Keeper, Terms
-from .state import ANY, Claimant, Holder, Leases
+from .state import ANY, Holder, Leases
 
 T = TypeVar("T")
 
@@ -65,23 +67,16 @@ def count(kind: str, name: str, number: int) -> int:
     return number
 
 
-async def claimants(leases: Place, name: str) -> list[Claimant]:
-    """Returns the holders and waiters of one lease, or of all leases if `name` is empty."""
-    try:
-        return await leases.call(Leases.claimants, name)
-    except Refused as error:
-        if error.code != "raftify.wrong_call" or "has no query" not in error.text:
-            raise
-        raise Refused(
-            "the node runs an older release of raftify_ffi, which cannot list lock holders; upgrade all nodes",
-            code="raftify.older_release",
-        ).of_the_library() from None
+def check_callback(on_lost: object) -> None:
+    if on_lost is not None and (not callable(on_lost) or inspect.iscoroutinefunction(on_lost)):
+        raise InvalidArgument(f"acquire(on_lost={on_lost!r}): pass a regular function, such as the set of an Event")
 
 
 class Lease:
     """A lock or semaphore, held while an `async with` block runs. The block gets the fencing token.
 
     If the lease is lost, the block is cancelled and `LeaseLost` is raised. Several tasks can use the same object.
+    Where a block does not fit, use `acquire` and `release`.
     """
 
     def __init__(
@@ -93,12 +88,47 @@ class Lease:
         self._outlasts_outages = outlasts_outages
         #: The claim and cancel scope of each running block.
         self._bodies: list[tuple[Claimed, CancelScope]] = []
+        self._acquisitions = Acquisitions()
 
     async def _claim(self, whose: object = None) -> Claimed:
         return await self._keeper.claim(self._terms, self._timeout, whose, outlasts_outages=self._outlasts_outages)
 
     async def _release(self, claimed: Claimed) -> None:
         await self._keeper.release(claimed)
+
+    async def acquire(self, *, timeout: Timeout = DEFAULT, on_lost: Callable[[], object] | None = None) -> Held:
+        """Waits for the lease, and holds it until `release`. The running event loop renews it.
+
+        The lease belongs to no task, so nothing is cancelled if it is lost, and a second `acquire` waits for the
+        release like any other caller.
+
+        Args:
+            timeout: How long to wait before `NotAcquired` is raised. Defaults to the handle's `timeout`.
+            on_lost: A regular function that is called once, on the event loop, as soon as the lease may be lost.
+        """
+        check_callback(on_lost)
+        return self._acquisitions.add(await self._acquire(timeout, on_lost), asyncio.current_task())
+
+    async def _acquire(self, timeout: Timeout, on_lost: Callable[[], object] | None) -> Claimed:
+        claimed = await self._keeper.claim(self._terms, seconds(timeout, self._timeout), object())
+        if on_lost is not None:
+            claimed.renewal.on_lost[self] = partial(asyncio.get_running_loop().call_soon, on_lost)
+            claimed.renewal.start()
+        return claimed
+
+    async def release(self, held: Held | None = None) -> None:
+        """Releases a lease that `acquire` has returned. Any task may call this, on any event loop.
+
+        Without `held`, it releases the lease that this task acquired through this object, or else the oldest one.
+
+        Raises:
+            LeaseLost: The lease had been lost. It is released all the same.
+            InvalidArgument: The lease is not held.
+        """
+        claimed = self._acquisitions.take(self._terms.name, held, asyncio.current_task())
+        await self._release(claimed)
+        if claimed.lost:
+            raise claimed.error()
 
     async def __aenter__(self) -> int:
         claimed = await self._claim()
@@ -207,7 +237,7 @@ class Group:
                 last[0].renewal.on_lapsed = lapsed.set
                 if not last[0].renewal.has_expired:
                     await lapsed.wait()
-                self._keeper.forget(last[0])
+                last[0].keeper.forget(last[0])
                 last[0] = await self._keeper.claim(self._terms, outlasts_outages=True)
         except RaftError as error:
             log_failure(error)  # the node or client is closed

@@ -21,12 +21,14 @@ from typing import Any, Final, TypeVar
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._util.cancel_scope import CancelScope, finishes
+from ..._util.threads import tell
 from .._common.errors import LeaseLost, NotAcquired, unavailable
 from .._common.part import Place, bounded
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.renewal import DEADLINE_FRACTION, MAX_LATE_GRANTS, Renewal, clock
 from .._common.retry import TRANSIENT, log_failure, with_retries
 from .._common.wait_queue import come_near
+from .breaks import BreakWatch
 from .state import Leases
 
 T = TypeVar("T")
@@ -54,14 +56,26 @@ class Terms:
 class Claimed:
     """One claim of this client."""
 
-    __slots__ = ("depth", "had_it", "owner", "renewal", "terms", "token", "was_overdue", "whose")
+    __slots__ = (
+        "depth",
+        "had_it",
+        "keeper",
+        "owner",
+        "renewal",
+        "terms",
+        "token",
+        "was_broken",
+        "was_overdue",
+        "whose",
+    )
 
-    def __init__(self, terms: Terms, whose: object, renew: Callable[[float], object]) -> None:
+    def __init__(self, terms: Terms, whose: object, keeper: Keeper) -> None:
+        self.keeper = keeper
         self.terms = terms
         #: The task or the thread that has the claim.
         self.whose = whose
         self.owner = secrets.token_hex(12)
-        self.renewal = Renewal(terms.ttl, partial(renew, terms.ttl))
+        self.renewal = Renewal(terms.ttl, partial(keeper._renew_due, terms.ttl))
         #: The index of the entry that granted it, or 0 while it waits.
         self.token = 0
         #: The number of nested blocks that share the claim. 0 once it is released.
@@ -69,6 +83,8 @@ class Claimed:
         #: Whether it was overdue when its last block ended, and whether the release found it. None: no answer.
         self.was_overdue = False
         self.had_it: bool | None = None
+        #: Whether the cluster reported the claim as gone before its TTL had passed.
+        self.was_broken = False
 
     @property
     def lost(self) -> bool:
@@ -78,6 +94,8 @@ class Claimed:
 
     def error(self) -> LeaseLost:
         name, ttl, why = self.terms.name, self.terms.ttl, self.renewal.stall_hint()
+        if self.was_broken:
+            return LeaseLost(f"{name} was broken by an operator, so another client may hold it", lease=name)
         if self.had_it is False or self.renewal.has_expired:
             return LeaseLost(f"{name} was lost, because it was not renewed for {ttl:g} s{why}", lease=name)
         return LeaseLost(
@@ -88,11 +106,15 @@ class Claimed:
 
 
 class Keeper:
-    """Makes, renews and releases claims. It is used on one event loop."""
+    """Makes, renews and releases claims. Each event loop that makes claims gets its own keeper."""
 
     def __init__(self, leases: Place, releases: Releases) -> None:
         self.leases = leases
         self.releases = releases
+        #: The event loop of this keeper's claims, and the keepers of other loops.
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._others: dict[asyncio.AbstractEventLoop, Keeper] = {}
+        self._breaks = BreakWatch(leases, self._renew_soon)
         #: The claims that the cluster has confirmed, by the magnitude of their TTL and by owner.
         self._kept: dict[int, dict[str, Claimed]] = {}
         #: The granted claims, by name and holder.
@@ -100,6 +122,18 @@ class Keeper:
         self._tasks: set[asyncio.Task[Any]] = set()
         #: The claims that ended in this turn of the event loop, each with a future for its release.
         self._ended: list[tuple[Claimed, asyncio.Future[None]]] = []
+
+    def _here(self) -> Keeper:
+        """Returns the keeper for the running event loop."""
+        loop = asyncio.get_running_loop()
+        if self.loop is loop:
+            return self
+        if loop not in self._others:
+            for closed in [one for one in [*self._others] if one.is_closed()]:
+                self._others.pop(closed, None)
+            keeper = self._others[loop] = Keeper(self.leases, self.releases)
+            keeper.loop = loop
+        return self._others[loop]
 
     def in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work)
@@ -117,6 +151,8 @@ class Keeper:
         After `timeout` seconds it raises `NotAcquired`, or `NoLeader` if the cluster does not answer. With 0 it does
         not wait for other holders. If the first call fails, so does the claim, unless the caller is patient.
         """
+        if (here := self._here()) is not self:
+            return await here.claim(terms, timeout, whose, outlasts_outages=outlasts_outages)
         whose = whose or asyncio.current_task()
         if (held := self._held.get((terms.name, whose))) is not None:
             if terms.is_reentrant and held.terms.is_reentrant:
@@ -131,7 +167,7 @@ class Keeper:
             timeout, outlasts_outages = timeout or seconds(terms.limit, None), True
         if timeout:
             timer = asyncio.get_running_loop().call_later(timeout, scope.cancel, "timeout")
-        claimed, retries = Claimed(terms, whose, self._renew_due), outlasts_outages
+        claimed, retries = Claimed(terms, whose, self), outlasts_outages
         is_answered, late = False, 0
         try:
             while True:
@@ -146,6 +182,7 @@ class Keeper:
                     if claimed.renewal.is_usable(late) or terms.together > 1:
                         claimed.token = token
                         self._held[terms.name, whose] = claimed
+                        self._breaks.add(claimed)
                         return claimed
                     if claimed.renewal.has_expired:
                         break
@@ -154,7 +191,7 @@ class Keeper:
                     await _call(partial(self._renew, [claimed], DEFAULT), retries)
                 # The claim has expired, because this client was paused or cut off.
                 self.forget(claimed)
-                claimed = Claimed(terms, whose, self._renew_due)
+                claimed = Claimed(terms, whose, self)
         except (asyncio.CancelledError, Exception) as error:
             timed_out = scope.ends(type(error))
             if not is_answered and getattr(error, "committed", None) is False:
@@ -201,15 +238,24 @@ class Keeper:
 
     async def release(self, claimed: Claimed) -> None:
         """Ends the claim. If the cluster takes longer than a second, the release continues in the background."""
+        here, home = self._here(), claimed.keeper
         if claimed.depth > 1:
             claimed.depth -= 1
+        elif home is here or home.loop is None or not home.loop.is_running():
+            await here._end(claimed)
         else:
-            await self._end(claimed)
+            released = asyncio.run_coroutine_threadsafe(home.release(claimed), home.loop)
+            await asyncio.wait([asyncio.wrap_future(released)], timeout=RELEASE_WAIT_S)
+
+    def release_soon(self, claimed: Claimed) -> None:
+        """Ends one of this keeper's claims unless it has ended, from any thread and without waiting."""
+        if claimed.depth and self.loop is not None:
+            tell(self.loop, lambda: claimed.depth and self._end(claimed))
 
     def _end(self, claimed: Claimed) -> asyncio.Future[None]:
         """Releases the claim, in one call with others that end in this turn of the event loop. The future is done
         after that, or after a second."""
-        self.forget(claimed)
+        claimed.keeper.forget(claimed)
         claimed.was_overdue, claimed.depth = claimed.renewal.left <= 0, 0
         if not self._ended:
             self.releases.begin(self._release())
@@ -220,18 +266,18 @@ class Keeper:
     async def _release(self) -> None:
         ended, self._ended = self._ended, []
 
-        def tell() -> None:
+        def wake() -> None:
             for _, told in ended:
                 if not told.done():
                     told.set_result(None)
 
-        timer = asyncio.get_running_loop().call_later(RELEASE_WAIT_S, tell)
+        timer = asyncio.get_running_loop().call_later(RELEASE_WAIT_S, wake)
         try:
             for start in range(0, len(ended), _MAX_BATCH_CLAIMS):
                 await self._release_some([claimed for claimed, _ in ended[start : start + _MAX_BATCH_CLAIMS]])
         finally:
             timer.cancel()
-            tell()
+            wake()
 
     async def _release_some(self, claims: list[Claimed]) -> None:
         limit = max(_MIN_RELEASE_DEADLINE_S, *(one.terms.ttl for one in claims))
@@ -242,6 +288,7 @@ class Keeper:
         else:
             for one in claims:
                 one.had_it = one.owner not in lapsed
+                one.was_broken = one.was_broken or (not one.had_it and one.renewal.left > 0)
 
     # ---- renewing ----------------------------------------------------------------------------------------------------
 
@@ -252,6 +299,7 @@ class Keeper:
     def forget(self, claimed: Claimed) -> None:
         """Stops renewing the claim."""
         claimed.renewal.stop()
+        self._breaks.discard(claimed)
         self._kept.get(_magnitude(claimed.terms.ttl), {}).pop(claimed.owner, None)
         key = claimed.terms.name, claimed.whose
         if self._held.get(key) is claimed:
@@ -263,8 +311,11 @@ class Keeper:
         due = [one for one in self._kept[_magnitude(ttl)].values() if one.renewal.is_nearly_due(now)]
         for one in due:
             one.renewal.attempted = now
-        for start in range(0, len(due), _MAX_BATCH_CLAIMS):
-            self.in_background(self._renew_in_background(due[start : start + _MAX_BATCH_CLAIMS]))
+        self._renew_soon(due)
+
+    def _renew_soon(self, claims: list[Claimed]) -> None:
+        for start in range(0, len(claims), _MAX_BATCH_CLAIMS):
+            self.in_background(self._renew_in_background(claims[start : start + _MAX_BATCH_CLAIMS]))
 
     async def _renew_in_background(self, claims: list[Claimed]) -> None:
         try:
@@ -279,7 +330,10 @@ class Keeper:
         sent, place = clock(), bounded(self.leases, limit)
         lapsed = set(await place.call(Leases.renew, [one.owner for one in claims]))
         for one in claims:
+            if not one.depth:
+                continue  # it was released meanwhile, and the reply to that says whether it still existed
             if one.owner in lapsed:
+                one.was_broken = one.was_broken or one.renewal.left > 0
                 one.renewal.expire()
             else:
                 one.renewal.confirm(sent)

@@ -5,22 +5,25 @@ Each name has a FIFO queue of claims. A claim's `room` limits how many claims ma
 1 for a lock, unlimited for a reader. The holders are therefore always at the front of the queue, and the next claim is
 granted only if it is compatible with all of them.
 
-A claim ends when its owner releases it, or has not renewed it for `ttl` seconds. The next claims are granted in the
-same log entry.
+A claim ends when its owner releases it or has not renewed it for `ttl` seconds, or when an operator breaks it. The next
+claims are granted in the same log entry.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, ClassVar, Final
 
 from msgspec import Meta
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.formats import Added, added_in
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.rows import Rows
+from .._common.sorted_page import PageSize, sorted_page
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
 
@@ -69,6 +72,31 @@ class Claimant:
 
 
 @dataclass(frozen=True)
+class LeaseInfo:
+    """A lock or other lease that has holders or waiters."""
+
+    #: The name with its kind, such as `lock/report`.
+    name: str
+    holders: int
+    waiters: int
+    #: The fencing token of the first holder, or 0 if there is none.
+    token: int
+    #: The approximate number of seconds until the first claim expires if its owner has died.
+    left: float
+
+
+@dataclass(frozen=True)
+class LeaseSummary:
+    """The totals of all leases, and some of the leases."""
+
+    holders: int
+    waiters: int
+    #: The number of leases that have a holder.
+    held: int
+    leases: list[LeaseInfo]
+
+
+@dataclass(frozen=True)
 class Turn:
     """An owner's position in the wait queue."""
 
@@ -93,13 +121,17 @@ class Leases(Timed):
     """
 
     #: The queries for which commands report exactly which results they change.
-    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("token", "head", "holders", "leader", "members"))
+    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(
+        ("token", "head", "holders", "leader", "members", "latest_break")
+    )
 
     #: By owner.
     claims: dict[str, Claim]
     holding: Owners
     waiting: Owners
     rooms: Rooms
+    #: The index of the latest entry that broke a lease.
+    _broken_at: Annotated[int, Added(2, int)]
 
     def __init__(self) -> None:
         super().__init__()
@@ -159,6 +191,19 @@ class Leases(Timed):
     def release(self, owners: list[str]) -> list[str]:
         """Releases these claims. Returns the owners that no longer had a claim."""
         return [owner for owner in owners if not self._leave(owner)]
+
+    @added_in(2)
+    @command(frees_space=True)
+    def break_lease(self, name: str, token: int | None = None) -> list[Holder]:
+        """Ends the claims of a lease's holders, or of those with this fencing token, and returns these holders."""
+        owners = [owner for owner in self.holding.keys(name) if token in (None, self.claims[owner].token)]
+        broken = [Holder(self.claims[owner].value, self.claims[owner].token) for owner in owners]
+        for owner in owners:
+            self._leave(owner)
+        if owners:
+            self._broken_at = self.raft.index
+            self.raft._changes("latest_break")
+        return broken
 
     def on_alarm(self, name: str) -> None:
         self._leave(name)
@@ -251,6 +296,39 @@ class Leases(Timed):
                 if len(found) == most:
                     break
         return found
+
+    @query
+    def claimant_page(self, name: str, offset: Annotated[int, Meta(ge=0, le=ANY)], limit: PageSize) -> list[Claimant]:
+        """Returns the holders and waiters of one lease in order of arrival, after the first `offset` ones."""
+        owners = islice(chain(self.holding.keys(name), self.waiting.keys(name)), offset, offset + limit)
+        return [Claimant(name, self.claims[one].value, self.claims[one].token, self._left(one)) for one in owners]
+
+    @query
+    def lease_page(self, kind: str, start: str, after: str | None, limit: PageSize) -> list[LeaseInfo]:
+        """Returns the leases that follow `after`, sorted by name. Their names begin with `kind`, and the part after
+        the kind begins with `start`."""
+        names = (name for name in self._names() if name.startswith(start, name.find("/") + 1))
+        return [self._info(name) for name in sorted_page(names, kind, after, limit)]
+
+    @query
+    def lease_summary(self, limit: PageSize) -> LeaseSummary:
+        """Returns the totals and up to `limit` leases, those with waiters first. Its cost depends only on `limit`."""
+        leases = [self._info(name) for name in islice(self._names(), limit)]
+        return LeaseSummary(len(self.holding.items), len(self.waiting.items), len(self.holding.ends), leases)
+
+    def _names(self) -> Iterator[str]:
+        waited_for = self.waiting.ends
+        return chain(waited_for, (name for name in self.holding.ends if name not in waited_for))
+
+    def _info(self, name: str) -> LeaseInfo:
+        first = next(chain(self.holding.keys(name), self.waiting.keys(name)))
+        holders, waiters = self.holding.count(name), self.waiting.count(name)
+        return LeaseInfo(name, holders, waiters, self.claims[first].token, self._left(first))
+
+    @query
+    def latest_break(self) -> int:
+        """Returns the index of the latest entry that broke a lease, or 0."""
+        return self._broken_at
 
     def _left(self, owner: str) -> float:
         """Returns the seconds until this claim expires, counted from the leader's last time update."""

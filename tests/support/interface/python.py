@@ -37,7 +37,7 @@ INTERNAL: Final = frozenset(
         # Applications get these handles from `kit.Shared`. Their constructors take private types.
         *(f"kit.{name}.__init__" for name in ("Barrier", "Group", "Lease", "Partition", "ReadWriteLock")),
         *(f"kit.{name}.__init__" for name in ("Counter", "Dict", "Limiter", "Set", "Transaction")),
-        *(f"kit.{name}.__init__" for name in ("Job", "Queue", "Timers")),
+        *(f"kit.{name}.__init__" for name in ("Job", "Queue", "Timers", "Channel", "Subscription")),
     )
 )
 

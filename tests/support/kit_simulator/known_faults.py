@@ -22,7 +22,7 @@ from .queues import Queues
 _SWALLOW = (
     "except asyncio.CancelledError:\n        if not task.done() or task.cancelled():\n            raise\n    finally:"
 )
-_NEW_CLAIM = "self.forget(claimed)\n                claimed = Claimed(terms, whose, self._renew_due)"
+_NEW_CLAIM = "self.forget(claimed)\n                claimed = Claimed(terms, whose, self)"
 _SAME_CLAIM = "claimed.renewal._was_lost, claimed.renewal._has_expired = claimed.renewal.has_expired, False"
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from dataclasses import dataclass
+from functools import partial
 
 from raftify_ffi import kit
-from raftify_ffi.kit._leases.blocking import Held
+from raftify_ffi._util.cancel_scope import finishes
 
 from .cluster import Entry
 from .holders import Holder, Holders
+from .threads import in_thread
 from .world import Client, World
 
 PLACES = 2
@@ -32,6 +34,8 @@ class LockModel:
         self.world, self.holders = world, Holders()
         #: By owner, in the order of arrival.
         self.claims: dict[str, Claim] = {}
+        #: When each name and token was broken.
+        self.broken: dict[tuple[str, int], float] = {}
         self._tokens: dict[str, int] = {}
         self._exclusive_tokens: dict[str, int] = {}
         world.cluster.observers.append(self._observe)
@@ -52,6 +56,12 @@ class LockModel:
                     self.claims[owner].renewed_at = now
                 else:
                     del self.claims[owner]
+        elif entry.name == "break_lease":
+            holding = {owner: one for owner, one in self.claims.items() if one.name == arguments["name"] and one.token}
+            assert len(entry.result) == len(holding)
+            for owner, claim in holding.items():
+                self.broken[claim.name, claim.token] = now
+                del self.claims[owner]
         has_waiter = set()
         for owner, claim in list(self.claims.items()):
             if owner not in actual:
@@ -71,7 +81,9 @@ class LockModel:
     def enter(self, name: str, holder: Holder, places: int = 1):
         """Checks mutual exclusion and the fencing token at the start of a block."""
         self.world.trace("%s holds %s with token %d", holder.client.name, name, holder.token)
-        others = self.holders.working(name)
+        if (name, holder.token) in self.broken:
+            return self.holders.hold(name, holder)
+        others = [other for other in self.holders.working(name) if (name, other.token) not in self.broken]
         assert len(others) < places, f"{name} has too many holders: {[*others, holder]}"
         assert not any(other.is_exclusive for other in others), f"{name} is held by a writer: {[*others, holder]}"
         earlier = self._tokens if holder.is_exclusive else self._exclusive_tokens
@@ -139,7 +151,7 @@ class Locks:
     async def _hold_like_a_thread(self, client: Client, lock: kit.Lease) -> None:
         """Makes the calls of `BlockingLease`: nothing cancels the block, and it polls `held.lost`."""
         claimed = await lock._claim()
-        held = Held(claimed)
+        held = kit.Held(claimed)
         try:
             assert not held.lost, "a lock is lost as soon as it is acquired"
             await self._work("lock/lock", Holder(client, held.token, sees_loss=lambda: claimed.renewal.left <= 0))
@@ -153,6 +165,58 @@ class Locks:
     async def finish(self) -> None:
         users = [task for client, task in self.users if not client.is_killed]
         await self.world.eventually(lambda: all(task.done() for task in users), 120, "every waiter gets its turn")
+
+
+class Breaks(Locks):
+    """Locks that an operator breaks. They are held in blocks, or acquired and released by different tasks."""
+
+    TTL = 60
+
+    async def _use(self, client: Client) -> None:
+        lock, choice = client.shared.lock("report", ttl=self.TTL), self.random.random()
+        if choice < 0.3 and self.world.cluster.format >= 2:
+            await client.shared.break_lock("report")
+            return
+        try:
+            if choice < 0.6:
+                async with lock as token:
+                    await self._hold(client, token, asyncio.Event())
+            elif choice < 0.75:
+                await in_thread(client, partial(self._acquire_in_thread, client))
+            else:
+                lost = asyncio.Event()
+                held = await lock.acquire(on_lost=lost.set)
+                try:
+                    await self._hold(client, held.token, lost)
+                    assert held.lost or not lost.is_set()
+                finally:
+                    release = asyncio.ensure_future(lock.release(held))
+                    release.add_done_callback(lambda task: task.cancelled() or task.exception())
+                    await asyncio.shield(release)
+        except kit.LeaseLost as error:
+            if "broken by an operator" not in str(error) or not self.model.broken:
+                raise AssertionError(f"{client.name} has lost a lease needlessly") from error
+
+    def _acquire_in_thread(self, client: Client, shared: kit.BlockingShared, wait) -> None:
+        lock, lost = shared.lock("report", ttl=self.TTL), asyncio.Event()
+        held = lock.acquire()
+        try:
+            wait(lambda: self._hold(client, held.token, lost, lambda: held.lost))
+        finally:
+            lock.release()
+
+    async def _hold(self, client: Client, token: int, lost: asyncio.Event, sees_loss=bool) -> None:
+        begun_at = self.world.now
+        with self.model.enter("lock/report", Holder(client, token)):
+            await finishes(asyncio.ensure_future(lost.wait()), self.random.uniform(0, 4))
+        if not (lost.is_set() or sees_loss()) and not client.disruptions:
+            broken_at = max(begun_at, self.model.broken.get(("lock/report", token), self.world.now))
+            assert self.world.now < broken_at + 1.5, "a holder was not told that its lock was broken"
+
+    async def finish(self) -> None:
+        users = [task for client, task in self.users if not client.is_killed]
+        patience = 2 * self.TTL * len(self.world.clients)
+        await self.world.eventually(lambda: all(task.done() for task in users), patience, "every waiter gets its turn")
 
 
 class Barriers:

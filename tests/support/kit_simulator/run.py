@@ -11,18 +11,35 @@ import time
 from contextlib import ExitStack
 from unittest.mock import patch
 
+from raftify_ffi.kit._channels import state as _channels
 from raftify_ffi.kit._dicts import state as _dicts
 
+from .channels import BUFFER_BYTES, Channels
 from .cluster import EPOCH
 from .dicts import KEPT_CHANGES, Dicts
-from .locks import Barriers, Locks, Partitions
+from .limiters import Limiters
+from .locks import Barriers, Breaks, Locks, Partitions
 from .loop import VirtualLoop
 from .queue_groups import QueueGroups
 from .queues import Queues
 from .world import World
 
 #: The seed selects the workload, so that any range of seeds covers them all.
-WORKLOADS = (Locks, Queues, Dicts, Locks, QueueGroups, Dicts, Barriers, Locks, Dicts, Partitions)
+WORKLOADS = (
+    Locks,
+    Queues,
+    Dicts,
+    Locks,
+    QueueGroups,
+    Dicts,
+    Barriers,
+    Locks,
+    Dicts,
+    Partitions,
+    Breaks,
+    Limiters,
+    Channels,
+)
 CLIENTS = 3
 
 
@@ -40,6 +57,7 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> str:
         stack.enter_context(patch.object(secrets, "token_hex", lambda _: f"{names.getrandbits(40):010x}"))
         stack.enter_context(patch.object(random, "random", names.random))
         stack.enter_context(patch.object(_dicts, "_MAX_KEPT_CHANGES", KEPT_CHANGES))
+        stack.enter_context(patch.object(_channels, "_BUFFER_BYTES", BUFFER_BYTES))
         logging.disable()
         stack.callback(logging.disable, logging.NOTSET)
         # The batcher keeps statistics in weak references, so a garbage collection would change the run.

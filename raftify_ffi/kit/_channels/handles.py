@@ -1,0 +1,134 @@
+"""The async and blocking handles for publish and subscribe."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator
+from typing import Any, Final, Generic
+
+from ..._client.abandoned_batches import AbandonedBatches
+from ..._client.blocking_watch import BlockingWatch
+from ..._errors import Refused
+from ..._ffi.timeouts import Timeout
+from ..._model.watch import Watch
+from ..._replicated.methods import P, Query, R
+from .._common.batcher import ByName
+from .._common.errors import MessagesMissed
+from .._common.part import Place, bounded
+from .._common.runner import BlockingHandle
+from .._common.typed import V, ValueCodec
+from .._common.upgrade import after_upgrade, is_older_release
+from .._common.values import text_of
+from .state import Channels, Delivery
+
+_FEATURE: Final = "publish and subscribe"
+
+
+class Publisher:
+    """Sends a client's messages. Concurrent ones share one command, whatever their channels."""
+
+    def __init__(self, place: Place, abandoned: AbandonedBatches) -> None:
+        self.place = place
+        self._batches = ByName(self._send, abandoned)
+
+    async def publish(self, name: str, data: bytes, limit: Timeout) -> None:
+        await self._batches.of(limit).ask((name, data), len(name) + len(data))
+
+    async def query(self, limit: Timeout, method: Query[Any, P, R], *args: P.args, **kwargs: P.kwargs) -> R:
+        """Runs a query of the part. After an upgrade, the state has the part only from the next command on."""
+        place = bounded(self.place, limit)
+        try:
+            return await place.call(method, *args, **kwargs)
+        except Refused as error:
+            if not is_older_release(error):
+                raise
+        await self._send(limit, [])
+        return await place.call(method, *args, **kwargs)
+
+    async def _send(self, limit: Timeout, messages: list[tuple[str, bytes]]) -> list[None]:
+        await after_upgrade(_FEATURE, bounded(self.place, limit).call(Channels.publish_messages, messages))
+        return [None] * len(messages)
+
+
+class Channel(Generic[V]):
+    """A channel for publish and subscribe. Every subscriber receives every later message once, in the same order, or
+    is told that it has missed some.
+
+    Example:
+        ```python
+        news = await shared.channel("news").subscribe()
+        await shared.channel("news").publish("hello")
+        async for message in news:
+            print(message)
+        ```
+    """
+
+    def __init__(self, publisher: Publisher, name: str, codec: ValueCodec[V], limit: Timeout) -> None:
+        self.name = text_of("channel()", name)
+        self._publisher = publisher
+        self._codec = codec
+        self._limit = limit
+        self._place = bounded(publisher.place, limit)
+
+    async def publish(self, value: V) -> None:
+        """Sends a message of up to 1 MiB to the current subscribers. Returns once it is committed."""
+        await self._publisher.publish(self.name, self._codec.encode("publish()", value), self._limit)
+
+    async def subscribe(self) -> Subscription[V]:
+        """Returns an async iterator over the messages that are published after this call has returned."""
+        return Subscription(self, await self._publisher.query(self._limit, Channels.channel_head, self.name))
+
+    async def delete(self) -> int:
+        """Deletes the channel's messages from the cluster's buffer, and returns their number. Subscribers stay
+        subscribed, and get `MessagesMissed` if they had not received them all."""
+        return await after_upgrade(_FEATURE, self._place.call(Channels.delete_messages, self.name))
+
+
+class Subscription(AsyncIterator[V]):
+    """Yields the messages of a channel. It waits while there is no leader, and needs no closing.
+
+    You can keep using it after a cancellation or an exception. After `MessagesMissed`, it continues with the oldest
+    message that the cluster still has. After `WrongType`, it continues with the next message.
+    """
+
+    def __init__(self, channel: Channel[V], cursor: int) -> None:
+        self._channel = channel
+        self._cursor = cursor
+        self._received: deque[bytes] = deque()
+        #: Watches the messages after the cursor.
+        self._watch: Watch[Delivery] | None = None
+
+    async def __anext__(self) -> V:
+        channel = self._channel
+        while not self._received:
+            cursor = self._cursor
+            self._watch = self._watch or channel._place.watch(Channels.messages_after, channel.name, cursor)
+            delivery = await anext(self._watch)
+            if self._cursor != cursor or delivery.cursor == cursor:
+                continue  # another task has taken this delivery, or it is empty
+            self._cursor, self._watch = delivery.cursor, None
+            self._received.extend(delivery.messages)
+            if delivery.has_gap:
+                raise MessagesMissed(
+                    f"a subscriber of the channel {channel.name!r} fell behind, and the cluster has dropped messages "
+                    "that it may not have received; reload what they describe, then keep iterating"
+                )
+        return channel._codec.decode(f"a message of the channel {channel.name!r}", self._received.popleft())
+
+
+class BlockingChannel(BlockingHandle[Channel[V]]):
+    """A channel for publish and subscribe, like `Channel`."""
+
+    def publish(self, value: V) -> None:
+        """Sends a message of up to 1 MiB to the current subscribers. Returns once it is committed."""
+        self._run("publish()", lambda channel: channel.publish(value))
+
+    def subscribe(self) -> BlockingWatch[V]:
+        """Returns an iterator over the messages that are published after this call has returned. Use its
+        `next(timeout)` to wait for a limited time."""
+        cursor = self._run("subscribe()", lambda channel: channel.subscribe())._cursor
+        return BlockingWatch(self._run, lambda channel: Subscription(channel, cursor))
+
+    def delete(self) -> int:
+        """Deletes the channel's messages from the cluster's buffer, like `Channel.delete`."""
+        return self._run("delete()", lambda channel: channel.delete())

@@ -1,0 +1,156 @@
+"""The state machine for publish and subscribe.
+
+All channels share one buffer of recent messages, which are numbered consecutively. Each message points to the previous
+one of its channel. The cluster keeps nothing for a subscriber: a subscriber has a *cursor*, and asks for the messages
+after it. If the chain from the newest message breaks before it reaches the cursor, the subscriber has missed one.
+
+Invariants:
+- The number of a channel's newest message is remembered for longer than the message itself, so a busy channel causes no
+  gap in a quiet one. The names are forgotten a generation at a time, and only once their messages are gone.
+- A subscriber that has caught up has the cursor `channel_head`. Only that cursor gives an empty result, so it is the
+  only one whose changes are watched and reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import ClassVar, Final
+
+from ... import Refused, Replicated, command, query
+from .._common.lengths import check_length
+from .._common.sorted_page import PageSize, sorted_page
+
+MAX_MESSAGE_BYTES: Final = 1 << 20
+#: The size of the buffer, and of one generation of names.
+_BUFFER_BYTES: Final = 16 << 20
+#: What a message or a name counts for, in addition to its length.
+_OVERHEAD_BYTES: Final = 256
+_MAX_REPLY_BYTES: Final = 1 << 20
+
+
+@dataclass(frozen=True)
+class Delivery:
+    """The next messages for a subscriber."""
+
+    #: Whether earlier messages may have been dropped before the subscriber read them.
+    has_gap: bool
+    messages: list[bytes]
+    cursor: int
+
+
+@dataclass(frozen=True)
+class ChannelInfo:
+    """A channel that has messages in the cluster's buffer."""
+
+    name: str
+    messages: int
+    #: The size of those messages in bytes.
+    size: int
+
+
+class Channels(Replicated):
+    """The state machine behind `Channel`."""
+
+    #: The queries for which commands report which results they change.
+    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("messages_after",))
+
+    #: By number: the channel, the number of its previous message, and the data, which is None once deleted.
+    buffer: dict[int, tuple[str, int, bytes | None]]
+    buffer_bytes: int
+    #: The number of the newest message.
+    newest: int
+    #: The newest message of each channel that has had one in this generation, and in the previous generation.
+    heads: dict[str, int]
+    older_heads: dict[str, int]
+    heads_bytes: int
+    #: The newest message at the start of this generation, and at the start of the previous one.
+    generation: int
+    older_generation: int
+
+    def __init__(self) -> None:
+        self.buffer, self.buffer_bytes, self.newest = {}, 0, 0
+        self.heads, self.older_heads, self.heads_bytes = {}, {}, 0
+        self.generation = self.older_generation = 0
+
+    @command(frees_space=lambda self, messages: not messages)
+    def publish_messages(self, messages: list[tuple[str, bytes]]) -> None:
+        """Publishes messages, each given by its channel and its MessagePack data."""
+        for name, data in messages:
+            check_length(self, "channel name", name)
+            if len(data) > MAX_MESSAGE_BYTES:
+                raise Refused(
+                    f"a message for the channel {name[:100]!r} has {len(data):,} bytes, but the limit is "
+                    f"{MAX_MESSAGE_BYTES:,}; store the data in a dict, and publish its key",
+                    code="too_long",
+                    data={"limit": MAX_MESSAGE_BYTES},
+                )
+        for name, data in messages:
+            self._append(name, data)
+
+    def _append(self, name: str, data: bytes) -> None:
+        self.raft._changes("messages_after", name, self.channel_head(name))
+        buffer, name_bytes = self.buffer, _size(name, None)
+        self.newest += 1
+        buffer[self.newest] = name, self._last(name), data
+        self.buffer_bytes += name_bytes + len(data)
+        while self.buffer_bytes > _BUFFER_BYTES:
+            channel, _, dropped = buffer.pop(self.newest - len(buffer) + 1)
+            self.buffer_bytes -= _size(channel, dropped)
+        if name not in self.heads:
+            self.heads_bytes += name_bytes
+        self.heads[name] = self.newest
+        if self.heads_bytes > _BUFFER_BYTES:
+            self.older_heads, self.heads, self.heads_bytes = self.heads, {}, 0
+            self.older_generation, self.generation = self.generation, self.newest
+            self.raft._changes_all()  # waiting subscribers advance their cursors, before their channels are forgotten
+
+    @command(frees_space=True)
+    def delete_messages(self, name: str) -> int:
+        """Deletes a channel's messages from the buffer, and returns their number."""
+        found = [*self._chain(name, 0)]
+        for number, previous, data in found:
+            self.buffer[number] = name, previous, None
+            self.buffer_bytes -= len(data)
+        return len(found)
+
+    def _last(self, name: str) -> int:
+        """Returns the number of the channel's newest message, or an upper bound if the channel has been forgotten."""
+        return self.heads.get(name) or self.older_heads.get(name, self.older_generation)
+
+    def _chain(self, name: str, after: int) -> Iterator[tuple[int, int, bytes]]:
+        """Yields the number, the previous number and the data of the channel's buffered messages, newest first."""
+        number, buffer = self._last(name), self.buffer
+        while number > after and (message := buffer.get(number)) is not None and message[2] is not None:
+            yield number, message[1], message[2]
+            number = message[1]
+
+    @query
+    def channel_head(self, name: str) -> int:
+        """Returns the cursor for a new subscriber."""
+        return self.heads.get(name, self.generation)
+
+    @query
+    def messages_after(self, name: str, cursor: int) -> Delivery:
+        """Returns the channel's next messages."""
+        chain = [*self._chain(name, cursor)]
+        has_gap = (chain[-1][1] if chain else self._last(name)) > cursor
+        messages, size = [], 0
+        while chain and size < _MAX_REPLY_BYTES:
+            cursor, _, data = chain.pop()
+            messages.append(data)
+            size += len(data) + _OVERHEAD_BYTES
+        return Delivery(has_gap, messages, cursor if chain else self.channel_head(name))
+
+    @query
+    def channel_page(self, start: str, after: str | None, limit: PageSize) -> list[ChannelInfo]:
+        """Returns the channels with buffered messages whose names begin with `start` and follow `after`, sorted."""
+        names = {name for name, _, data in self.buffer.values() if data is not None}
+        sizes = {
+            name: [len(one[2]) for one in self._chain(name, 0)] for name in sorted_page(names, start, after, limit)
+        }
+        return [ChannelInfo(name, len(each), sum(each)) for name, each in sizes.items()]
+
+
+def _size(name: str, data: bytes | None) -> int:
+    return _OVERHEAD_BYTES + len(name.encode()) + len(data or b"")

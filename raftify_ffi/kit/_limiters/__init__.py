@@ -1,0 +1,1 @@
+"""Cluster-wide rate limits."""

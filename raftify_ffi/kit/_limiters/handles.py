@@ -1,0 +1,65 @@
+"""The async and blocking handles for rate limits."""
+
+from __future__ import annotations
+
+from ..._errors import InvalidArgument
+from ..._ffi.durations import Duration
+from ..._ffi.timeouts import Timeout, seconds
+from .._common.part import bounded
+from .._common.runner import BlockingHandle
+from .._common.upgrade import after_upgrade
+from .._common.values import text_of
+from .state import MAX_RATE, MIN_RATE, Limits
+from .waiters import Rule, Waiters
+
+
+class Limiter:
+    """A rate limit shared by all clients: `rate` operations per second, with bursts of up to `burst`."""
+
+    def __init__(self, waiters: Waiters, name: str, rate: float, burst: int, limit: Timeout) -> None:
+        self.name = text_of("limiter()", name)
+        if not isinstance(rate, (int, float)) or not MIN_RATE <= rate <= MAX_RATE:
+            raise InvalidArgument(
+                f"limiter({name!r}): the rate must be between {MIN_RATE:g} and {MAX_RATE:,} per second"
+            )
+        if not isinstance(burst, int):
+            raise InvalidArgument(f"limiter({name!r}, burst={burst!r}): the burst must be an integer")
+        self._waiters = waiters
+        self._place = bounded(waiters.place, limit)
+        self._rule = Rule(name, rate, burst, limit)
+
+    async def allows(self, count: int = 1) -> bool:
+        """Returns whether `count` operations are allowed now. If so, they count against the limit."""
+        return await self._place.call(Limits.take, self.name, self._rule.rate, self._rule.burst, count) == 0.0
+
+    async def wait(self, count: int = 1, *, timeout: Duration | None = None) -> None:
+        """Waits until `count` operations are allowed, and counts them against the limit. Waiters are admitted in FIFO
+        order. If the wait is cancelled, those behind it move up.
+
+        Raises:
+            NotAcquired: The wait would exceed `timeout`, or the deadline set with `within`. This is raised immediately.
+        """
+        await self._waiters.wait(self._rule, count, seconds(self._rule.limit if timeout is None else timeout, None))
+
+    async def reset(self) -> bool:
+        """Makes the full burst available again, and returns whether the limit was in use.
+
+        All reservations are dropped, including those of processes that have died. Waiters queue up again.
+        """
+        return await after_upgrade("resetting a rate limiter", self._place.call(Limits.reset_limit, self.name))
+
+
+class BlockingLimiter(BlockingHandle[Limiter]):
+    """A rate limit shared by all clients: `rate` operations per second, with bursts of up to `burst`."""
+
+    def allows(self, count: int = 1) -> bool:
+        """Returns whether `count` operations are allowed now. If so, they count against the limit."""
+        return self._run("allows()", lambda limiter: limiter.allows(count))
+
+    def wait(self, count: int = 1, *, timeout: Duration | None = None) -> None:
+        """Waits until `count` operations are allowed, like `Limiter.wait`."""
+        self._run("wait()", lambda limiter: limiter.wait(count, timeout=timeout))
+
+    def reset(self) -> bool:
+        """Makes the full burst available again, like `Limiter.reset`."""
+        return self._run("reset()", lambda limiter: limiter.reset())

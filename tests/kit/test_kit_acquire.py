@@ -1,0 +1,99 @@
+"""`acquire` and `release` across threads and tasks, and breaking a lock."""
+
+import asyncio
+import threading
+
+import pytest
+
+from raftify_ffi import InvalidArgument, kit
+
+
+@pytest.fixture
+async def addr(raft_cluster):
+    return (await raft_cluster(kit.SharedState, nodes=1)).addrs[1]
+
+
+async def until(shared, expected):
+    while [(one.holders, one.waiters) for one in await shared.list_locks()] != expected:
+        await asyncio.sleep(0.01)
+
+
+async def test_another_task_or_event_loop_can_release(addr):
+    async with kit.connect(addr) as shared:
+        lock = shared.lock("a", ttl="1h")
+        first = await asyncio.create_task(lock.acquire())
+        with pytest.raises(kit.NotAcquired):
+            await lock.acquire(timeout=0)
+        await lock.release()
+        second = await lock.acquire()
+        assert second.token > first.token
+        with pytest.raises(InvalidArgument, match="result of acquire"):
+            await shared.lock("b").release(second)
+        await asyncio.to_thread(asyncio.run, shared.lock("a").release(second))
+        for held in (None, second):
+            with pytest.raises(InvalidArgument, match="lock/a is not held"):
+                await lock.release(held)
+        await asyncio.to_thread(asyncio.run, lock.acquire())  # its event loop is closed by now
+        await lock.release()
+        await until(shared, [])
+
+
+async def test_release_prefers_the_callers_own_lease(addr):
+    async with kit.connect(addr) as shared:
+        seats = shared.semaphore("seats", 2, ttl="1h")
+        other = await asyncio.create_task(seats.acquire())
+        await seats.acquire()
+        await seats.release()
+        while len(holders := await seats.holders()) > 1:
+            await asyncio.sleep(0.01)
+        assert [one.token for one in holders] == [other.token]
+
+
+async def test_any_thread_can_release_a_blocking_lock(addr):
+    blocking = kit.connect_blocking(addr)
+    lock = blocking.lock("a", ttl="1h")
+    async with kit.connect(addr) as shared:
+        await asyncio.to_thread(lock.acquire)
+        waiting = asyncio.ensure_future(asyncio.to_thread(lock.acquire))
+        await until(shared, [(1, 1)])
+        lock.release()  # on an event loop, which it must not block
+        await asyncio.to_thread(lock.release, await waiting)
+        await until(shared, [])
+    await asyncio.to_thread(blocking.close)
+
+
+async def test_a_broken_lock_passes_on_and_its_holder_is_told_long_before_a_renewal(addr):
+    async with kit.connect(addr) as shared, kit.connect(addr) as operator:
+        lock, tokens = shared.lock("a/b", ttl="10d"), asyncio.Queue()
+
+        async def hold():
+            async with lock as token:
+                tokens.put_nowait(token)
+                await asyncio.Future()
+
+        holding = asyncio.create_task(hold())
+        token = await tokens.get()
+        waiting = asyncio.create_task(lock.acquire())
+        await until(operator, [(1, 1)])
+        assert await operator.break_lock("a/b", token=token + 1) == []
+        assert [one.token for one in await operator.break_lock("a/b")] == [token]
+        with pytest.raises(kit.LeaseLost, match="lock/a/b was broken by an operator"):
+            await holding
+        held = await waiting
+        assert held.token > token
+        assert not held.lost
+
+
+async def test_a_thread_learns_that_its_lease_was_broken(addr):
+    def program():
+        with kit.connect_blocking(addr) as shared:
+            election, lost = shared.election("a", ttl="10d"), threading.Event()
+            held = election.acquire(on_lost=lambda: shared.counter("lost").add() and lost.set())
+            assert shared.break_lock("a") == []
+            assert len(shared.break_lock("election/a")) == 1
+            lost.wait()
+            assert held.lost
+            with pytest.raises(kit.LeaseLost, match="broken by an operator"):
+                election.release()
+
+    await asyncio.to_thread(program)

@@ -1,0 +1,91 @@
+"""The workload for docs/kit/rate-limits.md."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import NamedTuple
+
+from .cluster import Entry
+from .threads import in_thread
+from .world import Client, World
+
+BURST = 3
+
+
+class Admission(NamedTuple):
+    begun_at: float
+    admitted_at: float
+    count: int
+
+
+class Limiters:
+    """Waiters that time out or are cancelled, with resets and a second rate."""
+
+    def __init__(self, world: World) -> None:
+        self.world, self.random = world, world.random
+        self.rates = self.random.choice([[2], [2], [2, 0.5]])
+        self.reset_chance = self.random.choice([0, 0.05])
+        self.admissions: list[Admission] = []
+        self.resets: list[float] = []
+        self.users: list[tuple[Client, asyncio.Task]] = []
+        self.waits = self.requests = 0
+        #: When the last call was made in library format 1, in which waiters poll.
+        self.polled_at = 0.0
+        world.cluster.observers.append(self._observe)
+
+    def _observe(self, entry: Entry) -> None:
+        if entry.name == "take" or entry.refusal:
+            self.polled_at = self.world.now
+        elif entry.name == "reset_limit":
+            self.resets.append(self.world.now)
+        elif entry.name == "reserve_permits":
+            self.requests += len(entry.arguments["requests"])
+            assert self.resets or self.requests <= self.waits, "a waiter has reserved its permits twice"
+
+    def start(self, client: Client) -> None:
+        self.users += [(client, client.spawn(self._user(client))) for _ in range(3)]
+
+    async def _user(self, client: Client) -> None:
+        while not self.world.is_healed:
+            await self.world.attempt(client, self._use(client))
+            await self.world.think(2)
+
+    async def _use(self, client: Client) -> None:
+        rate, is_blocking = self.random.choice(self.rates), self.random.random() < 0.2
+
+        async def call(work) -> None:
+            if is_blocking:
+                await in_thread(client, lambda shared, _: work(shared.limiter("api", rate, BURST)))
+            else:
+                await work(client.shared.limiter("api", rate, BURST))
+
+        if self.random.random() < self.reset_chance and self.world.cluster.format >= 2:
+            await call(lambda limiter: limiter.reset())
+            return
+        begun_at, count = self.world.now, self.random.choice([1, 1, 2])
+        self.waits += 1
+        await call(lambda limiter: limiter.wait(count, timeout=self.random.choice([None, None, 2])))
+        self.admissions.append(admission := Admission(begun_at, self.world.now, count))
+        if "clock" not in self.world.profile.faults:
+            self._check_rate()
+            self._check_order(client, admission)
+
+    def _check_rate(self) -> None:
+        permits = 0
+        for start, _, count in sorted(self.admissions, reverse=True):
+            permits += count
+            # A reset grants a new burst, and a waiter that has not heard of it may still use its old reservation.
+            if not self.resets or self.resets[-1] < start:
+                assert permits <= BURST + max(self.rates) * (self.world.now - start) + 1e-3, "the rate was exceeded"
+
+    def _check_order(self, client: Client, admission: Admission) -> None:
+        disturbed = [self.polled_at, *self.resets, *(end + 1 for _, end, _ in client.disruptions)]
+        if max(disturbed) < admission.begun_at and len(self.rates) == 1:
+            slack = 6 * self.world.profile.max_latency + 0.1
+            for other in self.admissions:
+                is_earlier = other.admitted_at < admission.admitted_at - slack
+                assert not (is_earlier and other.begun_at > admission.begun_at + slack), "a waiter was overtaken"
+
+    async def finish(self) -> None:
+        users = [task for client, task in self.users if not client.is_killed]
+        await self.world.eventually(lambda: all(task.done() for task in users), 400, "every waiter is admitted")
