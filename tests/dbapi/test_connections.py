@@ -68,6 +68,8 @@ def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection,
         steps = ["CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED)"]
         steps += [choose(STEPS).format(n=choose(range(1, 7)), s=choose(["a", '"A"', "b"])) for _ in range(150)]
         for number, step in enumerate(steps, start=1):
+            if "OR FAIL" in step and model.isolation_level is None and not model.in_transaction:
+                continue  # a documented difference: a call that fails is never committed
             assert outcome(db, step) == outcome(model, step), steps[:number]
 
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
+import sqlite3
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -123,10 +126,13 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_is_killed(tmp_pat
             number = choices.getrandbits(32)
             try:
                 with orm.Session(engine) as session, session.begin():
+                    if choices.random() < 0.5:
+                        session.execute(sa.text("BEGIN"))  # reads a snapshot, and cannot write if that is out of date
+                    else:
+                        session.execute(sa.text("BEGIN IMMEDIATE"))
+                    payer, payee = session.get_one(Account, source), session.get_one(Account, target)
+                    payer.balance, payee.balance = payer.balance - 1, payee.balance + 1
                     session.add(Transfer(id=number, source=source, target=target))
-                    session.flush()  # takes the write lock, so the reads below are serializable
-                    session.get_one(Account, source).balance -= 1
-                    session.get_one(Account, target).balance += 1
                 committed.append(number)
             except sa.exc.OperationalError as error:
                 if error.orig.committed is False:
@@ -135,6 +141,11 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_is_killed(tmp_pat
     def wait_for_transfers() -> None:
         goal = len(committed) + 8
         eventually("transfers commit", lambda: len(committed) >= goal or any(one.done() for one in workers))
+
+    def has_rows(node_id: int, expected: tuple[int, list[int]]) -> bool:
+        with closing(sqlite3.connect(tmp_path / "logs" / f"sql-{node_id}" / "data.db")) as file:
+            ((count,),) = file.execute("SELECT count(*) FROM transfers")
+            return (count, [row[0] for row in file.execute("SELECT balance FROM accounts ORDER BY id")]) == expected
 
     with ExitStack() as stack:
         nodes = {number: stack.enter_context(node(tmp_path, number, addrs)) for number in (1, 2, 3)}
@@ -146,8 +157,11 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_is_killed(tmp_pat
             workers = [threads.submit(transfer, seed) for seed in range(3)]
             try:
                 wait_for_transfers()
-                nodes[eventually("a leader", lambda: client.status(timeout=60).leader_id)].kill()
-                wait_for_transfers()
+                for _ in range(int(os.environ.get("SQL_SEEDS", "2"))):
+                    leader = eventually("a leader", lambda: client.status(timeout=60).leader_id)
+                    nodes[leader].kill()
+                    wait_for_transfers()
+                    nodes[leader] = stack.enter_context(node(tmp_path, leader, addrs))
             finally:
                 stop.set()
         for worker in workers:
@@ -155,6 +169,8 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_is_killed(tmp_pat
         with orm.Session(engine) as session:
             transfers = session.scalars(sa.select(Transfer)).all()
             balances = session.scalars(sa.select(Account.balance).order_by(Account.id)).all()
+        for number in nodes:
+            eventually("the node has the same rows", partial(has_rows, number, (len(transfers), balances)))
     numbers = {one.id for one in transfers}
     assert numbers.issuperset(committed) and numbers.isdisjoint(rolled_back)
     assert balances == [100 + sum((one.target == n) - (one.source == n) for one in transfers) for n in range(4)]
