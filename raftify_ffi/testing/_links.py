@@ -20,6 +20,8 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 _LOOPBACK_HOST: Final = "127.0.0.1"
+#: Enough iterations of the event loop for an accepted socket to reach its callback.
+_ACCEPT_ITERATIONS: Final = 3
 _READ_BYTES: Final = 1 << 16
 #: The handshake is within this many bytes of the start of a connection, after a few hundred bytes of HTTP/2.
 _MAX_HANDSHAKE_BYTES: Final = 4096
@@ -125,6 +127,11 @@ class Links:
         try:
             self._loop.run_forever()
         finally:
+            # asyncio leaks a connection that it is still accepting when its server is closed.
+            for listening in self._sockets.values():
+                self._loop.remove_reader(listening)
+            for _ in range(_ACCEPT_ITERATIONS):
+                self._loop.run_until_complete(asyncio.sleep(0))
             for server in self._servers:
                 server.close()
             for task in self._connections:
@@ -140,6 +147,7 @@ class Links:
             task = self._loop.create_task(self._connection(link, reader, writer))
             self._connections[task] = link
             task.add_done_callback(self._connections.pop)
+            task.add_done_callback(lambda _: writer.transport.abort())  # also if it is cancelled before it starts
 
         self._servers.append(await asyncio.start_server(accepted, sock=self._sockets[node_id]))
 
@@ -156,8 +164,6 @@ class Links:
                 back.transport.abort()
         except OSError:
             pass  # the node is not running
-        finally:
-            writer.transport.abort()
 
     async def _pass_on(
         self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_speaker: bool
