@@ -226,11 +226,11 @@ class Leader:
     @contextlib.contextmanager
     def _within(self, budget: Budget, is_crowded: bool = False) -> Iterator[None]:
         """Enforces the limits on a block. `is_crowded` stops it early, because other writes wait for its batch."""
-        writer, file = self._writer, self._writer.file
+        writer, file, tx = self._writer, self._writer.file, self._open
         size, written, started = used_bytes(file.db), budget.written, time.monotonic()
 
         def check() -> str:
-            if self._open is not None and self._open.id in writer.watchdog.cancelled:
+            if tx is not None and tx.id in writer.watchdog.cancelled:
                 return "was cancelled"
             if (
                 writer.closing

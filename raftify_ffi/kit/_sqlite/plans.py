@@ -2,7 +2,7 @@
 
 Moving a small statement to a thread costs more than running it. So a statement that has run on a thread before may run
 on the loop if its bytecode has no step that can take long, and calls no Python code. The second condition matters
-because `sqlite3` swallows exceptions in callbacks, including those of signal handlers.
+because `sqlite3` swallows exceptions in callbacks, even if a signal handler raised them.
 """
 
 from __future__ import annotations

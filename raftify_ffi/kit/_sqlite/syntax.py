@@ -22,7 +22,7 @@ _NAMED_PARAMETER: Final = re.compile(r"[:@$]\w")
 _MAX_CACHED_SQL_LENGTH: Final = 4096
 
 _DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
-#: The pragmas that are stored in the database, and those that last until the transaction ends.
+#: The pragmas that are stored in the database, and the pragmas that last until the transaction ends.
 STORED_PRAGMAS: Final = ("application_id", "user_version")
 SETTING_PRAGMAS: Final = ("defer_foreign_keys", "legacy_alter_table", "recursive_triggers")
 

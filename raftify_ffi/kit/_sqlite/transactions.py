@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: How long to try to tell the leader about a rollback. Otherwise its idle timeout ends the transaction.
+#: How long to try to tell the leader about a rollback. Otherwise the missing heartbeats end the transaction.
 _ROLLBACK_TIMEOUT_S: Final = 2.0
 _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
