@@ -3,7 +3,7 @@
 A query first runs on a thread, under the authorizer and the watchdog. If it was quick there and its plan allows it
 (`plans.py`), later runs use the event loop, and return to a thread if they fail or take too long.
 
-A read transaction keeps its own connection, which goes on seeing one state. If that connection is gone, or is on
+A read transaction keeps its own connection, which sees one snapshot. If that connection is gone, or is on
 another node, a new one can replace it as long as the data has not changed.
 """
 
