@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
@@ -42,7 +42,7 @@ def checked(context: click.Context, words: Sequence[str]) -> list[str]:
     words, at = list(words), 0
     lacks_address = any(isinstance(one, _endpoints.Address) for one in command.params)
     while at < len(words) and words[at] != "--":
-        word = words[at]
+        word = _last_short_option(words[at], options)
         if word in context.help_option_names:
             return words
         if word in options and not options[word].is_flag:
@@ -69,6 +69,14 @@ def checked(context: click.Context, words: Sequence[str]) -> list[str]:
     return words
 
 
+def _last_short_option(word: str, options: Mapping[str, click.Option]) -> str:
+    """Returns `-o` for combined options such as `-ro`, because the last one may take the next word as its value."""
+    names = [f"-{letter}" for letter in word[1:]] if word.startswith("-") else []
+    if names and all(name in options for name in names) and all(options[name].is_flag for name in names[:-1]):
+        return names[-1]
+    return word
+
+
 def _checked_values(context: click.Context, words: Sequence[str], options: set[str]) -> list[str]:
     """Returns the arguments of a command whose options must come first."""
 
@@ -79,7 +87,8 @@ def _checked_values(context: click.Context, words: Sequence[str], options: set[s
 
     arguments = [one for one in context.command.params if isinstance(one, click.Argument)]
     # `--file PATH` may take the place of VALUE. It has one word more, so no value can be mistaken for it.
-    if arguments[-1].name == "value" and len(words) == len(arguments) + 1 and words[-2] == "--file":
+    has_extra_word = arguments[-1].name == "value" and len(words) == len(arguments) + 1 and "--" not in words
+    if has_extra_word and words[-2] == "--file":
         return [*words[-2:], *_checked_values(context, words[:-2], options)]
     # The words after the name of a program are that program's own.
     own = words[: len(arguments)] if arguments[-1].name == "program" else words
