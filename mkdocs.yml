@@ -28,6 +28,7 @@ nav:
   - Operations:
       - operations/deploy.md
       - operations/operating.md
+      - operations/monitoring.md
       - operations/quota.md
       - operations/recovery.md
       - operations/verify.md

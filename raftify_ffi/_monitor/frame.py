@@ -66,8 +66,7 @@ def _members(status: Status) -> list[dict[str, Any]]:
 def _kit(overview: Overview) -> dict[str, Any]:
     return {
         kind: {
-            "count": len(section.rows),
-            "truncated": section.truncated,
+            "count": max(section.count, len(section.rows)),  # a barrier may have only waiters
             "rows": [
                 {key: shown_name(value) if isinstance(value, str) else value for key, value in row._asdict().items()}
                 for row in section.rows[:MAX_NAMED_ROWS]

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -15,10 +16,8 @@ from .._replicated.layout import Layout
 from .._replicated.replicated import layout_of
 from .._util.escape import escape
 
-#: How many queues, locks and timers are read at most, and how many of them before the event loop gets a turn.
-MAX_ROWS: Final = 10_000
-_PAGE_ROWS: Final = 500
-#: How many of them are reported by name.
+JOB_STATES: Final = ("waiting", "delayed", "taken", "dead")
+#: How many queues, locks and timers are reported by name.
 MAX_NAMED_ROWS: Final = 100
 _MAX_NAME_CHARS: Final = 120
 
@@ -35,8 +34,8 @@ class QueueRow(NamedTuple):
 
 
 class LockRow(NamedTuple):
-    #: With its kind, as in `lock/report`.
     name: str
+    kind: str
     holders: int
     waiters: int
 
@@ -51,19 +50,20 @@ class TimerRow(NamedTuple):
 
 @dataclass
 class Section:
-    """The rows of one kind, in order of name within each part."""
+    """The queues, the locks or the timers."""
 
+    #: How many there are, and sums over all of them.
+    count: int = 0
+    totals: Counter[str] = field(default_factory=Counter)
+    #: A bounded number of them.
     rows: list[Any] = field(default_factory=list)
-    #: Whether there are more than `MAX_ROWS`.
-    truncated: bool = False
 
 
 #: The sections `queues`, `locks` and `timers`. One is missing if the state has no such part.
 Overview = dict[str, Section]
-#: Returns up to so many rows of a part that follow a name, at a cost that does not depend on the number of jobs.
-Reader = Callable[[Any, str | None, int], Sequence[Any]]
-#: By section: the class of its parts, and their reader.
-READERS: Final[dict[str, tuple[type, Reader]]] = {}
+#: By the class of a part: a function that adds the part to an overview, with a prefix for its names. It works in short
+#: steps, whose cost does not depend on the size of the part.
+READERS: Final[dict[type, Callable[[Any, Overview, str], Iterator[None]]]] = {}
 
 
 def _paths(layout: Layout, cls: type) -> Iterator[tuple[str, ...]]:
@@ -75,29 +75,24 @@ def _paths(layout: Layout, cls: type) -> Iterator[tuple[str, ...]]:
             yield from ((name, *path) for path in _paths(part.layout, cls))
 
 
-async def read_overview(state: Callable[[], Awaitable[Any]]) -> Overview:
-    """Reads the overview. `state` returns the state once no command is in progress."""
-    overview: Overview = {}
-    for kind, (cls, reader) in READERS.items():
-        root = type(await state())
-        paths = [*([()] if issubclass(root, cls) else []), *_paths(layout_of(root), cls)]
+async def read_overview(state: Callable[[], Awaitable[Any]]) -> Overview | None:
+    """Reads the overview, or returns None if that was interrupted. `state` returns the state once no command is in
+    progress."""
+    overview: Overview = defaultdict(Section)
+    for cls, reader in list(READERS.items()):
+        root = await state()
+        paths = [*([()] if isinstance(root, cls) else []), *_paths(layout_of(type(root)), cls)]
         for path in paths:
-            section, after = overview.setdefault(kind, Section()), None
+            part = root
+            for name in path:
+                part = getattr(part, name, None)  # a part of a later version does not exist yet
             # With several parts of one class, names are only unique together with their part.
-            part_name = f"{'.'.join(path)}/" if len(paths) > 1 and kind != "locks" else ""
-            while not section.truncated:
-                part = await state()
-                for name in path:
-                    part = getattr(part, name, None)  # a part of a later version does not exist yet
-                page = () if part is None else reader(part, after, _PAGE_ROWS)
-                section.rows += [row._replace(name=part_name + row.name) for row in page] if part_name else page
-                section.truncated = len(section.rows) > MAX_ROWS
-                del section.rows[MAX_ROWS:]
-                if len(page) < _PAGE_ROWS:
-                    break
-                after = page[-1].name
+            prefix = f"{'.'.join(path)}/" if len(paths) > 1 else ""
+            for _ in () if part is None else reader(part, overview, prefix):
                 await asyncio.sleep(0)
-    return overview
+                if await state() is not root:  # a snapshot or a new version has replaced it
+                    return None
+    return dict(overview)
 
 
 def shown_name(name: str) -> str:

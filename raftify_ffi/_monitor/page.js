@@ -64,10 +64,7 @@ const COLUMNS = {
     row.oldest_at === null ? "–" : duration(now - row.oldest_at),
     ...[row.delayed, row.taken, row.dead, row.workers].map(number),
   ],
-  locks: row => {
-    const slash = row.name.indexOf("/");
-    return [row.name.slice(slash + 1), row.name.slice(0, Math.max(0, slash)), number(row.holders), number(row.waiters)];
-  },
+  locks: row => [row.name, row.kind, number(row.holders), number(row.waiters)],
   timers: (row, now) => [row.name, row.queue, row.schedule, row.next_at === null ? "–" : `in ${duration(row.next_at - now)}`],
 };
 
@@ -75,8 +72,8 @@ function showSection(frame, kind) {
   const section = frame.kit?.[kind];
   $(kind).hidden = !section;
   if (!section) return;
-  const { rows, count, truncated } = section, all = (truncated ? "more than " : "") + number(count);
-  write($(kind).querySelector("h2 span"), !count ? "none" : rows.length < count ? `first ${rows.length} of ${all}` : all);
+  const { rows, count } = section, all = number(count);
+  write($(kind).querySelector("h2 span"), !count ? "none" : rows.length < count ? `${rows.length} of ${all}` : all);
   $(kind).querySelector(".scroll").hidden = !count;
   fill($(kind).querySelector("tbody"), rows, tag("tr"), (line, row) => fill(line, COLUMNS[kind](row, frame.now), tag("td"), write));
 }

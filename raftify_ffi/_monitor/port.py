@@ -99,7 +99,7 @@ class MonitoringPort(Server):
         loop = asyncio.get_running_loop()
         self._readiness = _OnLoop(loop, lambda: raft.readyz(timeout=_READY_TIMEOUT_S))
         self._overview = _OnLoop(loop, self._read_overview)
-        self._reusable: tuple[float, Overview] = (0.0, {})
+        self._reusable: tuple[float, Overview | None] = (0.0, None)
         self._has_warned = False
         threading.Thread(target=self.serve_forever, args=(_SHUTDOWN_POLL_S,), name="raftify-http", daemon=True).start()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import html
 import http.client
 import inspect
@@ -18,10 +17,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
+from browser import Browser, open_browser
 from processes import Process, free_ports, run_command
-from skips import need
 
 import raftify_ffi.demo as demo_package
 from raftify_ffi._monitor.web import BASE_CSS
@@ -266,50 +264,9 @@ def test_the_page_loads_no_external_resources() -> None:
         assert not re.search(r"https?:|//\w+\.\w+|@import|url\(", (PAGE / name).read_text()), name
 
 
-class Browser:
-    """One page in headless Chromium, driven through the DevTools protocol."""
-
-    def __init__(self, page: aiohttp.ClientWebSocketResponse) -> None:
-        self._page = page
-        self._last = 0
-
-    async def call(self, method: str, **parameters: Any) -> dict[str, Any]:
-        self._last += 1
-        await self._page.send_json({"id": self._last, "method": method, "params": parameters})
-        while (reply := await self._page.receive_json()).get("id") != self._last:
-            pass
-        return dict(reply["result"])
-
-    async def wait_for(self, expression: str) -> Any:
-        """Returns the value of a JavaScript expression, once it is true."""
-        deadline = time.monotonic() + TIMEOUT
-        while True:
-            answer = (await self.call("Runtime.evaluate", expression=expression))["result"]
-            if answer.get("value"):
-                return answer["value"]
-            assert time.monotonic() < deadline, f"{expression}: {answer}"
-            await asyncio.sleep(0.05)
-
-
 async def test_the_page_shows_the_next_leader_and_the_data(demo: Demo, tmp_path: Path) -> None:
-    need("chromium")
-    options = ["headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking"]
-    options += [
-        "disable-component-update",
-        "disable-sync",
-        "remote-debugging-port=0",
-        f"user-data-dir={tmp_path}/browser",
-    ]
-    if os.geteuid() == 0:
-        options.append("no-sandbox")
-    with Process(["chromium", *(f"--{option}" for option in options), "about:blank"], tmp_path) as chromium:
-        listening = await asyncio.to_thread(chromium.wait_for_line, "DevTools listening on", TIMEOUT)
-        address = listening.split("//")[1].split("/")[0]
-        async with aiohttp.ClientSession() as session:
-            async with session.get(f"http://{address}/json/list") as reply:
-                (page,) = [one for one in await reply.json() if one["type"] == "page"]
-            async with session.ws_connect(page["webSocketDebuggerUrl"]) as connection:
-                await use_the_page(Browser(connection), f"http://127.0.0.1:{demo.port}/")
+    async with open_browser(tmp_path) as browser:
+        await use_the_page(browser, f"http://127.0.0.1:{demo.port}/")
 
 
 async def use_the_page(browser: Browser, url: str) -> None:

@@ -21,8 +21,10 @@ import pytest
 from doc_examples import Place, blocks, place_in, three_in
 from locations import ROOT
 from modules import module_of
+from monitoring import wait_for_status
 from polling import eventually
 from processes import Process, free_ports, run_command
+from skips import need
 
 from raftify_ffi import RaftServiceClient
 
@@ -44,7 +46,8 @@ def save(place: Place, *names: str) -> None:
 def test_every_recipe_is_one_that_these_tests_check() -> None:
     served = {"serve web.py", "serve wsgi.py"}
     saved = {"web.py", "wsgi.py", "server.py", "kv@.service", "Dockerfile", "pod.py", "kv.yaml"}
-    assert {block.directive for block in PAGE} == served | {"replace a pod"} | {f"save {name}" for name in saved}
+    others = {"replace a pod", "probe with systemd", "probe with Docker"}
+    assert {block.directive for block in PAGE} == served | others | {f"save {name}" for name in saved}
 
 
 # ---- web servers
@@ -175,6 +178,23 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> No
     assert (here / "logs" / "node-1").is_dir()
 
 
+def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(place: Place) -> None:
+    need("curl")
+    probes = {block.directive: place.adapt(block.text) for block in PAGE}
+    docker = json.loads(probes["probe with Docker"].partition(" CMD ")[2])
+    systemd = ["curl", *shlex.split(probes["probe with systemd"])[1:]]
+    serve = "raftify_cli serve --peers 1=127.0.0.1:7001,2=127.0.0.1:7002"
+    with place.start(f"{serve} --http 127.0.0.1:8001") as first:
+        first.wait_for_line("waiting for a majority", PATIENCE)
+        failed = run_command(docker, place.directory, place.environment())
+        assert (failed.returncode, "503" in failed.stderr) == (1, True)
+        with Process(systemd, place.directory) as waiting, place.start(f"{serve} --id 2"):
+            assert waiting.wait(2 * PATIENCE) == 0
+            eventually(
+                "it is healthy", lambda: run_command(docker, place.directory, place.environment()).returncode == 0
+            )
+
+
 # ---- Kubernetes
 
 
@@ -188,19 +208,20 @@ def start_pod(place: Place, running: ExitStack, addrs: list[str], number: int, i
     """Starts a pod, whose volume is the directory `kv-<number>`."""
     program = place.adapt(SAVED["pod.py"])
     named = place.adapt('f"kv-{number}.kv:7001"')
-    assert named in program and "/tmp/ready" in program
+    http = place.adapt("0.0.0.0:8001")
+    assert named in program and http in program
     volume = place.directory / f"kv-{number}"
     volume.mkdir(exist_ok=True)
-    (volume / "ready").unlink(missing_ok=True)
+    (volume / "http").write_text(own := f"127.0.0.1:{free_ports(1)[0]}")
     path = place.directory / f"pod-{number}.py"
-    path.write_text(program.replace(named, f"{addrs}[number]").replace("/tmp/ready", "ready"))
+    path.write_text(program.replace(named, f"{addrs}[number]").replace(http, own))
     environment = {**place.environment(), "HOSTNAME": f"kv-{number}", "NODE_IDS": ids}
     return running.enter_context(Process([sys.executable, str(path)], volume, environment))
 
 
 def wait_until_ready(place: Place, *numbers: int) -> None:
     for number in numbers:
-        eventually(f"pod {number} is ready", (place.directory / f"kv-{number}" / "ready").exists)
+        wait_for_status((place.directory / f"kv-{number}" / "http").read_text(), "/readyz", 200)
 
 
 def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume(place: Place, pods: ExitStack) -> None:
@@ -256,7 +277,10 @@ def test_the_parts_of_the_statefulset_fit_together() -> None:
     assert f"\nCOPY *.py {directory}\n" in SAVED["Dockerfile"]
     assert container["envFrom"] == [{"configMapRef": settings["metadata"]}]
     assert container["imagePullPolicy"] == "IfNotPresent"
-    assert container["readinessProbe"]["exec"]["command"][-1] in SAVED["pod.py"]
+    (http,) = container["ports"]
+    assert f'http="0.0.0.0:{http["containerPort"]}"' in SAVED["pod.py"]
+    for probe, path in (("readinessProbe", "/readyz"), ("livenessProbe", "/healthz")):
+        assert container[probe]["httpGet"] == {"path": path, "port": http["name"]}
     (claim,), (mount,) = pods["spec"]["volumeClaimTemplates"], container["volumeMounts"]
     assert claim["metadata"]["name"] == mount["name"]
     assert f"\nWORKDIR {mount['mountPath']}\n" in SAVED["Dockerfile"]

@@ -7,7 +7,6 @@ import asyncio
 import json
 import math
 import re
-import shlex
 import shutil
 import urllib.error
 import urllib.parse
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from certificates import Authority
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from doc_examples import blocks, place_in
 from locations import ROOT
@@ -126,8 +126,11 @@ def test_a_healthy_cluster_does_not_hide_the_alerts_of_another(tmp_path: Path) -
         'raftify_has_leader{job="down",node_id="1"}': "1 1 stale",
         'raftify_peer_connected{job="good",node_id="1",peer="2"}': "1x20",
         'raftify_peer_connected{job="leaderless",node_id="1",peer="2"}': "0x20",
+        'raftify_certificate_expiry_timestamp_seconds{job="good",node_id="1"}': f"{31 * 86400}x20",
+        'raftify_certificate_expiry_timestamp_seconds{job="good",node_id="2"}': f"{29 * 86400}x20",
     }
     firing = {
+        "CertificateExpiresSoon": [{"job": "good", "node_id": "2"}],
         "NoLeader": [{"job": "down"}, {"job": "leaderless"}],
         "MemberMissing": [{"job": "leaderless", "peer": "2"}],
     }
@@ -188,42 +191,47 @@ def test_every_alert_compares_something() -> None:
     assert len(re.findall(r"expr: .+ (?:==|>) [\d.]+$", text, re.MULTILINE)) == text.count("- alert:")
 
 
+#: Node 1 takes the leadership, because only the leader knows the lag of the others and measures commits.
+BUSY_NODE = """
+import asyncio, contextlib, sys
+from raftify_ffi import Config, RaftError, TlsConfig, kit, run
+
+async def main(raft):
+    await kit.on(raft).queue('a "quoted" \\\\ name').put("a letter")
+    while True:
+        with contextlib.suppress(RaftError):
+            await kit.on(raft).counter("ticks").add()
+            if raft.status.leader_id != 1:
+                await raft.transfer_leader(1)
+        await asyncio.sleep(0.1)
+
+nodes = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
+config = Config(tick_interval=0.2, request_timeout=60, tls=TlsConfig("node-cert.pem", "node-key.pem", "node-ca.pem"))
+more = {"main": main, "http": "127.0.0.1:8001"} if sys.argv[1] == "1" else {}
+run(kit.SharedState(), nodes=nodes, node_id=int(sys.argv[1]), config=config, **more)
+"""
+
+
 def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) -> None:
-    for package in ("fastapi", "uvicorn"):
-        pytest.importorskip(package, reason=f"make setup installs {package}")
     program = shutil.which("prometheus")
     if program is None:
         pytest.skip("there is no prometheus; Debian has a package of that name")
     place = place_in(tmp_path)
-    # The server of the page, which writes something now and then.
-    served = PAGE["save monitored.py"].replace(
-        "    app.state.raft = raft\n", "    app.state.raft = raft\n    writes = asyncio.create_task(write(raft))\n"
-    )
-    writer = "async def write(raft):\n    while True:\n        await raft.call(Store.put, 'a', 'b')\n        await asyncio.sleep(0.05)\n"
-    (tmp_path / "monitored.py").write_text(
-        place.adapt(
-            served.replace("async def main", f"{writer}\n\nasync def main").replace(
-                "import sys", "import asyncio\nimport sys"
-            )
-        )
-    )
+    (tmp_path / "node.py").write_text(place.adapt(BUSY_NODE))
+    Authority(tmp_path).issue("node")
     (tmp_path / "prometheus.yml").write_text(place.adapt(PAGE["save prometheus.yml"]).replace("15s", "1s"))
     (tmp_path / "alerts.yml").write_text(PAGE["save alerts.yml"])
     (port,) = free_ports(1)
     options = [f"--web.listen-address=127.0.0.1:{port}", "--config.file=prometheus.yml", "--storage.tsdb.path=series"]
     with (
-        place.start("python monitored.py 1"),
-        place.start("python kv.py 2"),
-        place.start("python kv.py 3") as third,
+        place.start("python node.py 1"),
+        place.start("python node.py 2"),
+        place.start("python node.py 3") as third,
         Process([program, *options], tmp_path),
     ):
         prometheus = Prometheus(f"http://127.0.0.1:{port}")
 
         def answers(query: str) -> bool:
-            # Only the leader knows the lag of the others, and measures commits.
-            if prometheus.ask("raftify_is_leader") == [0.0]:
-                command = place.adapt("raftify_cli leader transfer 127.0.0.1:7001 1")
-                run_command(shlex.split(command), tmp_path, place.environment())
             found = prometheus.ask(query)
             return bool(found) and not any(map(math.isnan, found))
 
@@ -240,6 +248,7 @@ def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) 
                 == ["ok"] * PAGE["save alerts.yml"].count("- alert:")
             ),
         )
+        assert prometheus.ask(r"""raftify_queue_jobs{queue='a "quoted" \\ name',state="waiting"}""") == [1.0]
         (missing,) = re.findall(r"expr: (.*peer_connected.*)", PAGE["save alerts.yml"])
         third.kill()
         eventually("the alert sees that node 3 is unreachable", lambda: prometheus.ask(missing) == [0.0])

@@ -1,0 +1,52 @@
+"""Reads the kit's queues, timers and locks for the monitoring port. Importing this module registers the readers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from .._monitor.overview import JOB_STATES, MAX_NAMED_ROWS, READERS, LockRow, Overview, QueueRow, TimerRow
+from ._leases.state import Leases
+from ._queues.state import Queues
+from ._queues.timer_handles import schedule_of
+
+#: How many queues are read for their age and workers, and how many of them before the event loop gets a turn.
+_MAX_QUEUES: Final = 10_000
+_PAGE_QUEUES: Final = 200
+
+
+def _read_queues(part: Queues, overview: Overview, prefix: str) -> Iterator[None]:
+    totals, queues, timers = part.queue_totals(), overview["queues"], overview["timers"]
+    queues.count += totals.queues
+    queues.totals.update({state: getattr(totals, state) for state in JOB_STATES})
+    timers.count += totals.timers
+    timers.rows += [
+        TimerRow(prefix + one.name, prefix + one.queue, f"{schedule_of(one)} {one.zone or ''}".strip(), one.next)
+        for one in part.timer_page(None, MAX_NAMED_ROWS)
+    ]
+    after = None
+    while len(queues.rows) < _MAX_QUEUES and (page := part.queue_page(after, _PAGE_QUEUES)):
+        queues.rows += [
+            QueueRow(prefix + one.name, one.waiting, one.delayed, one.taken, one.dead, one.workers, one.oldest_at)
+            for one in page
+        ]
+        if len(page) < _PAGE_QUEUES:
+            return
+        after = page[-1].name
+        yield
+
+
+def _read_leases(part: Leases, overview: Overview, prefix: str) -> Iterator[None]:
+    summary, locks = part.lease_summary(MAX_NAMED_ROWS), overview["locks"]
+    locks.count += summary.held
+    locks.totals.update(holders=summary.holders, waiters=summary.waiters)
+    for one in summary.leases:
+        kind, slash, name = one.name.partition("/")
+        locks.rows.append(
+            LockRow(prefix + (name if slash else kind), kind if slash else "lease", one.holders, one.waiters)
+        )
+    return iter(())
+
+
+READERS[Queues] = _read_queues
+READERS[Leases] = _read_leases
