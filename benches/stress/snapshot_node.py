@@ -19,6 +19,8 @@ from raftify_ffi import Config, Raft, Replicated, Verification, command, kit, qu
 
 ENTRIES_PER_COMMAND = 10_000
 LARGE_VALUE_BYTES = 20 << 20
+#: After a command, a node measures the size of its state, and the check starts without rests.
+SETTLE_S = 2.0
 
 
 @dataclass
@@ -149,10 +151,11 @@ async def drift(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, float
     took, _ = await load_until(lambda status: status.differences)
     await raft.call(Shapes.touch)
     index = raft.status.applied_index
-    _, checking = await load_until(lambda status: status.last and status.last.started_index > index)
+    await asyncio.sleep(SETTLE_S)
+    one_pass, checking = await load_until(lambda status: status.last and status.last.started_index > index)
     end = time.perf_counter() + 4
     _, idle = await load_until(lambda _: time.perf_counter() > end)
-    return {"took": took, "share": checking - idle}
+    return {"took": took, "pass": SETTLE_S + one_pass, "share": checking - idle}
 
 
 async def measure(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, float]:
@@ -161,15 +164,14 @@ async def measure(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, flo
     state = megabytes("VmRSS") - empty
     reset_peak_memory()
     started, snapshot = time.perf_counter(), asyncio.ensure_future(raft.snapshot())
-    blocked = slowest = paused = 0.0
+    blocked = slowest = 0.0
 
     async def call() -> None:
-        nonlocal slowest, paused
+        nonlocal slowest
         while not snapshot.done():
-            sent, cpu = time.perf_counter(), time.thread_time()
+            sent = time.perf_counter()
             await raft.call(Shapes.touch)
             slowest = max(slowest, time.perf_counter() - sent)
-            paused = max(paused, time.thread_time() - cpu)
 
     calling = asyncio.ensure_future(call())
     while not snapshot.done():
@@ -178,8 +180,7 @@ async def measure(raft: Raft[Shapes], shape: str, entries: int) -> dict[str, flo
         blocked = max(blocked, time.thread_time() - before)
     await asyncio.gather(snapshot, calling)
     took, peak = time.perf_counter() - started, megabytes("VmHWM") - empty
-    times = {"blocked": blocked, "slowest": slowest, "paused": paused, "took": took}
-    return {"empty": empty, "state": state, "peak": peak, **times}
+    return {"empty": empty, "state": state, "peak": peak, "blocked": blocked, "slowest": slowest, "took": took}
 
 
 async def main(task: str, shape: str, entries: str, directory: str, node_id: str, *addrs: str) -> None:

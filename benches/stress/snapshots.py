@@ -63,7 +63,6 @@ def one_node(report: Report, shape: str, entries: int, quick: bool) -> None:
     immutable, state = shape in IMMUTABLE, taken["state"]
     report.figure(name, "event loop blocked", taken["blocked"] * 1e3, "ms", below=GOAL_BLOCKED_MS)
     report.figure(name, "slowest own call", taken["slowest"] * 1e3, "ms", below=GOAL_CALL_MS if immutable else None)
-    report.figure(name, "most CPU time during a call", taken["paused"] * 1e3, "ms")
     report.figure(name, "snapshot takes", taken["took"], "s")
     report.figure(name, "restart takes", restored["took"], "s")
     # Buffers of a fixed size dominate a small state.
