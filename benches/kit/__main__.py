@@ -1,7 +1,7 @@
 """`make bench-kit`: measures coordination primitives on `raftify_ffi.kit`, etcd and Redis, from one Python process
 each, in alternating windows.
 
-    make bench-kit BENCH="[--only lock,get] [--inflight 1,64,256] [--windows 4] [--secs 1] [SERVICE...]"
+    make bench-kit BENCH="[--only lock,get] [--inflight 1,64,256] [--windows 4] [--secs 1] [--items 1000000] [SERVICE...]"
 
 A service is raftify, etcd or redis. Ours and etcd have three nodes, Redis has one. Each syncs a write
 before it answers. The figures are those of `make bench`, for each use of the service.
@@ -22,6 +22,8 @@ from functools import partial
 from cluster import DATA, HERE, START_TIMEOUT, Node, make, syncs_per_second
 from turns import Row, Side, free_pairs, positive, table, take_turns
 
+from . import memory
+
 #: The bytes of a command: a key and the value.
 PAYLOAD = 128
 WORKS = {
@@ -32,6 +34,7 @@ WORKS = {
     "insert": "a row is inserted",
     "propose": "a command of bytes is proposed, or a value is set",
     "blocking": "blocking calls, compared with an async proposal",
+    "memory": "the memory that an item takes",
 }
 #: The rows of the `blocking` table: their names, clusters and workloads.
 BLOCKING_ROWS = [
@@ -124,11 +127,13 @@ def main() -> int:
     parser.add_argument("--inflight", type=lambda text: [*map(positive, text.split(","))], default=[1, 64, 256])
     parser.add_argument("--windows", type=positive, default=4, help="of each service")
     parser.add_argument("--secs", type=positive, default=1, help="of a window")
+    parser.add_argument("--items", type=positive, default=1_000_000, help="of each kind, for the memory table")
     parser.add_argument("services", nargs="*", metavar="SERVICE", help="by default: raftify etcd redis")
     args = parser.parse_args()
     if unknown := set(args.services) - {"raftify", *PROGRAMS}:
         parser.error(f"{', '.join(sorted(unknown))}: a service is raftify, {' or '.join(PROGRAMS)}")
-    services = [one for one in args.services or ["raftify", *PROGRAMS] if is_there(one)]
+    has_memory, args.only = "memory" in args.only, [work for work in args.only if work != "memory"]
+    services = [one for one in args.services or ["raftify", *PROGRAMS] if args.only and is_there(one)]
     if not os.environ.get("BENCH_BUILT") and set(services) & set(PROGRAMS):
         subprocess.run(make("peers", "clients"), check=True)
     if "raftify" in services:
@@ -143,7 +148,10 @@ def main() -> int:
     DATA.mkdir(parents=True)
     sides: list[Side] = []
     try:
-        print(f"this disk: {syncs_per_second(DATA, 2.0):.0f} appends of 4 KiB made durable a second", flush=True)
+        if has_memory:
+            memory.measure(args.items)
+        if args.only:
+            print(f"this disk: {syncs_per_second(DATA, 2.0):.0f} appends of 4 KiB made durable a second", flush=True)
         for service in services:
             sides.append(start(service))
         measure(sides, args)
