@@ -4,19 +4,53 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 import signal
-from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from . import _calls, _options, _render, _service, _values
+from .._errors import Refused
+from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
 
 if TYPE_CHECKING:
-    from ..kit import Shared
+    from ..kit import Shared, TimerInfo
+
+_STATES: Final = click.Choice(["waiting", "delayed", "taken", "dead"])
+_MAX_JOB_NUMBER: Final = (1 << 63) - 1
+
+_number_argument = click.argument("number", type=click.IntRange(1, _MAX_JOB_NUMBER))
+_after_number_option = click.option(
+    "--after",
+    type=click.IntRange(0, _MAX_JOB_NUMBER),
+    default=0,
+    metavar="NUMBER",
+    help="Start after the job with this number.",
+)
+
+T = TypeVar("T", bound=tuple[Any, ...])
+
+
+def _page(addr: str, limit: int, read: Callable[[Shared, int], Awaitable[list[T]]]) -> list[T]:
+    """Returns up to `limit` items, whose first field is the cursor. Says on stderr how to get the next page."""
+    found = _service.ask(addr, lambda shared: read(shared, limit + 1))
+    if len(found) > limit:
+        del found[limit:]
+        cursor = shlex.quote(str(found[-1][0]))
+        _render.line(f"there are more; continue with --after {cursor}", err=True)
+    return found
+
+
+def _print_rows(rows: list[dict[str, Any]], columns: Sequence[str], output: str | None) -> None:
+    if _render.wants_json(output):
+        _render.print_json(rows)
+    else:
+        _render.console().print(_render.table(None, columns, [[row[name] for name in columns] for row in rows]))
 
 
 @click.group("queue")
@@ -122,10 +156,20 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
     """
 
     async def look(shared: Shared) -> dict[str, dict[str, int]]:
-        from ..kit import Queues
+        from ..kit._common.upgrade import OLDER_RELEASE
+        from ..kit._queues.state import Counts, Queues
 
-        names = [name] if name is not None else await shared._part("queues").call(Queues.names)
-        return {name: (await shared.queue(name).counts())._asdict() for name in names}
+        names = [] if name is None else [name]
+        if name is None:
+            try:
+                queues = await shared.list_queues(limit=None)
+                return {one.name: Counts(*one[1:6])._asdict() for one in queues}
+            except Refused as error:
+                if error.code != OLDER_RELEASE:
+                    raise
+            stored = await shared._part("queues").call(Queues.names)
+            names = [shared._names.local(one) for one in stored if shared._names.has(one)]
+        return {one: (await shared.queue(one).counts())._asdict() for one in names}
 
     found = _service.ask(addr, look)
     if _render.wants_json(output):
@@ -135,13 +179,63 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
     _render.console().print(_render.table(None, columns, [[name, *counts.values()] for name, counts in found.items()]))
 
 
+@_queue.command("list", short_help="List the queues, with the age of their oldest job.")
+@_options.any_node
+@_paging.options
+def _list(addr: str, prefix: str, after: str | None, limit: int, output: str | None) -> None:
+    """List the queues by name, with their numbers of jobs and workers. `age` is how many seconds the oldest waiting
+    job has waited.
+    """
+    rows = [
+        one._asdict()
+        for one in _page(addr, limit, lambda shared, most: shared.list_queues(prefix, after=after, limit=most))
+    ]
+    for row in rows:
+        oldest_at = row.pop("oldest_at")
+        row["age"] = None if oldest_at is None else round(max(0.0, time.time() - oldest_at), 1)
+    _print_rows(rows, ("name", "waiting", "delayed", "taken", "dead", "workers", "age"), output)
+
+
+@_queue.command("jobs", short_help="List the waiting, delayed, taken or dead jobs of a queue.")
+@_options.any_node
+@click.argument("name", metavar="QUEUE")
+@click.option("--state", type=_STATES, default="waiting", show_default=True, help="Running jobs are taken.")
+@_after_number_option
+@_paging.limit_option
+@_options.output_option
+def _jobs(addr: str, name: str, state: Any, after: int, limit: int, output: str | None) -> None:
+    """List the jobs of QUEUE that are in one state, by number."""
+    found = _page(addr, limit, lambda shared, most: shared.queue(name).jobs(state, after=after, limit=most))
+    rows = [_calls.plain(job._asdict()) for job in found]
+    _print_rows(rows, ("number", "priority", "attempts", "value", "reason"), output)
+
+
+@_queue.command("job", short_help="Show one job.")
+@_options.json_option
+@_options.any_node
+@click.argument("name", metavar="QUEUE")
+@_number_argument
+def _job(addr: str, name: str, number: int) -> None:
+    """Show the job NUMBER of QUEUE as JSON. The exit code is 1 if it is done, removed or expired."""
+    job = _service.ask(addr, lambda shared: shared.queue(name).job(number))
+    if job is None:
+        raise _no_job(name, number)
+    _render.print_json(_calls.plain(job._asdict()))
+
+
+def _no_job(name: str, number: int) -> CliError:
+    return CliError(f"the queue {name} has no job {number}; list its jobs with `raftify_cli queue jobs`")
+
+
 @_queue.command("dead", short_help="Show dead letters: jobs that have used all their attempts.")
 @_options.json_option
 @_options.any_node
 @click.argument("name", metavar="QUEUE")
-def _dead(addr: str, name: str) -> None:
+@_after_number_option
+@_paging.limit_option
+def _dead(addr: str, name: str, after: int, limit: int) -> None:
     """Show the dead letters of QUEUE as JSON: the jobs whose last attempt failed, with the reason."""
-    found = _service.ask(addr, lambda shared: shared.queue(name).dead_letters())
+    found = _page(addr, limit, lambda shared, most: shared.queue(name).dead_letters(after=after, limit=most))
     _render.print_json([_calls.plain(letter._asdict()) for letter in found])
 
 
@@ -149,12 +243,51 @@ def _dead(addr: str, name: str) -> None:
 @_options.sentence_option
 @_options.any_node
 @click.argument("name", metavar="QUEUE")
-@click.argument("number", type=click.IntRange(min=1))
+@_number_argument
 def _revive(addr: str, name: str, number: int, output: str) -> None:
     """Requeue the dead letter NUMBER of QUEUE, as if it were a new job."""
     if not _service.ask(addr, lambda shared: shared.queue(name).revive(number)):
         raise CliError(f"the queue {name} has no dead letter {number}; see: raftify_cli queue dead {addr} {name}")
     _render.say(output, f"job {number} of the queue {name} was requeued", {"queue": name, "number": number})
+
+
+@_queue.command("remove", short_help="Delete one job or dead letter.")
+@_options.sentence_option
+@_options.any_node
+@click.argument("name", metavar="QUEUE")
+@_number_argument
+def _remove(addr: str, name: str, number: int, output: str) -> None:
+    """Delete the job NUMBER of QUEUE, in any state. A worker that is running it loses its lease."""
+    if not _service.ask(addr, lambda shared: shared.queue(name).remove(number)):
+        raise _no_job(name, number)
+    _render.say(output, f"job {number} of the queue {name} was deleted", {"queue": name, "number": number})
+
+
+@_queue.command("purge", short_help="Delete the waiting and delayed jobs of a queue.")
+@_options.sentence_option
+@_options.any_node
+@click.argument("name", metavar="QUEUE")
+@click.option("--state", "states", type=_STATES, multiple=True, help="Delete jobs in this state instead. Repeatable.")
+def _purge(addr: str, name: str, states: tuple[Any, ...], output: str) -> None:
+    """Delete the waiting and delayed jobs of QUEUE. Running jobs and dead letters stay, unless --state names them."""
+
+    async def purge(shared: Shared) -> int:
+        await shared.queue(name).counts()  # rejects a mistyped name
+        return await shared.queue(name).purge(*states)
+
+    count = _service.ask(addr, purge)
+    sentence = f"{count} {'job was' if count == 1 else 'jobs were'} deleted from the queue {name}"
+    _render.say(output, sentence, {"queue": name, "deleted": count})
+
+
+@_queue.command("delete", short_help="Delete a queue with all its jobs.")
+@_options.sentence_option
+@_options.any_node
+@click.argument("name", metavar="QUEUE")
+def _delete(addr: str, name: str, output: str) -> None:
+    """Delete QUEUE with all its jobs and dead letters. Its timers stay, and so does its name while it has any."""
+    _service.ask(addr, lambda shared: shared.queue(name).delete())
+    _render.say(output, f"the queue {name} was deleted", {"queue": name})
 
 
 @_queue.command("timers", short_help="Show when each timer fires next.")
@@ -165,4 +298,50 @@ def _timers(addr: str) -> None:
     _render.print_json(_service.ask(addr, lambda shared: shared.timers.all()))
 
 
-COMMANDS = (_queue,)
+@click.group("timer")
+def _timer() -> None:
+    """List, inspect and delete the timers that enqueue jobs."""
+
+
+def _fields_of(timer: TimerInfo) -> dict[str, Any]:
+    return {**timer._asdict(), "next": timer.next and timer.next.isoformat(), "value": _calls.plain(timer.value)}
+
+
+@_timer.command("list", short_help="List the timers, and when each fires next.")
+@_options.any_node
+@_paging.options
+def _list_timers(addr: str, prefix: str, after: str | None, limit: int, output: str | None) -> None:
+    """List the timers that will fire again, by name. `next` is in UTC, and is empty for a periodic timer."""
+    found = _page(addr, limit, lambda shared, most: shared.timers.page(prefix, after=after, limit=most))
+    rows = [{name: field for name, field in _fields_of(timer).items() if name != "value"} for timer in found]
+    _print_rows(rows, ("name", "queue", "schedule", "tz", "next"), output)
+
+
+@_timer.command("show", short_help="Show one timer, with the value of its jobs.")
+@_options.json_option
+@_options.any_node
+@click.argument("name", metavar="TIMER")
+def _show_timer(addr: str, name: str) -> None:
+    """Show TIMER as JSON. The exit code is 1 if no timer of this name will fire again."""
+    timer = _service.ask(addr, lambda shared: shared.timers.get(name))
+    if timer is None:
+        raise _no_timer(name)
+    _render.print_json(_fields_of(timer))
+
+
+@_timer.command("delete", short_help="Delete a timer.")
+@_options.sentence_option
+@_options.any_node
+@click.argument("name", metavar="TIMER")
+def _delete_timer(addr: str, name: str, output: str) -> None:
+    """Delete TIMER. Jobs that it has enqueued stay, and an application that sets it at startup brings it back."""
+    if not _service.ask(addr, lambda shared: shared.timers.cancel(name)):
+        raise _no_timer(name)
+    _render.say(output, f"the timer {name} was deleted", {"timer": name})
+
+
+def _no_timer(name: str) -> CliError:
+    return CliError(f"there is no timer {name}; list the timers with `raftify_cli timer list`")
+
+
+COMMANDS = (_queue, _timer)

@@ -138,9 +138,11 @@ class BlockingShared:
         kept = list_of("queues()", names, str)
         return BlockingQueueGroup(self._runner, lambda shared: shared.queues(kept, type, round_robin=round_robin))
 
-    def queue_stats(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[QueueStats]:
-        """Returns one page of the queues, like `Shared.queue_stats`."""
-        return self._runner.run("queue_stats()", lambda shared: shared.queue_stats(after=after, limit=limit))
+    def list_queues(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
+    ) -> list[QueueStats]:
+        """Returns one page of the queues, like `Shared.list_queues`."""
+        return self._runner.run("list_queues()", lambda shared: shared.list_queues(prefix, after=after, limit=limit))
 
     @property
     def timers(self) -> BlockingTimers:

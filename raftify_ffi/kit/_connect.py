@@ -35,7 +35,7 @@ from ._limiters.handles import Limiter
 from ._limiters.state import LimiterInfo, Limits
 from ._limiters.waiters import Waiters
 from ._queues.calls import QueueCalls
-from ._queues.handles import Queue, QueueGroup, queue_stats
+from ._queues.handles import Queue, QueueGroup, list_queues
 from ._queues.state import QueueStats
 from ._queues.timer_handles import Timers
 from ._queues.timers import MAX_PAGE_ITEMS
@@ -238,14 +238,17 @@ class Shared:
         """
         return QueueGroup(self._queues, self._names, names, value_codec("queues()", type), self._limit, round_robin)
 
-    async def queue_stats(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[QueueStats]:
+    async def list_queues(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
+    ) -> list[QueueStats]:
         """Returns one page of the queues, sorted by name, each with its numbers of jobs and workers.
 
         Args:
+            prefix: Lists only the names that start with this text.
             after: The name of the last queue on the previous page.
             limit: The size of the page, or None for all queues. A shorter page is the last.
         """
-        return await queue_stats(self._part("queues"), self._names, after, limit)
+        return await list_queues(self._part("queues"), self._names, prefix, after, limit)
 
     @property
     def timers(self) -> Timers:

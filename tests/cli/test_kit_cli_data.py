@@ -88,6 +88,43 @@ async def test_commands_for_dicts_and_queues_say_what_they_have_done(
     assert "see: raftify_cli queue dead" in await run.fails(ExitCode.FAILURE, "queue", "revive", "ADDR", "mail", "99")
 
 
+async def test_queues_jobs_and_timers_are_listed_inspected_and_deleted(
+    raft_cluster: RaftClusters, cli: Callable[[Any], Cli]
+) -> None:
+    cluster = await raft_cluster(SharedState, nodes=1)
+    url = f"raftify://{cluster.addrs[1]}/shop"
+    run = cli(cluster)
+    await kit.on(cluster[1].raft).queue("of another application").put(1)
+    async with kit.connect(url) as shared:
+        numbers = [await shared.queue("mail").put(value, attempts=1) for value in ("ann", b"\xff", {"to": "eve"}, 4)]
+        await (await shared.queue("mail").take()).fail("no such address")
+        await shared.timers.cron("report", "0 9 * * *", queue="reports", value=[1], tz="Asia/Tokyo")
+        await shared.timers.every("sync", "1h", queue="mail")
+    mail, reports = await run.says("queue", "list", url)
+    assert (mail["name"], mail["waiting"], mail["dead"], reports["age"]) == ("mail", 3, 1, None) and mail["age"] >= 0
+    assert list(await run.says("queue", "show", url)) == ["mail", "reports"]
+    assert f"--after {numbers[2]}" in await run.fails(ExitCode.OK, "queue", "jobs", url, "mail", "--limit", "2")
+    assert [job["value"] for job in await run.says("queue", "jobs", url, "mail", "--after", str(numbers[2]))] == [4]
+    assert "no such address" in await run.says("queue", "jobs", url, "mail", "--state", "dead", "-o", "table")
+    assert (await run.says("queue", "job", url, "mail", str(numbers[2])))["value"] == {"to": "eve"}
+    assert "was deleted" in await run.says("queue", "remove", url, "mail", str(numbers[2]))
+    for verb in ("job", "remove"):
+        assert "has no job" in await run.fails(ExitCode.FAILURE, "queue", verb, url, "mail", str(numbers[2]))
+    assert await run.says("queue", "purge", url, "mail") == "2 jobs were deleted from the queue mail"
+    assert (await run.says("queue", "purge", "-o", "json", url, "mail", "--state", "dead"))["deleted"] == 1
+    assert "no queue named" in await run.fails(ExitCode.REJECTED, "queue", "purge", url, "mial")
+
+    timer = await run.says("timer", "show", url, "report")
+    assert (timer["schedule"], timer["tz"], timer["value"]) == ("cron 0 9 * * *", "Asia/Tokyo", [1])
+    assert timer["next"].endswith("T00:00:00+00:00") and "every 1:00:00" in await run.says(
+        "timer", "list", "-o", "table", url
+    )
+    assert await run.says("timer", "delete", url, "sync") == "the timer sync was deleted"
+    assert "there is no timer" in await run.fails(ExitCode.FAILURE, "timer", "show", url, "sync")
+    assert await run.says("queue", "delete", url, "mail") == "the queue mail was deleted"
+    assert [one["name"] for one in await run.says("queue", "list", url)] == ["reports"]
+
+
 async def test_a_command_shows_who_has_the_locks_and_who_waits(
     raft_cluster: RaftClusters, cli: Callable[[Any], Cli]
 ) -> None:

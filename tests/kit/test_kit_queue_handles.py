@@ -108,7 +108,8 @@ async def test_jobs_expire_and_everything_is_listed_by_page(cluster, shared):
         "b",
         "c",
     ]
-    assert [one.name for one in await shared.queue_stats(after="a")] == ["b", "c", "mail"]
+    assert [one.name for one in await shared.list_queues(after="a")] == ["b", "c", "mail"]
+    assert [one.name for one in (*await shared.list_queues("m"), *await shared.timers.page("c"))] == ["mail", "c"]
 
 
 async def test_threads_have_the_same_calls(cluster):
@@ -120,7 +121,7 @@ async def test_threads_have_the_same_calls(cluster):
             jobs = group.take_many(2)
             assert [(job.queue, job.value.to) for job in jobs] == [("mail", "ann"), ("mail", "bob")]
             assert group.renew_many(jobs) == group.done_many(jobs) == [True, True]
-            assert mail.jobs() == [mail.job(numbers[2])] and shared.queue_stats()[0].waiting == mail.purge() == 1
+            assert mail.jobs() == [mail.job(numbers[2])] and shared.list_queues()[0].waiting == mail.purge() == 1
             assert shared.timers.every("sync", "1h", queue="mail", overlap=False)
             assert shared.timers.page() == [shared.timers.get("sync")._replace(value=None)]
 
@@ -141,7 +142,7 @@ async def test_wrong_arguments_are_rejected_with_their_name(shared):
         (lambda: mail.purge("all"), "the state must be"),
         (lambda: shared.queues("mail"), "list of str"),
         (lambda: shared.queues([]), "1 to 1,000 names"),
-        (lambda: shared.queue_stats(after=5), "after: expected a string"),
+        (lambda: shared.list_queues(after=5), "after: expected a string"),
         (lambda: shared.timers.cron("t", "@daily", queue="mail", tz=datetime.now()), "tz="),
         (lambda: shared.timers.every("t", 1, queue="mail", overlap="no"), "overlap"),
     ):

@@ -17,7 +17,7 @@ from .._common.typed import V
 from .consumer import DEFAULT_LEASE_S, Consumer, Event, has_ended, list_of, warn
 from .handles import JobInfo, Letter, Queue, QueueGroup
 from .jobs import Job, is_interruption
-from .state import Counts, JobState
+from .state import Counts, JobState, Queues
 from .timer_handles import TimerInfo, Timers
 from .timers import MAX_PAGE_ITEMS
 
@@ -149,6 +149,9 @@ class BlockingQueue(BlockingConsumer[Queue[V], V]):
         self, value: V, *, priority: int = 0, delay: Duration = 0.0, attempts: int = 5, ttl: Duration | None = None
     ) -> int:
         """Adds a job to the queue like `Queue.put`, and returns its number."""
+        if ttl is None and not self._runner.is_busy:
+            job = self._checker._new_job(value, priority, delay, attempts)
+            return self._runner.call("put()", "queues", Queues.put, self._checker._name, *job)
         return self._run(
             "put()", lambda queue: queue.put(value, priority=priority, delay=delay, attempts=attempts, ttl=ttl)
         )
@@ -249,9 +252,11 @@ class BlockingTimers(BlockingHandle[Timers]):
         """Returns a timer with its value, or None if no timer of this name will fire again."""
         return self._run("get()", lambda timers: timers.get(name))
 
-    def page(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[TimerInfo]:
+    def page(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
+    ) -> list[TimerInfo]:
         """Returns one page of the timers, like `Timers.page`."""
-        return self._run("page()", lambda timers: timers.page(after=after, limit=limit))
+        return self._run("page()", lambda timers: timers.page(prefix, after=after, limit=limit))
 
     def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""

@@ -1,7 +1,7 @@
 """`Deadlines`: the ends of the delays and TTLs of any number of jobs, in a few bytes each.
 
-They use the clock of the part's alarms, and like an alarm, a deadline must never pass early. That clock stands still
-between the leader's reports, so a new deadline is *pending*: it holds the index of its command and a duration. Once a
+They use the clock of the part's alarms, and like an alarm, a deadline must never pass early. That clock only advances
+with the leader's reports, so a new deadline is *pending*: it holds the index of its command and a duration. Once a
 report has covered that index, the deadline is *started*, and holds a time.
 """
 

@@ -93,7 +93,7 @@ class Queue(Consumer[V]):
             attempts: How many times the job may fail before it becomes a dead letter.
             ttl: The time after which the job expires: it is deleted, and no longer given to a worker.
         """
-        job = New(self._codec.encode("put()", value), priority, time_of("delay", delay, may_be_0=True), attempts)
+        job = self._new_job(value, priority, delay, attempts)
         lifetime = None if ttl is None else time_of("ttl", ttl)
         if lifetime is not None and lifetime <= job.delay:
             raise InvalidArgument(
@@ -101,6 +101,9 @@ class Queue(Consumer[V]):
                 "delay, so it must be longer"
             )
         return await self._calls.put(self._name, job, lifetime, self._limit)
+
+    def _new_job(self, value: V, priority: int, delay: Duration, attempts: int) -> New:
+        return New(self._codec.encode("put()", value), priority, time_of("delay", delay, may_be_0=True), attempts)
 
     async def counts(self) -> Counts:
         """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.
@@ -213,13 +216,12 @@ class QueueGroup(Consumer[V]):
         super().__init__(calls, namespace, self.names, codec, limit, bool(round_robin))
 
 
-async def queue_stats(place: Place, namespace: Namespace, after: str | None, limit: int | None) -> list[QueueStats]:
+async def list_queues(
+    place: Place, namespace: Namespace, prefix: str, after: str | None, limit: int | None
+) -> list[QueueStats]:
     """Returns one page of the queues in a namespace."""
-
-    async def page(after: str | None, size: int) -> list[QueueStats]:
-        return await after_upgrade("listing queues", place.call(Queues.queue_page, after, size, namespace.start))
-
-    return [one._replace(name=namespace.local(one.name)) for one in await by_name(page, namespace, after, limit)]
+    found = await by_name("listing queues", place, Queues.queue_page, namespace, prefix, after, limit)
+    return [one._replace(name=namespace.local(one.name)) for one in found]
 
 
 def _state_of(where: str, state: object) -> JobState:

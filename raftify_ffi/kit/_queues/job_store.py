@@ -53,6 +53,8 @@ class JobStore(Timers):
     #: Waiting workers. A queue never has both waiting workers and waiting jobs.
     idle: Idle
     busy: Busy
+    #: The queue whose job each slot of `take_from_queues` has.
+    _busy_slots: Annotated[dict[str, str], Added(2, dict)]
     _job_table: Annotated[JobTable, Added(2, JobTable)]
     _job_deadlines: Annotated[Deadlines, Added(2, Deadlines)]
     #: The last index that a time report is known to have covered, and the index at which `_START_ALARM` was set. The
@@ -103,11 +105,10 @@ class JobStore(Timers):
 
     def _scan_jobs(self, queue: str, state: int, after: int) -> Iterator[Record]:
         """Yields the jobs in a state with a number above `after`, in ascending order. They must not change meanwhile."""
-        if state == TAKEN:
-            numbers = sorted(self.busy.get(queue, worker) or 0 for worker in self.busy.keys(queue))
-            return filter(None, (self._job_in(queue, number, TAKEN) for number in numbers if number > after))
+        if not (count := self._count_jobs(queue)[state]):
+            return iter(())
         new = self._job_table.scan(queue, state, after)
-        if not self.jobs.count(queue) or not self._count_jobs(queue)[state] > self._job_table.count(queue, state):
+        if not self.jobs.count(queue) or (state != TAKEN and count == self._job_table.count(queue, state)):
             return new
         return heapq.merge(new, LinkedJobs(self).scan(queue, state, after), key=attrgetter("number"))
 
@@ -129,11 +130,11 @@ class JobStore(Timers):
     # ---- writing -----------------------------------------------------------------------------------------------------
 
     def _insert_job(self, queue: str, job: Record, state: int, *, first: bool = False, delay: float = 0.0) -> None:
-        job.state = state
+        job.state, moment = state, self.raft
         if state == TAKEN:
-            self.raft._changes("is_called", queue, job.worker)
+            moment._changes("is_called", queue, job.worker)
             self.busy.put(queue, job.worker, job.number)
-        if self.raft._format < 2:
+        if moment._format < 2:
             LinkedJobs(self).insert(queue, job, first=first)
             if delay:
                 self.alarms.set(job_alarm(queue, job.number), delay)
@@ -151,6 +152,8 @@ class JobStore(Timers):
         if job.state == TAKEN:
             self.raft._changes("is_called", queue, job.worker)
             self.busy.pop(queue, job.worker)
+            if self._busy_slots.get(job.worker) == queue:
+                del self._busy_slots[job.worker]
         if not (self.jobs.ends and self.jobs.has(queue, job.number)):
             self._job_table.extract(queue, job)
             return
@@ -159,9 +162,10 @@ class JobStore(Timers):
             LinkedJobs(self).forget(queue, job)
 
     def _forget_job(self, queue: str, job: Record) -> None:
-        if self.raft._format < 2:
+        if job.expires:
+            self._keep_forever(job)
+        elif self.jobs.ends:
             LinkedJobs(self).forget(queue, job)
-        self._keep_forever(job)
 
     def _keep_forever(self, job: Record) -> None:
         """Removes the TTL of an extracted job."""

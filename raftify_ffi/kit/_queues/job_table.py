@@ -117,12 +117,18 @@ class JobTable(Replicated):
     def head(self, queue: str) -> Record | None:
         """Returns the waiting job that is taken next."""
         tally = self.tallies.get(queue)
-        entry = None if tally is None else self.lines.first(_ID.pack(tally.id))
-        return None if entry is None else self.get(queue, _LINE_ENTRY.unpack(entry)[-1], WAITING)
+        if tally is None or (entry := self.lines.first(_ID.pack(tally.id))) is None:
+            return None
+        record = self.records.get(_RECORD_KEY.pack(tally.id, WAITING, _LINE_ENTRY.unpack(entry)[-1]))
+        assert record is not None
+        return self._decoded(record[_RECORD_KEY.size :])
 
     def scan(self, queue: str, state: int, after: int) -> Iterator[Record]:
-        """Yields the waiting, delayed or dead jobs with a number above `after`, in ascending order."""
-        if (tally := self.tallies.get(queue)) is not None and after < _MAX_INT:
+        """Yields the jobs in a state with a number above `after`, in ascending order."""
+        if state == TAKEN:
+            for number in sorted([number for name, number in self.taken if number > after and name == queue]):
+                yield self._decoded(self.taken[queue, number])
+        elif (tally := self.tallies.get(queue)) is not None and after < _MAX_INT:
             start = _RECORD_KEY.pack(tally.id, state, max(after + 1, 0))
             for entry in self.records.scan(start[:_STATE_PREFIX_BYTES], start):
                 yield self._decoded(entry[_RECORD_KEY.size :])
@@ -187,7 +193,7 @@ class JobTable(Replicated):
         counts = list(tally.counts)
         counts[state] += change
         if any(counts):
-            self.tallies[queue] = Tally(tally.id, served, tuple(counts))
+            self.tallies[queue] = tuple.__new__(Tally, (tally.id, served, tuple(counts)))  # twice as fast as Tally(…)
         else:
             del self.tallies[queue]
         if state == DEAD:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Job(NamedTuple):
-    """A job in a queue. The fields are those of `Record`."""
+    """A job in a queue. `Record` describes the fields."""
 
     data: bytes
     priority: int
@@ -45,7 +45,7 @@ class LinkedJobs:
 
     def __init__(self, store: JobStore) -> None:
         self._jobs, self._waiting, self._dead = store.jobs, store.waiting, store.dead
-        self._priorities = store.priorities
+        self._priorities, self._busy = store.priorities, store.busy
 
     def count_waiting(self, queue: str) -> int:
         return sum(self._waiting.count((queue, priority)) for priority in self._priorities.get(queue, ()))
@@ -84,6 +84,8 @@ class LinkedJobs:
         numbers: Iterator[int]
         if state == DEAD:
             numbers = iter(sorted(self._dead.keys(queue)))
+        elif state == TAKEN:
+            numbers = iter(sorted(self._busy.get(queue, worker) or 0 for worker in self._busy.keys(queue)))
         else:
             numbers = self._jobs.keys(queue, after if self._jobs.has(queue, after) else None)
         for number in numbers:

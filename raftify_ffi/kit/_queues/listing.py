@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Sized
-from typing import TypeVar
+from collections.abc import Sized
+from typing import Any, TypeVar
 
 from ..._errors import InvalidArgument
+from ..._replicated.methods import Query
 from .._common.namespace import Namespace
+from .._common.part import Place
+from .._common.upgrade import after_upgrade
 from .._common.values import text_of
 from .state import QueueStats
 from .timers import MAX_PAGE_ITEMS, Pending
@@ -27,13 +30,20 @@ def page_size(most: int, found: Sized) -> int:
 
 
 async def by_name(
-    page: Callable[[str | None, int], Awaitable[list[N]]], namespace: Namespace, after: str | None, limit: int | None
+    feature: str,
+    place: Place,
+    query: Query[Any, [str | None, int, str], list[N]],
+    namespace: Namespace,
+    prefix: str = "",
+    after: str | None = None,
+    limit: int | None = None,
 ) -> list[N]:
-    """Returns the items after a name. `after` is the application's name, and `page` uses stored ones."""
-    most, cursor = wanted(limit), None if after is None else namespace.stored(text_of("after", after))
+    """Returns the items after a name. `prefix` and `after` are the application's, and the items have stored names."""
+    most, start = wanted(limit), namespace.stored(text_of("prefix", prefix))
+    cursor = None if after is None else namespace.stored(text_of("after", after))
     found: list[N] = []
     while size := page_size(most, found):
-        items = await page(cursor, size)
+        items = await after_upgrade(feature, place.call(query, cursor, size, start))
         found += items
         if len(items) < size:
             break

@@ -158,9 +158,8 @@ class Queues(JobStore):
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head", "is_listening"))
 
-    #: For `take_from_queues`, by slot: the queues in which a slot waits, and the queue whose job it has.
+    #: The queues in which each waiting slot of `take_from_queues` waits.
     _listening_slots: Annotated[dict[str, tuple[str, ...]], Added(2, dict)]
-    _busy_slots: Annotated[dict[str, str], Added(2, dict)]
     #: The last command in which workers have met expired jobs, and how many of them it has deleted.
     _skipped_jobs: Annotated[tuple[int, int], Added(2, lambda: (0, 0))]
 
@@ -592,11 +591,6 @@ class Queues(JobStore):
     def _delete_job(self, queue: str, job: Record) -> None:
         self._extract_job(queue, job)
         self._forget_job(queue, job)
-
-    def _extract_job(self, queue: str, job: Record) -> None:
-        if job.worker and self._busy_slots.get(job.worker) == queue:
-            del self._busy_slots[job.worker]
-        super()._extract_job(queue, job)
 
     def _held_job(self, queue: str, number: int, token: int) -> Record | None:
         """Returns the job if `token` is the fencing token of its current worker."""

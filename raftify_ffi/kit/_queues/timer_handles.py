@@ -149,19 +149,22 @@ class Timers:
         found = await after_upgrade("timers.get()", self._place.call(Queues.timer_named, self._names.stored(name)))
         return None if found is None else self._info_of(found[0])._replace(value=value_of(found[1]))
 
-    async def page(self, *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS) -> list[TimerInfo]:
+    async def page(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
+    ) -> list[TimerInfo]:
         """Returns one page of the timers that will fire again, sorted by name.
 
         Args:
+            prefix: Lists only the names that start with this text.
             after: The name of the last timer on the previous page.
             limit: The size of the page, or None for all timers. A shorter page is the last.
         """
-        return [self._info_of(timer) for timer in await by_name(self._page, self._names, after, limit)]
+        return [self._info_of(timer) for timer in await self._list(prefix, after, limit)]
 
     async def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""
         try:
-            timers = await by_name(self._page, self._names, None, None)
+            timers = await self._list()
         except Refused as error:
             if error.code != OLDER_RELEASE:
                 raise
@@ -169,9 +172,10 @@ class Timers:
             timers = [pending_of(name, timer) for name, timer in found if self._names.has(name) and is_pending(timer)]
         return {self._names.local(timer.name): _shown(timer, self._names.local(timer.queue)) for timer in timers}
 
-    async def _page(self, after: str | None, size: int) -> list[Pending]:
-        call = self._place.call(Queues.timer_page, after, size, self._names.start)
-        return await after_upgrade("listing timers by page", call)
+    async def _list(self, prefix: str = "", after: str | None = None, limit: int | None = None) -> list[Pending]:
+        return await by_name(
+            "listing timers by page", self._place, Queues.timer_page, self._names, prefix, after, limit
+        )
 
     def _info_of(self, timer: Pending) -> TimerInfo:
         name, queue = self._names.local(timer.name), self._names.local(timer.queue)

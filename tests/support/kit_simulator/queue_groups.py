@@ -133,7 +133,7 @@ class QueueGroups:
             [
                 lambda shared: shared.queue(name).purge(),
                 lambda shared: shared.queue(name, Task).jobs(state, after=2, limit=3),
-                lambda shared: shared.queue_stats(after="high"),
+                lambda shared: shared.list_queues(after="high"),
                 lambda shared: shared.timers.every("tick", 1.5, queue="ticks", value={"id": -1}, overlap=False),
                 lambda shared: shared.timers.cron("alarm", schedule, queue="alarms", tz=ZONE),
             ]
