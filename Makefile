@@ -115,7 +115,7 @@ NEWEST_PYTHON := 3.14
 UV ?= $(BIN)/uv
 UPGRADE ?= --upgrade
 COMPILE = $(UV) pip compile --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
-RESOLVE = $(COMPILE) --extra example --extra sqlalchemy --extra testing --extra tls --extra toml pyproject.toml
+RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
 lock: $(TOOLS) ## lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)

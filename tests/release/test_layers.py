@@ -24,7 +24,7 @@ LAYERS = [
     ["_node", "_monitor"],
     ["__init__"],
     ["kit"],
-    ["dbapi", "testing"],
+    ["contrib", "dbapi", "testing"],
     ["cli", "compat", "demo"],
 ]
 HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}
