@@ -9,9 +9,7 @@ the asyncio dialect. `--sqlite3` runs the unmodified suites on a local file inst
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -20,6 +18,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "support"))
 
+from sdists import sources  # noqa: E402
 from sql_nodes import serve  # noqa: E402
 
 SUITES = [
@@ -28,22 +27,8 @@ SUITES = [
 ]
 
 
-def sources(directory: Path) -> Path:
-    """Returns the unpacked source distribution. pip checks its hash before it runs any of its code."""
-    pins = HERE / "requirements.txt"
-    target = directory / hashlib.sha256(pins.read_bytes() + sys.version.encode()).hexdigest()[:12]
-    if not target.exists():
-        directory.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=directory) as work:
-            options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-binary=sqlalchemy", "--require-hashes"]
-            subprocess.run([sys.executable, "-m", "pip", "download", *options, "-r", pins, "-d", work], check=True)
-            subprocess.run(["tar", "-xf", *Path(work).glob("*.tar.gz"), "-C", work], check=True)
-            shutil.move(next(path for path in Path(work).iterdir() if path.is_dir()), target)
-    return target
-
-
 def main(directory: str, *arguments: str) -> int:
-    root = sources(Path(directory).resolve())
+    root = sources("sqlalchemy", Path(directory))
     is_baseline = "--sqlite3" in arguments
     requirements = "test.requirements:DefaultRequirements" if is_baseline else "sqlalchemy_requirements:Requirements"
     (root / "test.cfg").write_text(f"[sqla_testing]\nrequirement_cls = {requirements}\n")
