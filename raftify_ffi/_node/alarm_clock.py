@@ -13,7 +13,7 @@ from .._replicated.calls import Path, beginning_of
 from .._replicated.formats import prefix_for
 from .._replicated.machine import Machine
 from .._replicated.replicated import signature_of
-from .._replicated.timed import Timed, alarms_at
+from .._replicated.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from .._util.cancel_scope import within_seconds
 
 if TYPE_CHECKING:
@@ -96,13 +96,21 @@ def _when(
     machine: Machine, names: tuple[str, ...], term: int, now: float, noticed: dict[tuple[str, ...], float]
 ) -> float | None:
     """Returns when this part needs its next time report, or None if it has no alarms."""
-    alarms = alarms_at(machine.state, names)
+    part = timed_at(machine.state, names)
+    alarms, own = part.alarms, part._own_alarms()
     left, when = alarms.next(), None
+    if own is not None and (own_left := own.next()) is not None:
+        left = own_left if left is None else min(left, own_left)
     if left is not None:
         when = min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left)) + (
             alarms.told if alarms.term == term else 0.0
         )
-    if alarms.fresh:
-        counting = noticed.setdefault(names, now) + _MAX_LATE_FRACTION * alarms.shortest
+    if alarms.fresh or (own is not None and own.fresh):
+        delay = part._MAX_START_DELAY_S
+        if len(alarms.fresh) >= MAX_ALARMS_PER_COMMAND:
+            delay = 0.0  # one command starts them all, so they must not accumulate
+        elif alarms.fresh:
+            delay = min(delay, _MAX_LATE_FRACTION * alarms.shortest)
+        counting = noticed.setdefault(names, now) + delay
         when = counting if when is None else min(when, counting)
     return when

@@ -20,7 +20,10 @@ RESERVED_ATTRIBUTE: Final = "raft"
 class Moment:
     """The context of the current or most recent command. It is identical on every node and in every replay."""
 
-    __slots__ = ("_alarmed", "_changed", "_entry", "_format", "_random", "_strict", "_term", "index", "now", "version")
+    __slots__ = (
+        "_alarmed", "_changed", "_entry", "_format", "_prefix_lengths", "_random", "_strict", "_term", "index", "now",
+        "version",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         #: The command's log index, which increases with every command.
@@ -44,6 +47,8 @@ class Moment:
         #: The queries that the command has reported as changed, with their arguments. None if this node has no watches
         #: (`watch_index.py`).
         self._changed: set[tuple[Any, ...]] | None = None
+        #: The lengths of the prefixes that are watched on this node (`watch_index.py`).
+        self._prefix_lengths: set[int] = set()
 
     @property
     def random(self) -> EntryRandom:
@@ -60,7 +65,7 @@ class Moment:
         return self._random[1]
 
     def _changes(self, query: str, *arguments: object) -> None:
-        """Reports that the command changes the result of this query of its part."""
+        """Reports that the command changes the result of this query of its part. The argument `...` stands for any."""
         if self._changed is not None:
             self._changed.add((query, *arguments))
 

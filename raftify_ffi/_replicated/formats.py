@@ -73,7 +73,7 @@ class Converting(Protocol):
         """
 
     def _finish_loading(self) -> Iterator[None]:
-        """Completes the object in short steps, after the whole state has been read."""
+        """Builds `Derived` attributes in short steps, after the whole state has been read. Any class may define it."""
 
 
 def added_in(format: int) -> Callable[[C], C]:

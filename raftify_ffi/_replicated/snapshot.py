@@ -138,7 +138,7 @@ class Reading:
             self._row(self._pop(end))
             yield
             if self._ended and self._filling.is_whole(self.interface):
-                yield from self._filling.finish()
+                yield from self._filling.finish(self.interface)
         if self.head is None and self._data and not self._data.startswith(ROW):
             raise self._foreign()
 

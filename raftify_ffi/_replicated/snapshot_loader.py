@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from .context import RESERVED_ATTRIBUTE, Moment
-from .formats import Converting
 from .layout import Field, Part
 from .snapshot_sharing import Sharing
 
@@ -21,8 +20,6 @@ class Filling:
     def __init__(self, moment: Moment, interface: Interface) -> None:
         self.attributes = interface.layout.before_loading(interface.format, moment)
         self._cls = interface.cls
-        #: The objects that load some of their fields themselves, by the name of their part.
-        self._converting: dict[str, Converting] = {}
         self._format = interface.format
         self._moment = moment
         self._sharing = Sharing()
@@ -36,30 +33,36 @@ class Filling:
             value = self._sharing.shared(value, field.name)
         self._put(self.attributes, field, field.above, value)
 
-    def finish(self) -> Iterator[None]:
-        """Lets the objects with converted fields or derived attributes complete themselves, in steps."""
-        for one in self._converting.values():
-            yield from one._finish_loading()
+    def finish(self, interface: Interface) -> Iterator[None]:
+        """Lets the objects with derived attributes complete themselves, in steps."""
+        owners: dict[str, Interface | Part] = {"": interface, **interface.parts}
+        for name, owner in owners.items():
+            if (
+                owner.layout.derived
+                and hasattr(owner.cls, "_finish_loading")
+                and (one := self._object(name)) is not None
+            ):
+                yield from one._finish_loading()
 
-    def _owner(self, attributes: dict[str, Any], field: Field) -> Converting:
-        part = field.name.rpartition(".")[0]
-        if part not in self._converting:
-            # The root object must stay unchanged until the state is complete, so a stand-in shares the new attributes.
-            one = self._converting[part] = object.__new__(self._class_of(field))
-            object.__setattr__(one, "__dict__", attributes)
-            attributes[RESERVED_ATTRIBUTE] = self._moment
-        return self._converting[part]
-
-    def _class_of(self, field: Field) -> type[Any]:
-        return field.above[-1].cls if field.above else self._cls
-
-    def _convert(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
-        self._owner(attributes, field)._load_field(field.attribute, value)
-        self._set[field.name] = 1
+    def _object(self, name: str) -> Any:
+        """Returns the part with this name, or None if it is in a dict. For the root object, which must stay unchanged
+        until the state is complete, it returns a stand-in that shares the new attributes.
+        """
+        if not name:
+            root = object.__new__(self._cls)
+            object.__setattr__(root, "__dict__", self.attributes)
+            self.attributes[RESERVED_ATTRIBUTE] = self._moment
+            return root
+        attributes = self.attributes
+        for step in name.split("."):
+            if type(part := attributes[step]) is dict:
+                return None
+            attributes = part.__dict__
+        return part
 
     def _put(self, attributes: dict[str, Any], field: Field, above: tuple[Part, ...], value: Any) -> None:
         if not above:
-            (self._convert if field.converted else self._set_value)(attributes, field, value)
+            self._set_value(attributes, field, value)
             return
         part, below = above[0], above[1:]
         if part.attribute not in attributes:
@@ -84,11 +87,12 @@ class Filling:
 
     def _set_value(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
         name = field.attribute
-        if name not in attributes:
+        if field.converted:
+            self._object(field.name.rpartition(".")[0])._load_field(name, value)
+            self._set[field.name] = 1
+        elif name not in attributes:
             attributes[name] = value
             self._set[field.name] += 1
-            if not field.depth and hasattr(self._class_of(field), "_finish_loading"):
-                self._owner(attributes, field)
         elif field.own.container is None:
             raise ValueError(f"the state contains the field {field.name} twice")
         else:

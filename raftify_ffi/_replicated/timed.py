@@ -8,15 +8,16 @@ monotonic clock. So a clock that is set ahead never fires an alarm early, and ti
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Iterator, Sized
 from datetime import timedelta
-from heapq import heapify, heappop, heappush
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
 
 from msgspec import Meta
 
 from .._apply.faults import is_of_this_node
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
-from .formats import internal_from
+from .._util.sorted_rows import SortedRows
+from .formats import Derived, Removed, internal_from
 from .methods import command
 from .replicated import Interface, Replicated
 
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from .layout import Part
 
 #: The maximum number of alarms that fire in one command, which blocks the application while it runs.
-_MAX_ALARMS_PER_COMMAND: Final = 1000
+MAX_ALARMS_PER_COMMAND: Final = 1000
 
 
 class Alarms(Replicated):
@@ -39,15 +40,15 @@ class Alarms(Replicated):
     fresh: dict[str, tuple[int, float]]
     #: A lower bound on the delays in `fresh`.
     shortest: float
-    #: All other alarms: their due times by name, and the same entries as a heap. The heap may also contain stale
-    #: entries for alarms that were reset or cancelled.
+    #: All other alarms: their due times by name, and the same entries in order. Format 1 stores that order as a heap.
     times: dict[str, float]
-    heap: list[tuple[float, str]]
+    heap: Annotated[list[tuple[float, str]], Removed(2)]
+    _due: Annotated[SortedRows, Derived(lambda: SortedRows(float, str))]
 
     def __init__(self) -> None:
         self.passed, self.term, self.told = 0.0, 0, 0.0
         self.fresh, self.shortest = {}, 0.0
-        self.times, self.heap = {}, []
+        self.times = {}
 
     def set(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""
@@ -73,20 +74,18 @@ class Alarms(Replicated):
         interval.
         """
         self.cancel(name)
-        self.times[name] = self.passed + max(0.0, self._seconds(seconds))
-        heappush(self.heap, (self.times[name], name))
+        self._schedule(name, self.passed + max(0.0, self._seconds(seconds)))
         self.raft._alarmed.set()
+
+    def _schedule(self, name: str, time: float) -> None:
+        self.times[name] = time = 0.0 if math.isnan(time) else time
+        self._due.add(time, name)
 
     def cancel(self, name: str) -> None:
         """Cancels the alarm, if it is set."""
         self.fresh.pop(name, None)
-        if self.times.pop(name, None) is not None:
-            self._tidy()
-
-    def _tidy(self) -> None:
-        """Pops cancelled and reset alarms from the heap, so that its first entry is the next alarm to fire."""
-        while self.heap and self.times.get(self.heap[0][1]) != self.heap[0][0]:
-            heappop(self.heap)
+        if (time := self.times.pop(name, None)) is not None:
+            self._due.remove(time, name)
 
     def pass_time(self, term: int, at: float, seen: int) -> None:
         """Applies the leader's time report. When the leader read its clock, it had been leading for `at` seconds and
@@ -102,27 +101,52 @@ class Alarms(Replicated):
                 break
             counting.append(name)
         for name in counting:
-            _, seconds = self.fresh.pop(name)
-            self.times[name] = self.passed + seconds
-            heappush(self.heap, (self.times[name], name))
+            self._schedule(name, self.passed + self.fresh.pop(name)[1])
         if counting and self.fresh:
             self.shortest = min(seconds for _, seconds in self.fresh.values())
-        if len(self.heap) > 2 * len(self.times) + _MAX_ALARMS_PER_COMMAND:
-            self.heap = [(time, name) for name, time in self.times.items()]
-            heapify(self.heap)
 
     def next(self) -> float | None:
         """Returns the seconds from the leader's last report until the next alarm, or None if none is counting down."""
-        return self.heap[0][0] - self.passed if self.heap else None
+        first = self._due.first()
+        return None if first is None else float(first[0] - self.passed)
 
     def ringing(self) -> str | None:
         """Removes the earliest alarm that is due, and returns its name."""
-        left = self.next()
-        if left is None or left > 0:
+        first = self._due.first()
+        if first is None or first[0] > self.passed:
             return None
-        name = self.heap[0][1]
+        name: str = first[1]
         self.cancel(name)
         return name
+
+    def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
+        for rows in self._due.copies():
+            yield map(list, (rows,))  # a sorted list is a valid heap
+
+    def _load_field(self, name: str, piece: Any) -> None:
+        """Ignores the heap, which may have entries for alarms that were cancelled."""
+
+    def _finish_loading(self) -> Iterator[None]:
+        for count, (name, time) in enumerate(self.times.items(), 1):
+            self._schedule(name, time)
+            if not count % MAX_ALARMS_PER_COMMAND:
+                yield
+
+
+class OwnAlarms(Protocol):
+    """Alarms that a part stores itself, because they are too many for `Alarms`. They run on its clock, and the members
+    work like the ones there.
+    """
+
+    @property
+    def fresh(self) -> Sized: ...
+
+    def start(self, passed: float, seen: int) -> None:
+        """Sets the clock, and starts the delays that were set up to index `seen`."""
+
+    def next(self) -> float | None: ...
+
+    def ringing(self) -> str | None: ...
 
 
 class Timed(Replicated):
@@ -153,10 +177,16 @@ class Timed(Replicated):
         ```
     """
 
+    #: How many seconds the leader may wait before it starts the delay of a new alarm.
+    _MAX_START_DELAY_S: ClassVar[float] = math.inf
+
     alarms: Alarms
 
     def __init__(self) -> None:
         self.alarms = Alarms()
+
+    def _own_alarms(self) -> OwnAlarms | None:
+        return None
 
     def on_alarm(self, name: str) -> None:
         """Override this to handle an alarm. Like a command, it runs on every node and may change the state."""
@@ -167,9 +197,11 @@ class Timed(Replicated):
     def pass_time(self, term: int, at: Annotated[float, Meta(ge=0)], seen: int) -> None:
         """Advances the clock of the alarms. Only the leader proposes this command."""
         self.alarms.pass_time(term, at, seen)
+        if (own := self._own_alarms()) is not None and term == self.raft._term:
+            own.start(self.alarms.passed, seen)
         failure: Exception | None = None
-        for _ in range(_MAX_ALARMS_PER_COMMAND):
-            if (name := self.alarms.ringing()) is None:
+        for _ in range(MAX_ALARMS_PER_COMMAND):
+            if (name := self.alarms.ringing()) is None and (own is None or (name := own.ringing()) is None):
                 break
             try:
                 self.on_alarm(name)
@@ -205,9 +237,9 @@ def _in_dict(keyed: Part, part: Part) -> str:
     )
 
 
-def alarms_at(state: Any, names: tuple[str, ...]) -> Alarms:
-    """Returns the alarms of the part at this path."""
+def timed_at(state: Any, names: tuple[str, ...]) -> Timed:
+    """Returns the part at this path."""
     for name in names:
         state = state.__dict__[name]
-    alarms: Alarms = state.__dict__["alarms"]
-    return alarms
+    part: Timed = state
+    return part

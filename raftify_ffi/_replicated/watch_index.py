@@ -2,7 +2,8 @@
 
 A watch waits for the result of its query to change. By default, the engine reruns every watched query after each batch
 of commands. The kit's classes can do better: they list the queries that they track (`_NAMED_CHANGES`), and their
-commands report which ones they changed (`Moment._changes`). Only those queries are then rerun.
+commands report which ones they changed (`Moment._changes`). Only those queries are then rerun. The last argument of a
+query in `_PREFIX_QUERIES` is a prefix of keys. Commands report it for each length in `Moment._prefix_lengths`.
 
 Invariants:
 - A query is registered from before it runs until a change is reported for it, so no change is missed.
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 #: The maximum number of registered queries. It exceeds a node's limit on concurrent watches.
 _MAX_QUERIES: Final = 20_000
+#: Longer prefixes are registered by their start, which limits the lengths that a command must report.
+_MAX_PREFIX_CHARS: Final = 64
 
 #: Identifies a query whose changes are reported: the part, the query's name and its arguments.
 Key = tuple[Any, ...]
@@ -75,6 +78,9 @@ class Watched:
             if asked.cls != place.part.kind or asked.name not in (place.named or ()):
                 return None
             arguments = signature_of(getattr(place.part.cls, asked.name)).values(asked.arguments)
+            if asked.name in getattr(place.part.cls, "_PREFIX_QUERIES", ()):
+                arguments = (*arguments[:-1], arguments[-1][:_MAX_PREFIX_CHARS])
+                self._moment._prefix_lengths.add(len(arguments[-1]))
             key = (place.name, asked.name, *arguments)
             hash(key)
         except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
@@ -86,6 +92,7 @@ class Watched:
         self._by_key.clear()
         self._others.clear()
         self._keys.clear()
+        self._moment._prefix_lengths.clear()
         self._count, self._moment._changed, self._forgot = 0, None, True
 
     def ran(self, method: object) -> None:
@@ -95,10 +102,18 @@ class Watched:
         if type(method) is PartMethod and method.place.named is not None and () not in changed:
             self._commands += 1
             for what in changed:
-                for token in self._by_key.pop((method.place.name, *what), {}).values():
-                    self._changed.append(token)
-                    self._count -= 1
+                key = (method.place.name, *what)
+                if what[-1] is ...:
+                    for other in [one for one in self._by_key if one[:2] == key[:2]]:
+                        self._report(other)
+                elif key in self._by_key:
+                    self._report(key)
         changed.clear()
+
+    def _report(self, key: Key) -> None:
+        tokens = self._by_key.pop(key).values()
+        self._changed += tokens
+        self._count -= len(tokens)
 
     def changed_by(self, commands: int) -> bytes | None:
         """Returns the tokens of the queries that a batch of `commands` commands may have changed, packed for the

@@ -149,9 +149,15 @@ class BlockingShared:
         """Timers that enqueue jobs on a schedule: `shared.timers.every("cleanup", "1h", queue="jobs")`."""
         return BlockingTimers(self._runner, lambda shared: shared.timers)
 
-    def dict(self, name: str) -> BlockingDict:
-        """Returns a dict: `shared.dict("config").set("colour", "blue")`."""
-        return BlockingDict(self._runner, lambda shared: shared.dict(name))
+    @overload
+    def dict(self, name: str) -> BlockingDict[Any]: ...
+    @overload
+    def dict(self, name: str, type: type[T]) -> BlockingDict[T]: ...
+    @overload
+    def dict(self, name: str, type: object) -> BlockingDict[Any]: ...
+    def dict(self, name: str, type: object = None) -> BlockingDict[Any]:
+        """Returns a dict: `shared.dict("config").set("colour", "blue")`. `type` works as in `Shared.dict`."""
+        return BlockingDict(self._runner, lambda shared: shared.dict(name, type))
 
     def counter(self, name: str) -> BlockingCounter:
         """Returns a counter: `shared.counter("visits").add(1)`."""

@@ -255,9 +255,18 @@ class Shared:
         """Timers that enqueue jobs on a schedule: `await shared.timers.every("cleanup", "1h", queue="jobs")`."""
         return Timers(self._part("queues"), self._names)
 
-    def dict(self, name: str) -> Dict:
-        """Returns a dict: `await shared.dict("config").set("colour", "blue")`."""
-        return Dict(self._dicts, self._names.stored(name), self._limit)
+    @overload
+    def dict(self, name: str) -> Dict[Any]: ...
+    @overload
+    def dict(self, name: str, type: type[T]) -> Dict[T]: ...
+    @overload
+    def dict(self, name: str, type: object) -> Dict[Any]: ...
+    def dict(self, name: str, type: object = None) -> Dict[Any]:
+        """Returns a dict: `await shared.dict("config").set("colour", "blue")`.
+
+        With a `type`, such as a dataclass, the handle checks the values that you write and decodes those that you read.
+        """
+        return Dict(self._dicts, self._names.stored(name), self._limit, value_codec("dict()", type))
 
     def counter(self, name: str) -> Counter:
         """Returns a counter: `await shared.counter("visits").add(1)`."""

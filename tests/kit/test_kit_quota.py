@@ -65,7 +65,7 @@ async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft
             mixed = await asyncio.gather(
                 small.set("x", 1), small.delete("a"), small.set("y", 1), small.delete("b"), return_exceptions=True
             )
-            assert [type(one) for one in mixed] == [QuotaExceeded, type(None)] * 2
+            assert [type(one) for one in mixed] == [QuotaExceeded, bool] * 2
             assert (await shared.set("set").discard(1), await shared.counter("counter").set(0)) == (1, 1)
             jobs = await asyncio.gather(*(queue.take() for _ in range(4)))
             assert await jobs[0].renew() and await jobs[0].fail("again", retry_in=0)

@@ -133,6 +133,7 @@ PARTS: dict[type[Any], tuple[Callable[[Any, random.Random], None], dict[str, Ite
         on_dicts,
         {
             "data": [*itertools.product(NAMES, WHO)],
+            "newest_with_prefix": [*itertools.product(NAMES, [WHO[0], "x"])],
             **{query: [("a",), ("b",), ("none",)] for query in ("all_data", "newest")},
         },
     ),
@@ -156,13 +157,15 @@ def test_a_command_names_every_query_whose_answer_it_changes(
         before = {query: getattr(part, query[0])(*query[1:]) for query in asked}
         for number in range(150):
             named = part.raft._changed = set()
+            part.raft._prefix_lengths = {1, len(WHO[0])}
             try:
                 step(part, draw)
             except Refused:
                 pass
             after = {query: getattr(part, query[0])(*query[1:]) for query in asked}
             others = {query for query in asked if after[query] != before[query]}
-            assert () in named or others <= named, f"seed {seed}, step {number}: {others - named}"
+            missed = {query for query in others - named if (query[0], ...) not in named}
+            assert () in named or not missed, f"seed {seed}, step {number}: {missed}"
             changed += len(others)
             before = after
     assert changed > 500

@@ -91,7 +91,7 @@ def test_cancelled_alarms_take_no_memory() -> None:
     for number in range(5000):
         guests.come("ann", 10.0)
         guests.pass_time(0, number / 1000, guests.raft.index)
-    assert len(guests.alarms.heap) < 2500
+    assert len(guests.alarms._due) == 1
     assert (guests.alarms.times.keys(), guests.alarms.fresh) == ({"ann"}, {})
 
 

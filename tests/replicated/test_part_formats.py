@@ -82,7 +82,7 @@ def test_if_version_accepts_the_version_of_a_change_until_its_key_is_written_aga
 
 
 def test_no_format_lists_the_internal_command():
-    for format, expected in ((1, ["write"]), (2, ["write", "write_each"])):
+    for format, expected in ((1, ["write"]), (2, ["clear_keys", "increment_key", "touch_key", "write", "write_each"])):
         interface = interface_of(SharedState).in_format(format)
         methods = description_of_part(interface, interface.parts["dicts"]).methods
         assert [method.name for method in methods if method.kind == "command"] == expected
@@ -137,7 +137,7 @@ def test_a_batch_of_writes_has_the_effect_of_the_same_writes_one_by_one():
     def outcome(dicts):
         dicts.write("d", {"a": b"1", "b": b"1"}, {}, {})
         versions = dicts.write_each("d", {"a": None, "absent": None, "b": b"2", "c": b"3"}, [1] * 4, {"c": 5.0})
-        return versions, dicts.write("d", {"e": b"4"}, {}, {}), dicts.contents("d"), dicts.changes, dicts.alarms.fresh
+        return versions, dicts.write("d", {"e": b"4"}, {}, {}), dicts.contents("d"), dicts.changes, dicts.items.fresh
 
     assert outcome(Dicts()) == outcome(Overriding())
 

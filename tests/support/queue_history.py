@@ -60,7 +60,7 @@ def digest_of(seed: int) -> str:
             result = error.text
         state = [getattr(queues, name) for name in FIELDS]
         state += [(getattr(queues, name).items, getattr(queues, name).ends) for name in ROWS]
-        digest.update(repr((result, state, queues.alarms.fresh, queues.alarms.times, queues.alarms.heap)).encode())
+        digest.update(repr((result, state, queues.alarms.fresh, queues.alarms.times, queues.alarms.next())).encode())
     return digest.hexdigest()[:16]
 
 

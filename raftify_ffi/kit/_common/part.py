@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Generic, TypeVar
 
 from ..._ffi.timeouts import DEFAULT, Timeout
-from ..._model.watch import Watch
 from ..._replicated.calls import ClientAt, NodeAt
 
 T = TypeVar("T")
@@ -32,7 +31,7 @@ def bounded(place: Place, limit: Timeout) -> Place:
 class Values(AsyncIterator[T], Generic[T]):
     """Decodes the results of a `Watch` into user values. Iteration can continue after an exception."""
 
-    def __init__(self, watch: Watch[Any], read: Callable[[Any], T]) -> None:
+    def __init__(self, watch: AsyncIterator[Any], read: Callable[[Any], T]) -> None:
         self._watch = watch
         self._read = read
 

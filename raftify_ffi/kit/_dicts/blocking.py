@@ -2,55 +2,95 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Generic, NoReturn, TypeVar, overload
 
 from ..._client.blocking_watch import BlockingWatch
+from ..._errors import InvalidArgument
+from ..._ffi.durations import Duration
 from .._common.runner import BlockingHandle, plain, refuse_async
-from .._common.values import Span
-from .handles import Change, Contents, Dict, Entry, Transaction
+from .._common.typed import V
+from .handles import DEFAULT_SCAN_KEYS, Change, Contents, Dict, Entry, KeyEntry, Transaction
 from .state import Dicts
 
 T = TypeVar("T")
 
 
-class BlockingDict(BlockingHandle[Dict]):
-    """The synchronous version of `Dict`. Keys are strings, and values must be JSON-serializable or bytes."""
+class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
+    """The synchronous version of `Dict`."""
 
+    @overload
+    def get(self: BlockingDict[NoReturn], key: str, default: Any = None) -> Any: ...
+    @overload
+    def get(self, key: str) -> V | None: ...
+    @overload
+    def get(self, key: str, default: T) -> V | T: ...
     def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
         return self._run("get()", lambda one: one.get(key, default))
 
-    def entry(self, key: str) -> Entry | None:
+    def entry(self, key: str) -> Entry[V] | None:
         """Returns the value of a key with its version, or None."""
         return self._run("entry()", lambda one: one.entry(key))
 
-    def set(self, key: str, value: Any, *, ttl: Span | None = None, if_version: int | None = None) -> int:
+    def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Returns the values of those keys that exist."""
+        if isinstance(keys, Iterable) and not isinstance(keys, (str, bytes)):
+            keys = list(keys)  # a generator runs on the caller's thread
+        return self._run("get_many()", lambda one: one.get_many(keys))
+
+    def set(self, key: str, value: V, *, ttl: Duration | None = None, if_version: int | None = None) -> int:
         """Sets a key, and returns its new version."""
         if if_version is not None or self._runner.is_busy:
             return self._run("set()", lambda one: one.set(key, value, ttl=ttl, if_version=if_version))
         values, ttls = self._checker._write_of(key, value, ttl)
         return self._runner.call("set()", "dicts", Dicts.write, self._checker.name, values, {}, ttls)
 
-    def delete(self, key: str, *, if_version: int | None = None) -> None:
-        """Deletes a key if it exists."""
-        self._run("delete()", lambda one: one.delete(key, if_version=if_version))
+    def delete(self, key: str, *, if_version: int | None = None) -> bool:
+        """Deletes a key, and returns whether it existed."""
+        return self._run("delete()", lambda one: one.delete(key, if_version=if_version))
 
-    def update(self, values: Mapping[str, Any], *, ttl: Span | None = None) -> int:
+    def update(self, values: Mapping[str, V], *, ttl: Duration | None = None) -> int:
         """Sets several keys atomically, and returns their new version."""
         return self._run("update()", lambda one: one.update(values, ttl=ttl))
 
-    def contents(self) -> Contents:
-        """Returns a consistent copy of the whole dict."""
-        return self._run("contents()", lambda one: one.contents())
+    def increment(self, key: str, amount: int = 1, *, ttl: Duration | None = None, create: bool = True) -> int:
+        """Adds to an integer atomically, and returns the sum. `ttl` applies only if this call creates the key."""
+        return self._run("increment()", lambda one: one.increment(key, amount, ttl=ttl, create=create))
 
-    def transaction(self, work: Callable[[BlockingTransaction], T]) -> T:
+    def ttl(self, key: str) -> float | None:
+        """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""
+        return self._run("ttl()", lambda one: one.ttl(key))
+
+    def touch(self, key: str, ttl: Duration | None) -> bool:
+        """Makes a key expire `ttl` from now, or never if that is None. Returns whether the key exists."""
+        return self._run("touch()", lambda one: one.touch(key, ttl))
+
+    def clear(self, prefix: str = "") -> int:
+        """Deletes all keys, or those that start with `prefix`, and returns their number."""
+        return self._run("clear()", lambda one: one.clear(prefix))
+
+    def size(self) -> int:
+        """Returns the number of keys."""
+        return self._run("size()", lambda one: one.size())
+
+    def scan(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS
+    ) -> list[KeyEntry[V]]:
+        """Returns one page of keys in order, as `Dict.scan` does."""
+        return self._run("scan()", lambda one: one.scan(prefix, after=after, limit=limit))
+
+    def contents(self, prefix: str = "") -> Contents[V]:
+        """Returns a consistent copy of the whole dict, or of the keys that start with `prefix`."""
+        return self._run("contents()", lambda one: one.contents(prefix))
+
+    def transaction(self, work: Callable[[BlockingTransaction[V]], T]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
 
         `work` is called again if another client changes a key that it has read.
         """
 
-        async def begin(one: Dict) -> Transaction:
+        async def begin(one: Dict[V]) -> Transaction[V]:
             return Transaction(one)
 
         refuse_async("transaction()", work)
@@ -66,33 +106,51 @@ class BlockingDict(BlockingHandle[Dict]):
                 return result
             tries += 1
 
-    def _ends(self, transaction: Transaction, failure: Exception | None, tries: int) -> bool:
+    def _ends(self, transaction: Transaction[V], failure: Exception | None, tries: int) -> bool:
         return self._run("transaction()", lambda _: transaction._ends(failure, tries))
 
-    def watch(self, key: str | None = None, default: Any = None) -> BlockingWatch[Any]:
+    @overload
+    def watch(self, *, prefix: str = "") -> BlockingWatch[dict[str, V]]: ...
+    @overload
+    def watch(self: BlockingDict[NoReturn], key: str | None, default: Any = None) -> BlockingWatch[Any]: ...
+    @overload
+    def watch(self, key: str) -> BlockingWatch[V | None]: ...
+    @overload
+    def watch(self, key: str, default: T) -> BlockingWatch[V | T]: ...
+    def watch(self, key: str | None = None, default: Any = None, *, prefix: str = "") -> BlockingWatch[Any]:
         """Returns an iterator that yields a key's current value, and a new one whenever it changes.
 
-        Without a key, it yields the whole dict.
+        Without a key, it yields the whole dict, or the keys that start with `prefix`.
         """
-        return BlockingWatch(self._run, lambda one: one.watch() if key is None else one.watch(key, default))
+        if key is None:
+            return BlockingWatch(self._run, lambda one: one.watch(prefix=prefix))
+        if prefix:
+            raise InvalidArgument("watch(): pass either a key or a prefix, not both")
+        return BlockingWatch(self._run, lambda one: one.watch(key, default))
 
-    def changes(self, *, since: int | None = None) -> BlockingWatch[Change]:
+    def changes(self, *, since: int | None = None, prefix: str = "") -> BlockingWatch[Change[V]]:
         """Returns an iterator over every change, as `Dict.changes` does."""
-        return BlockingWatch(self._run, lambda one: one.changes(since=since))
+        return BlockingWatch(self._run, lambda one: one.changes(since=since, prefix=prefix))
 
 
-class BlockingTransaction:
+class BlockingTransaction(Generic[V]):
     """The reads and pending writes of one attempt at a `BlockingDict.transaction`."""
 
-    def __init__(self, of: BlockingDict, transaction: Transaction) -> None:
+    def __init__(self, of: BlockingDict[V], transaction: Transaction[V]) -> None:
         self._of = of
         self._transaction = transaction
 
+    @overload
+    def get(self: BlockingTransaction[NoReturn], key: str, default: Any = None) -> Any: ...
+    @overload
+    def get(self, key: str) -> V | None: ...
+    @overload
+    def get(self, key: str, default: T) -> V | T: ...
     def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
         return self._of._run("get()", lambda _: self._transaction.get(key, default))
 
-    def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
+    def set(self, key: str, value: V, *, ttl: Duration | None = None) -> None:
         """Sets a key when the transaction commits. `ttl` works as in `Dict.set`."""
         self._transaction.set(key, value, ttl=ttl)
 

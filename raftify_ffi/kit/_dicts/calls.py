@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ..._client.abandoned_batches import AbandonedBatches
+from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from .._common.batcher import ByName
 from .._common.part import Place, bounded
-from .state import Dicts, Item
+from .._common.upgrade import OLDER_RELEASE, after_upgrade
+from .items import Item
+from .state import Dicts
+
+#: The maximum number of keys in one query. Commands wait while a node answers it.
+_MAX_KEYS_PER_QUERY: Final = 1000
+#: How often a delete in library format 1 tries to learn whether a contended key existed.
+_DELETE_ATTEMPTS: Final = 5
 
 
 class Write(NamedTuple):
@@ -28,31 +36,52 @@ class DictCalls:
 
     def __init__(self, place: Place, abandoned: AbandonedBatches) -> None:
         self.place = place
-        self._reads = ByName(self._find, None)
+        self._reads = ByName(self.find, None)
         self._writes = ByName(self._write, abandoned)
 
     async def read(self, at: At, key: str) -> Item | None:
         return await self._reads.of(at).ask(key)
 
     def write(self, at: At, write: Write) -> Coroutine[Any, Any, int]:
-        """Returns the new version of the keys."""
+        """Returns the new version of the keys, or 0 if the write only deletes one key that does not exist."""
         size = sum(len(data) for data in write.values.values() if data)
         return self._writes.of(at).ask(write, size, write.values.keys())
 
-    async def _find(self, at: At, keys: list[str]) -> list[Item | None]:
+    async def find(self, at: At, keys: list[str]) -> list[Item | None]:
         name, place = at[0], bounded(self.place, at[1])
         if len(keys) == 1:
             return [await place.call(Dicts.get, name, keys[0])]
         found: list[Item | None] = []
         while len(found) < len(keys):
-            found += await place.call(Dicts.find, name, keys[len(found) :])
+            found += await place.call(Dicts.find, name, keys[len(found) : len(found) + _MAX_KEYS_PER_QUERY])
         return found
 
     async def _write(self, at: At, writes: list[Write]) -> list[int]:
         name, place = at[0], bounded(self.place, at[1])
         if len(writes) == 1:
-            return [await place.call(Dicts.write, name, writes[0].values, {}, writes[0].ttls)]
+            values, ttls = writes[0]
+            if len(values) == 1 and None in values.values():
+                return [await _delete(place, name, *values)]
+            return [await place.call(Dicts.write, name, values, {}, ttls)]
         values = {key: data for write in writes for key, data in write.values.items()}
         ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
         # A cluster in library format 1 rejects this command. The writes are then sent one by one.
         return await place.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)
+
+
+async def _delete(place: Place, name: str, key: str) -> int:
+    """Deletes a key. Returns the version of that change, or 0 if the key does not exist."""
+    try:
+        return (await after_upgrade("delete()", place.call(Dicts.write_each, name, {key: None}, [1], {})))[0]
+    except Refused as error:
+        if error.code != OLDER_RELEASE:
+            raise
+    for _ in range(_DELETE_ATTEMPTS):
+        if (item := await place.call(Dicts.get, name, key)) is None:
+            return 0
+        try:
+            return await place.call(Dicts.write, name, {key: None}, {key: item.version}, {})
+        except Refused as error:
+            if error.code != "changed":
+                raise
+    return await place.call(Dicts.write, name, {key: None}, {}, {})

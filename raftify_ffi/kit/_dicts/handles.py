@@ -4,82 +4,118 @@ from __future__ import annotations
 
 import asyncio
 import random
+import sys
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, overload
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, TypeVar, overload
 
-from ..._errors import RaftError, Refused
+from ..._errors import InvalidArgument, Refused
+from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from .._common.part import Values, bounded
-from .._common.retry import with_retries
-from .._common.values import Span, result_of, text_of, time_of, value_of, written
+from .._common.typed import V, ValueCodec
+from .._common.upgrade import after_upgrade
+from .._common.values import result_of, text_of, time_of
+from . import state
 from .calls import DictCalls, Write
-from .state import Dicts, Item
+from .feed import PAGE_KEYS, Copies, Copy, Feed
+from .feed import BeginAgain as BeginAgain
+from .items import Item
+from .state import Dicts
 
 T = TypeVar("T")
 
 #: The maximum backoff before a transaction is retried, in seconds per previous attempt.
 _BACKOFF_STEP_S: Final = 0.01
+DEFAULT_SCAN_KEYS: Final = 1000
+
+if TYPE_CHECKING:  # Python 3.10 has no generic named tuples at runtime
+
+    class Entry(NamedTuple, Generic[V]):
+        """A key's value, and the version in which it was set."""
+
+        value: V
+        version: int
+
+    class KeyEntry(NamedTuple, Generic[V]):
+        """A key that a scan has found, with its value and version."""
+
+        key: str
+        value: V
+        version: int
+
+    class Change(NamedTuple, Generic[V]):
+        """A change of a key. If the key was deleted or has expired, `deleted` is true and the value is None.
+
+        Every change has its own `version`, which you can pass to `changes(since=…)` and as `if_version`.
+        """
+
+        key: str
+        value: V
+        version: int
+        deleted: bool
+
+else:
+    Entry = NamedTuple("Entry", [("value", Any), ("version", int)])  # noqa: UP014
+    KeyEntry = NamedTuple("KeyEntry", [("key", str), ("value", Any), ("version", int)])  # noqa: UP014
+    Change = NamedTuple("Change", [("key", str), ("value", Any), ("version", int), ("deleted", bool)])  # noqa: UP014
 
 
-class BeginAgain(RaftError):
-    """The requested changes of a dict are no longer retained.
+class Contents(dict[str, V]):
+    """A consistent copy of a dict. Follow later changes with `changes(since=contents.version)`."""
 
-    Read the dict with `contents()`, and resume with `changes(since=contents.version)`.
+    version: int
+
+
+class Dict(Generic[V]):
+    """A replicated key-value map. Keys are strings. Values must have the dict's type, or without one be
+    JSON-serializable or bytes.
     """
 
-
-class Entry(NamedTuple):
-    """A key's value, and the version in which it was set."""
-
-    value: Any
-    version: int
-
-
-class Change(NamedTuple):
-    """A change of a key. If the key was deleted or has expired, `deleted` is true and the value is None.
-
-    Every change has its own `version`, which you can pass to `changes(since=…)` and as `if_version`.
-    """
-
-    key: str
-    value: Any
-    version: int
-    deleted: bool
-
-
-class Contents(dict[str, Any]):
-    """A consistent copy of a whole dict. Follow later changes with `changes(since=contents.version)`."""
-
-    version: int
-
-
-class Dict:
-    """A replicated key-value map. Keys are strings, and values must be JSON-serializable or bytes."""
-
-    def __init__(self, calls: DictCalls, name: str, limit: Timeout) -> None:
+    def __init__(self, calls: DictCalls, name: str, limit: Timeout, codec: ValueCodec[V]) -> None:
         self._calls = calls
         self._place = bounded(calls.place, limit)
         self.name = text_of("dict()", name)
         self._at = name, limit
+        self._codec = codec
 
+    def _encode(self, key: str, value: V) -> bytes:
+        return self._codec.encode(repr(text_of("dict key", key)), value)
+
+    def _decode(self, key: str, data: bytes) -> V:
+        return self._codec.decode(f"key {key[:100]!r} in the dict {self.name[:100]!r}", data)
+
+    # The first overload matches only a dict without a type, whose results stay `Any`.
+    @overload
+    async def get(self: Dict[NoReturn], key: str, default: Any = None) -> Any: ...
+    @overload
+    async def get(self, key: str) -> V | None: ...
+    @overload
+    async def get(self, key: str, default: T) -> V | T: ...
     async def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
-        entry = await self.entry(key)
-        return default if entry is None else entry.value
+        item = await self._calls.read(self._at, key)
+        return default if item is None else self._decode(key, item.data)
 
-    async def entry(self, key: str) -> Entry | None:
+    async def entry(self, key: str) -> Entry[V] | None:
         """Returns the value of a key with its version, or None."""
         item = await self._calls.read(self._at, key)
-        return None if item is None else Entry(value_of(item.data), item.version)
+        return None if item is None else Entry(self._decode(key, item.data), item.version)
 
-    async def set(self, key: str, value: Any, *, ttl: Span | None = None, if_version: int | None = None) -> int:
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Returns the values of those keys that exist. Up to 1,000 keys and 1 MiB are read atomically."""
+        if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
+            raise InvalidArgument(f"get_many(): expected a list of keys, not {keys!r}")
+        wanted = [text_of("dict key", key) for key in keys]
+        items = await self._calls.find(self._at, wanted)
+        return {key: self._decode(key, item.data) for key, item in zip(wanted, items) if item is not None}
+
+    async def set(self, key: str, value: V, *, ttl: Duration | None = None, if_version: int | None = None) -> int:
         """Sets a key, and returns its new version.
 
         Args:
             key: The key to set.
-            value: The value. It must be JSON-serializable or bytes.
+            value: The value.
             ttl: The time after which the key expires, unless it is set again.
             if_version: Compare-and-swap: set the key only if it still has this version. 0 means that it must not
                 exist.
@@ -91,40 +127,118 @@ class Dict:
             return await self._write({key: value}, {key: if_version}, ttl)
         return await self._calls.write(self._at, self._write_of(key, value, ttl))
 
-    def _write_of(self, key: str, value: Any, ttl: Span | None) -> Write:
+    def _write_of(self, key: str, value: V, ttl: Duration | None) -> Write:
         """Validates and encodes the arguments of `set`."""
-        values: dict[str, bytes | None] = {text_of("dict key", key): written(repr(key), value)}
-        return Write(values, {} if ttl is None else {key: time_of("ttl", ttl)})
+        data = self._encode(key, value)
+        return Write({key: data}, {} if ttl is None else {key: time_of("ttl", ttl)})
 
-    async def delete(self, key: str, *, if_version: int | None = None) -> None:
-        """Deletes a key if it exists. `if_version` works as in `set`."""
-        transaction = Transaction(self)
-        transaction.delete(key)
-        if if_version is not None:
-            transaction._versions[key] = if_version
-        await transaction._write()
+    async def delete(self, key: str, *, if_version: int | None = None) -> bool:
+        """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""
+        values: dict[str, bytes | None] = {text_of("dict key", key): None}
+        if if_version is None:
+            return await self._calls.write(self._at, Write(values, {})) != 0
+        await self._place.call(Dicts.write, self.name, values, {key: if_version}, {})
+        return if_version != 0
 
-    async def update(self, values: Mapping[str, Any], *, ttl: Span | None = None) -> int:
+    async def update(self, values: Mapping[str, V], *, ttl: Duration | None = None) -> int:
         """Sets several keys atomically, and returns their new version."""
         return await self._write(values, {}, ttl)
 
-    async def _write(
-        self, values: Mapping[str, Any], versions: Mapping[str, int | None], ttl: Span | None = None
-    ) -> int:
+    async def _write(self, values: Mapping[str, V], versions: Mapping[str, int], ttl: Duration | None) -> int:
         transaction = Transaction(self)
         for key, value in values.items():
             transaction.set(key, value, ttl=ttl)
-        transaction._versions.update({key: version for key, version in versions.items() if version is not None})
+        transaction._versions.update(versions)
         return await transaction._write()
 
-    async def contents(self) -> Contents:
-        """Returns a consistent copy of the whole dict."""
-        state = await self._place.call(Dicts.contents, self.name)
-        found = Contents({key: value_of(item.data) for key, item in state.items.items()})
-        found.version = state.version
+    async def increment(self, key: str, amount: int = 1, *, ttl: Duration | None = None, create: bool = True) -> int:
+        """Adds to an integer atomically, and returns the sum.
+
+        Args:
+            key: The key. If it does not exist, it starts at 0.
+            amount: The number to add, which may be negative.
+            ttl: The TTL of the key if this call creates it. An existing key keeps its own.
+            create: Whether to create a key that does not exist.
+
+        Raises:
+            Refused: With the `code` `missing` if the key does not exist and `create` is false, `not_an_integer` if it
+                has another value, and `overflow` if the sum exceeds 64 bits.
+        """
+        self._codec.encode("increment()", 1)  # type: ignore[arg-type]  # rejects a dict whose type excludes integers
+        seconds = None if ttl is None else time_of("ttl", ttl)
+        call = self._place.call(Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create)
+        return await after_upgrade("increment()", call)
+
+    async def ttl(self, key: str) -> float | None:
+        """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""
+        return await after_upgrade("ttl()", self._place.call(Dicts.key_ttl, self.name, text_of("dict key", key)))
+
+    async def touch(self, key: str, ttl: Duration | None) -> bool:
+        """Makes a key expire `ttl` from now, or never if that is None. Returns whether the key exists.
+
+        The key keeps its value and version, and watchers are not notified.
+        """
+        seconds = None if ttl is None else time_of("ttl", ttl)
+        call = self._place.call(Dicts.touch_key, self.name, text_of("dict key", key), seconds)
+        return await after_upgrade("touch()", call)
+
+    async def clear(self, prefix: str = "") -> int:
+        """Deletes all keys, or those that start with `prefix`, and returns their number.
+
+        Keys are deleted in order, 1,000 at a time, so a key that is set meanwhile may remain. After an error, call it
+        again.
+        """
+        total, after, prefix = 0, None, text_of("prefix", prefix)
+        while True:
+            count, after = await after_upgrade("clear()", self._place.call(Dicts.clear_keys, self.name, prefix, after))
+            total += count
+            if after is None:
+                return total
+
+    async def size(self) -> int:
+        """Returns the number of keys."""
+        return await after_upgrade("size()", self._place.call(Dicts.key_count, self.name))
+
+    async def scan(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS
+    ) -> list[KeyEntry[V]]:
+        """Returns one page of keys with their values and versions, sorted by Unicode code point.
+
+        A key that exists during a whole scan is on exactly one of its pages.
+
+        Args:
+            prefix: Return only the keys that start with this text.
+            after: Return only the keys after this one, such as the last key of the previous page.
+            limit: The size of the page, or None for all keys. A shorter page is the last.
+        """
+        if limit is not None and (isinstance(limit, bool) or not isinstance(limit, int) or limit < 1):
+            raise InvalidArgument(f"limit={limit!r}: the limit must be an integer of at least 1, or None for no limit")
+        prefix, after = text_of("prefix", prefix), None if after is None else text_of("after", after)
+        found: list[KeyEntry[V]] = []
+        while size := min((limit or sys.maxsize) - len(found), PAGE_KEYS):
+            page = await after_upgrade("scan()", self._place.call(Dicts.key_page, self.name, prefix, after, size))
+            found += [KeyEntry(key, self._decode(key, data), version) for key, data, version in page.items]
+            if (after := page.next) is None:
+                break
         return found
 
-    async def transaction(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def contents(self, prefix: str = "") -> Contents[V]:
+        """Returns a consistent copy of the whole dict, or of the keys that start with `prefix`."""
+        if text_of("prefix", prefix):
+            copy = Copy(feed := Feed(self._place, self.name, prefix, 0, retries=False))
+            await copy.update()
+            data, version = copy.data, feed.since or 0
+        else:
+            items, version = await self._place.call(Dicts.contents, self.name)
+            data = {key: item.data for key, item in items.items()}
+        found = Contents(self._decoded(data))
+        found.version = version
+        return found
+
+    def _decoded(self, data: dict[str, bytes]) -> dict[str, V]:
+        return {key: self._decode(key, one) for key, one in data.items()}
+
+    async def transaction(self, work: Callable[[Transaction[V]], Awaitable[T]]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
 
         Transactions are optimistic: `work` is called again if another client changes a key that it has read. If
@@ -152,60 +266,70 @@ class Dict:
             tries += 1
 
     @overload
-    def watch(self) -> Values[dict[str, Any]]: ...
+    def watch(self, *, prefix: str = "") -> Values[dict[str, V]]: ...
     @overload
-    def watch(self, key: str, default: Any = None) -> Values[Any]: ...
-    def watch(self, key: str | None = None, default: Any = None) -> Values[Any]:
+    def watch(self: Dict[NoReturn], key: str, default: Any = None) -> Values[Any]: ...
+    @overload
+    def watch(self, key: str) -> Values[V | None]: ...
+    @overload
+    def watch(self, key: str, default: T) -> Values[V | T]: ...
+    def watch(self, key: str | None = None, default: Any = None, *, prefix: str = "") -> Values[Any]:
         """Returns an async iterator that yields a key's current value, and a new one whenever it changes.
 
-        Without a key, it yields the whole dict. Values that follow each other quickly may be skipped, but the latest
-        always arrives.
+        Without a key, it yields the whole dict, or the keys that start with `prefix`. Values that follow each other
+        quickly may be skipped, but the latest always arrives.
         """
         if key is None:
-            return Values(
-                self._place.watch(Dicts.all_data, self.name),
-                lambda found: {key: value_of(data) for key, data in found.items()},
-            )
+            return Values(Copies(Feed(self._place, self.name, text_of("prefix", prefix), None)), self._decoded)
+        if prefix:
+            raise InvalidArgument("watch(): pass either a key or a prefix, not both")
         return Values(
             self._place.watch(Dicts.data, self.name, key),
-            lambda data: default if data is None else value_of(data),
+            lambda data: default if data is None else self._decode(key, data),
         )
 
-    def changes(self, *, since: int | None = None) -> Changes:
-        """Returns an async iterator that yields every change exactly once, after version `since` or from now on.
+    def changes(self, *, since: int | None = None, prefix: str = "") -> Changes[V]:
+        """Returns an async iterator that yields every change exactly once, after version `since` or from now on. With
+        `prefix`, it yields only the changes of keys that start with it.
 
         Raises:
             BeginAgain: Some of the changes are no longer retained.
         """
-        return Changes(self, since)
+        return Changes(self, since, text_of("prefix", prefix))
 
 
-class Transaction:
+class Transaction(Generic[V]):
     """The reads and pending writes of one attempt at a `Dict.transaction`."""
 
-    def __init__(self, of: Dict) -> None:
+    def __init__(self, of: Dict[V]) -> None:
         self._of = of
         self._reads: dict[str, Item | None] = {}
         self._versions: dict[str, int] = {}
         self._values: dict[str, bytes | None] = {}
         self._ttls: dict[str, float] = {}
 
+    @overload
+    async def get(self: Transaction[NoReturn], key: str, default: Any = None) -> Any: ...
+    @overload
+    async def get(self, key: str) -> V | None: ...
+    @overload
+    async def get(self, key: str, default: T) -> V | T: ...
     async def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`. It sees the transaction's own writes, and reading
         a key again returns the same value."""
         if key in self._values:
             data = self._values[key]
-            return default if data is None else value_of(data)
+            return default if data is None else self._of._decode(key, data)
         if key not in self._reads:
             # Another task of this transaction may read the key concurrently. The first result wins.
             self._reads.setdefault(key, await self._of._calls.read(self._of._at, key))
         item = self._reads[key]
         self._versions[key] = 0 if item is None else item.version
-        return default if item is None else value_of(item.data)
+        return default if item is None else self._of._decode(key, item.data)
 
-    def set(self, key: str, value: Any, *, ttl: Span | None = None) -> None:
+    def set(self, key: str, value: V, *, ttl: Duration | None = None) -> None:
         """Sets a key when the transaction commits. `ttl` works as in `Dict.set`."""
-        self._values[text_of("dict key", key)] = written(repr(key), value)
+        self._values[key] = self._of._encode(key, value)
         self._ttls.pop(key, None)
         if ttl is not None:
             self._ttls[key] = time_of("ttl", ttl)
@@ -238,32 +362,19 @@ class Transaction:
         return True
 
 
-class Changes(AsyncIterator[Change]):
+class Changes(AsyncIterator[Change[V]], Generic[V]):
     """Yields every change of a dict, in order. It waits while there is no leader."""
 
-    def __init__(self, of: Dict, since: int | None) -> None:
+    def __init__(self, of: Dict[V], since: int | None, prefix: str) -> None:
         self._of = of
-        self._since = since
-        self._newest = of._place.watch(Dicts.newest, of.name)
-        self._found: deque[Change] = deque()
+        self._feed = Feed(of._place, of.name, prefix, since)
+        self._found: deque[state.Change] = deque()
 
-    async def __anext__(self) -> Change:
-        if self._since is None:
-            self._since = await anext(self._newest)
+    async def __anext__(self) -> Change[V]:
         while not self._found:
-            if not await self._read(self._since):
-                await anext(self._newest)
-        return self._found.popleft()
-
-    async def _read(self, since: int) -> bool:
-        """Reads the next changes after version `since`, and returns whether there were any."""
-        place, name = self._of._place, self._of.name
-        try:
-            part = await with_retries(partial(place.call, Dicts.changes_since, name, since))
-        except Refused as refused:
-            raise BeginAgain(refused.text) if refused.code == "begin_again" else refused from None
-        for one in part.changes:
-            value = None if one.data is None else value_of(one.data)
-            self._found.append(Change(one.key, value, one.version, one.data is None))
-        self._since = part.version
-        return bool(part.changes)
+            if self._feed.is_current or self._feed.since is None:
+                await self._feed.wait()
+            self._found += await self._feed.read()
+        _, key, data, version = self._found.popleft()
+        value: Any = None if data is None else self._of._decode(key, data)
+        return Change(key, value, version, data is None)

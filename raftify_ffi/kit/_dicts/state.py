@@ -6,23 +6,30 @@ In library format 1, a write and all its changes have the index of their log ent
 every change has a version of its own, so a reader can resume after any of them. A write of several keys takes
 consecutive versions, and all its keys get the last one. That version is chosen so that its lowest set bit covers the
 others, which lets `if_version` recognise them without storing anything.
+
+A reader of the change feed must resume before the changes after its version are discarded, even if none of them concern
+it. From format 2, a checkpoint follows each half of the retained history. It wakes the readers that would otherwise fall
+behind: those of a prefix, and those of a dict that has no retained changes.
 """
 
 from __future__ import annotations
 
+import math
+import time
 from bisect import bisect_right
 from collections.abc import Iterable
-from itertools import islice, repeat
+from itertools import accumulate, islice, repeat
 from typing import Annotated, ClassVar, Final, NamedTuple
 
-from msgspec import Meta
+from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import Added, added_in
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
-from .._common.rows import Rows, pair, unpair
-from .._common.values import Seconds
+from .._common.rows import pair, unpair
+from .._common.values import Seconds, value_of
+from .items import Item, Items
 
 #: The maximum number of retained changes, and the maximum total size of their keys and values.
 _MAX_KEPT_CHANGES: Final = 10_000
@@ -30,13 +37,15 @@ _MAX_KEPT_BYTES: Final = 1 << 24
 #: The maximum number of changes and bytes in a reply. The changes of its last version may exceed these limits.
 _MAX_REPLY_CHANGES: Final = 1000
 _MAX_REPLY_BYTES: Final = 1 << 20
+#: The maximum number of keys or names in a page.
+MAX_PAGE_KEYS: Final = 10_000
+#: The maximum number of keys that one command of `clear` deletes. The application is blocked while it runs.
+_MAX_CLEARED_KEYS: Final = 1000
+#: The integers that MessagePack can store.
+_INTEGERS: Final = range(-(1 << 63), 1 << 64)
+_QUOTED_CHARS: Final = 100
 
-
-class Item(NamedTuple):
-    """The value of a key."""
-
-    data: bytes
-    version: int
+PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_KEYS)]
 
 
 class Change(NamedTuple):
@@ -58,6 +67,11 @@ class Changes(NamedTuple):
     changes: list[Change]
     version: int
 
+    @property
+    def is_full(self) -> bool:
+        """Whether the reply has reached a limit, so that there may be later changes."""
+        return len(self.changes) >= _MAX_REPLY_CHANGES or sum(one.size for one in self.changes) >= _MAX_REPLY_BYTES
+
 
 class Contents(NamedTuple):
     """A whole dict, and the version of its newest change."""
@@ -66,15 +80,24 @@ class Contents(NamedTuple):
     version: int
 
 
-class Items(Rows[str, str, Item]):
-    """Items by dict and key."""
+class KeyPage(NamedTuple):
+    """Keys in order, each with its data and version."""
+
+    items: list[tuple[str, bytes, int]]
+    #: The key after which the next page starts, or None if this is the last page.
+    next: str | None
+    #: The version of the dict's newest change.
+    version: int
 
 
 class Dicts(Timed):
     """The state machine behind `Dict`. Empty dicts are not stored."""
 
     #: The queries for which commands report exactly which results they change.
-    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("data", "all_data", "newest"))
+    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("data", "all_data", "newest", "newest_with_prefix"))
+    _PREFIX_QUERIES: ClassVar[tuple[str, ...]] = ("newest_with_prefix",)
+    #: A key can be late by this delay, plus two polls of the leader and two commits.
+    _MAX_START_DELAY_S: ClassVar[float] = 0.015
     #: The change history does not count towards the quota. It is bounded, and deleting keys does not shrink it.
     _UNMEASURED: ClassVar[tuple[str, ...]] = ("changes", "versions")
 
@@ -91,13 +114,20 @@ class Dicts(Timed):
     #: The range of versions that were assigned to single changes. Both are 0 before the first such write.
     _first_version: Annotated[int, Added(2, int)]
     _last_version: Annotated[int, Added(2, int)]
+    #: The version of the last checkpoint, and how many bytes of history remain until the next one.
+    _checkpoint_version: Annotated[int, Added(2, int)]
+    _checkpoint_room: Annotated[int, Added(2, int)]
 
     def __init__(self) -> None:
         super().__init__()
         self.items = Items()
         self.changes, self.oldest, self.size = {}, 0, 0
         self.versions, self.gone = {}, 0
-        self._first_version = self._last_version = 0
+
+    def _own_alarms(self) -> Items | None:
+        return self.items if self.raft._format >= 2 else None
+
+    # ---- writes ------------------------------------------------------------------------------------------------------
 
     def _shrinks(self, name: str, values: dict[str, bytes | None], *_: object) -> bool:
         """Returns whether a write only deletes, or deletes at least as many keys and bytes as it sets."""
@@ -111,7 +141,7 @@ class Dicts(Timed):
 
     def _check_lengths(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> None:
         if len(name) > MAX_NAME_CHARS and any(data is not None for data in values.values()):
-            check_name(self, "dict name", name, exists=name in self.items.ends, copies=len(ttls))
+            check_name(self, "dict name", name, exists=name in self.items.tables, copies=len(ttls))
         for key in values:
             if len(key) > MAX_KEY_CHARS and values[key] is not None and not self.items.has(name, key):
                 check_length(self, "dict key", key, MAX_KEY_CHARS)
@@ -134,8 +164,8 @@ class Dicts(Timed):
                     self.raft._format,
                     "key {key!r} in the dict {name!r} has version {actual}, not the expected {expected}; "
                     "read it again and retry",
-                    key=key[:100],
-                    name=name[:100],
+                    key=key[:_QUOTED_CHARS],
+                    name=name[:_QUOTED_CHARS],
                     actual=has,
                     expected=version,
                 )
@@ -151,12 +181,25 @@ class Dicts(Timed):
         sizes: list[Annotated[int, Meta(ge=0)]],
         ttls: dict[str, Seconds],
     ) -> list[int]:
-        """Makes several unconditional writes, and returns their versions. `sizes` splits `values` among them."""
+        """Makes several unconditional writes, and returns their versions. `sizes` splits `values` among them. The
+        result is 0 for a write that only deletes one key, if that key does not exist.
+        """
         if sum(sizes) != len(values):
             raise Refused(
                 f"the sizes add up to {sum(sizes)}, but there are {len(values)} values", code="raftify.wrong_call"
             )
         self._check_lengths(name, values, ttls)
+        if None not in values.values():
+            return self._write_each(name, values, sizes, ttls)
+        is_absent = [data is None and self.items.get(name, key) is None for key, data in values.items()]
+        versions = self._write_each(name, values, sizes, ttls)
+        return [
+            0 if size == 1 and is_absent[end - 1] else one for one, size, end in zip(versions, sizes, accumulate(sizes))
+        ]
+
+    def _write_each(
+        self, name: str, values: dict[str, bytes | None], sizes: list[int], ttls: dict[str, Seconds]
+    ) -> list[int]:
         if set(sizes) != {1} or type(self) is not Dicts:  # a subclass may override `write`
             write, left = self.write, iter(values.items())
             return [write(name, dict(islice(left, size)), {}, ttls) for size in sizes]
@@ -166,6 +209,47 @@ class Dicts(Timed):
         self._last_version = versions[-1]
         self._store(name, values, ttls, versions, versions)
         return list(versions)
+
+    @added_in(2)
+    @command
+    def increment_key(self, name: str, key: str, amount: int, ttl: Seconds | None, create: bool) -> int:
+        """Adds to an integer, and returns the sum. An existing key keeps its TTL, and a new one gets `ttl`."""
+        item = self.items.get(name, key)
+        before = 0 if item is None else value_of(item.data)
+        where = f"key {key[:_QUOTED_CHARS]!r} in the dict {name[:_QUOTED_CHARS]!r}"
+        if item is None and not create:
+            raise Refused(f"{where} does not exist; set it first, or pass create=True", code="missing")
+        if type(before) is not int:
+            raise Refused(f"{where} does not hold an integer; set it to one, or delete it", code="not_an_integer")
+        if (total := before + amount) not in _INTEGERS:
+            raise Refused(f"{where} would exceed 64 bits; set it to a smaller number", code="overflow")
+        values: dict[str, bytes | None] = {key: msgpack.encode(total)}
+        ttls = {} if item is not None or ttl is None else {key: ttl}
+        self._check_lengths(name, values, ttls)
+        versions = (self._next_version(1),)
+        self._store(name, values, ttls, versions, versions, keeps_ttl=item is not None)
+        return total
+
+    @added_in(2)
+    @command(frees_space=True)
+    def touch_key(self, name: str, key: str, ttl: Seconds | None) -> bool:
+        """Replaces or removes the TTL of a key, and returns whether the key exists. Its version stays the same."""
+        if self.items.get(name, key) is None:
+            return False
+        self.alarms.cancel(pair(name, key))
+        self.items.set_ttl(name, key, ttl)
+        return True
+
+    @added_in(2)
+    @command(frees_space=True)
+    def clear_keys(self, name: str, prefix: str, after: str | None) -> tuple[int, str | None]:
+        """Deletes a page of keys. Returns their number, and the `after` of the next page if there is one."""
+        keys = list(islice(self.items.sorted_keys(name, prefix, after), _MAX_CLEARED_KEYS + 1))
+        values: dict[str, bytes | None] = dict.fromkeys(keys[:_MAX_CLEARED_KEYS])
+        count = sum(self.items.get(name, key) is not None for key in values)
+        if values:
+            self.write(name, values, {}, {})
+        return count, keys[-2] if len(keys) > _MAX_CLEARED_KEYS else None
 
     def _next_version(self, changes: int) -> int:
         """Reserves versions for a write with this many changes, and returns the last one."""
@@ -200,29 +284,41 @@ class Dicts(Timed):
         ttls: dict[str, Seconds],
         key_versions: Iterable[int],
         change_versions: Iterable[int],
+        keeps_ttl: bool = False,
     ) -> None:
-        items, alarms = self.items, self.alarms
+        items, alarms, moment = self.items, self.alarms, self.raft
         changes, oldest, size, versions = self.changes, self.oldest, self.size, self.versions
-        may_end = bool(alarms.fresh or alarms.times)
-        if (changed := self.raft._changed) is not None:
+        has_alarms = not keeps_ttl and bool(alarms.fresh or alarms.times)
+        if (changed := moment._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
+            for length in moment._prefix_lengths:
+                changed.update(("newest_with_prefix", name, key[:length]) for key in values)
+        room = self._checkpoint_room
         for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
             if data is not None:
-                items.put(name, key, Item(data, version))
-            elif items.pop(name, key) is None:
+                items.put(name, key, data, version, keeps_ttl)
+            elif not items.delete(name, key):
                 continue
-            if data is not None and key in ttls:
-                alarms.set(pair(name, key), ttls[key])
-            elif may_end:
+            if has_alarms:
                 alarms.cancel(pair(name, key))
+            if data is not None and key in ttls:
+                if moment._format >= 2:
+                    items.set_ttl(name, key, ttls[key])
+                else:
+                    alarms.set(pair(name, key), ttls[key])
             change = Change(name, key, data, change_version)
             versions[name] = versions.get(name, (self.gone, 0))[0], change_version
             changes[oldest + len(changes)] = change
-            size += change.size
+            size += (added := change.size)
+            # Each change also counts for its share of the limit on their number.
+            if moment._format >= 2 and (room := room - added - _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES) < 0:
+                self._checkpoint_version, room = change_version, _MAX_KEPT_BYTES // 2
+                moment._changes("newest", ...)
+                moment._changes("newest_with_prefix", ...)
             while len(changes) > _MAX_KEPT_CHANGES or size > _MAX_KEPT_BYTES:
                 size -= self._let_go(changes.pop(oldest))
                 oldest += 1
-        self.oldest, self.size = oldest, size
+        self.__dict__.update(oldest=oldest, size=size, _checkpoint_room=room)  # faster than the checked `__setattr__`
 
     def on_alarm(self, name: str) -> None:
         dict_name, key = unpair(name)
@@ -233,17 +329,23 @@ class Dicts(Timed):
     def _let_go(self, old: Change) -> int:
         """Records that a change has been discarded, and returns its size."""
         _, newest = self.versions.get(old.name, (0, 0))
-        if newest > old.version or self.items.count(old.name):
+        if newest > old.version or old.name in self.items.tables:
             self.versions[old.name] = old.version, newest
         else:
             self.versions.pop(old.name, None)
             self.gone = old.version
-            self.raft._changes_all()  # `gone` is the version of every absent dict
+            # Without a later checkpoint, `gone` is the version of every absent dict.
+            self.raft._changes("newest", old.name if old.version <= self._checkpoint_version else ...)
         return old.size
 
     @query
     def changes_since(self, name: str, version: int) -> Changes:
         """Returns the changes of a dict after `version`, up to the size limit of a reply."""
+        return self.changes_with_prefix(name, version, "")
+
+    @query
+    def changes_with_prefix(self, name: str, version: int, prefix: str) -> Changes:
+        """The same for the keys that start with `prefix`."""
         before, newest = self.versions.get(name, (self.gone, self.gone))
         if version < before:
             raise Refused(
@@ -251,7 +353,7 @@ class Dicts(Timed):
                     self.raft._format,
                     "changes to the dict {name!r} after version {version} are no longer kept; "
                     "read the dict again, then resume",
-                    name=name[:100],
+                    name=name[:_QUOTED_CHARS],
                     version=version,
                 ),
                 code="begin_again",
@@ -262,7 +364,7 @@ class Dicts(Timed):
             start = bisect_right(numbers, version, key=lambda number: self.changes[number].version)
             for number in numbers[start:]:
                 change = self.changes[number]
-                if change.name != name:
+                if change.name != name or not change.key.startswith(prefix):
                     continue
                 if (
                     found
@@ -277,7 +379,24 @@ class Dicts(Timed):
     @query
     def newest(self, name: str) -> int:
         """Returns the version of a dict's newest change. The result differs after every change."""
-        return self.versions.get(name, (0, self.gone))[1]
+        return self.versions.get(name, (0, max(self.gone, self._checkpoint_version)))[1]
+
+    @query
+    def newest_with_prefix(self, name: str, prefix: str) -> int:
+        """Returns the version of the newest change of a key with this prefix, or of the last checkpoint if that is
+        later. Format 1 has no checkpoints, so the query is rejected there.
+        """
+        if self.raft._format < 2:
+            raise Refused("Dicts has no query 'newest_with_prefix' in library format 1", code="raftify.wrong_call")
+        if not (checkpoint := self._checkpoint_version):
+            return self.newest(name)  # the next change is followed by the first checkpoint
+        if self.newest(name) > checkpoint:
+            for change in reversed(self.changes.values()):
+                if change.version <= checkpoint:
+                    break
+                if change.name == name and change.key.startswith(prefix):
+                    return change.version
+        return checkpoint
 
     # ---- contents ----------------------------------------------------------------------------------------------------
 
@@ -300,12 +419,38 @@ class Dicts(Timed):
     @query
     def contents(self, name: str) -> Contents:
         """Returns a whole dict, which is empty if it does not exist."""
-        found = {}
-        for key in self.items.keys(name):
-            item = self.items.get(name, key)
-            assert item is not None
-            found[key] = item
-        return Contents(found, self.newest(name))
+        get = self.items.get
+        return Contents({key: item for key in self.items.keys(name) if (item := get(name, key))}, self.newest(name))
+
+    @query
+    def key_page(self, name: str, prefix: str, after: str | None, limit: PageSize) -> KeyPage:
+        """Returns the keys that start with `prefix` and follow `after`, stopping early at the size limit of a reply."""
+        found, size = list[tuple[str, bytes, int]](), 0
+        for visited, key in enumerate(self.items.sorted_keys(name, prefix, after)):
+            if visited == limit or size >= _MAX_REPLY_BYTES:
+                return KeyPage(found, after, self.newest(name))
+            if (item := self.items.get(name, after := key)) is not None:
+                found.append((key, *item))
+                size += len(key) + len(item.data)
+        return KeyPage(found, None, self.newest(name))
+
+    @query
+    def key_count(self, name: str) -> int:
+        """Returns the number of keys, including expired ones that have not been deleted yet."""
+        return self.items.count(name)
+
+    @query
+    def key_ttl(self, name: str, key: str) -> float | None:
+        """Returns the seconds until a key expires: infinity if it has no TTL, and None if it does not exist."""
+        items, alarms = self.items, self.alarms
+        if items.get(name, key) is None:
+            return None
+        if fresh := items.fresh.get((name, key)) or alarms.fresh.get(pair(name, key)):
+            return fresh[1]
+        deadline = items.deadline(name, key) or alarms.times.get(pair(name, key), math.inf)
+        # Reports can be seconds apart. Only the wall clock tells a follower how old the last one is.
+        unreported = max(0.0, time.time() - items.reported_at) if items.reported_at else 0.0
+        return max(0.0, deadline - alarms.passed - unreported)
 
     @query
     def data(self, name: str, key: str) -> bytes | None:
@@ -321,4 +466,9 @@ class Dicts(Timed):
     @query
     def names(self) -> list[str]:
         """Returns the names of all dicts."""
-        return sorted(self.items.ends)
+        return sorted(self.items.tables)
+
+    @query
+    def name_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
+        """Returns the dicts whose names start with `prefix` and follow `after`, in order, with their numbers of keys."""
+        return {name: self.items.count(name) for name in islice(self.items.sorted_names(prefix, after), limit)}

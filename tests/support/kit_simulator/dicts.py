@@ -10,6 +10,7 @@ import asyncio
 import itertools
 import math
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -17,12 +18,18 @@ from dataclasses import dataclass, field
 from msgspec import msgpack
 
 from raftify_ffi import RaftError, Refused, kit
+from raftify_ffi.kit._common.upgrade import OLDER_RELEASE
 
-from .cluster import Entry
+from .cluster import Entry, run_now
+from .threads import in_thread
 from .world import Client, World
 
 DICT = "config"
-KEYS = ("a", "b", "c", "d")
+KEYS = ("a", "ab", "c", "d")
+#: The key that is incremented, and the prefixes for scans and watches.
+COUNT, PREFIXES = "ac", ("", "a")
+#: How late a key may expire under a stable leader, and the latency up to which that holds.
+MAX_LATE_S, LOW_LATENCY_S = 0.1, 0.02
 RATE, BURST = 0.5, 2
 #: The number of changes that the simulated cluster keeps.
 KEPT_CHANGES = 16
@@ -42,6 +49,23 @@ class Write:
     reads: list[tuple[str, object]] = field(default_factory=list)
 
 
+def within(prefix: str, values: dict[str, object]) -> dict[str, object]:
+    return {key: value for key, value in values.items() if key.startswith(prefix)}
+
+
+class Awaited:
+    """Lets an async operation use a blocking handle. Its calls block the thread, and never suspend."""
+
+    def __init__(self, handle: kit.BlockingDict) -> None:
+        self._handle = handle
+
+    def __getattr__(self, name: str):
+        async def call(*arguments, **options):
+            return getattr(self._handle, name)(*arguments, **options)
+
+        return call
+
+
 class DictModel:
     def __init__(self, world: World) -> None:
         self.world = world
@@ -56,6 +80,11 @@ class DictModel:
         self.writes: dict[int, Write] = {}
         self._newest_begun_at: dict[Client, float] = {}
         self._last_version = 0
+        #: The value and version of each key, for each state.
+        self.entries: list[list[tuple[str, object, int]]] = [[]]
+        #: How often each key was deleted, and every sum that an increment has stored.
+        self.deletions: Counter[str] = Counter()
+        self.sums: Counter[int] = Counter()
         world.cluster.observers.append(self._observe)
 
     def _observe(self, entry: Entry) -> None:
@@ -70,12 +99,33 @@ class DictModel:
         elif entry.name == "write_each" and not entry.refusal:
             values = iter(arguments["values"].items())
             for size, version in zip(arguments["sizes"], entry.result):
-                self._write(dict(itertools.islice(values, size)), arguments["ttls"], version)
+                write = dict(itertools.islice(values, size))
+                if [*write.values()] == [None]:
+                    assert bool(version) == (write.keys() <= self.values.keys()), f"wrong result of a delete: {entry}"
+                if version:
+                    self._write(write, arguments["ttls"], version)
+        elif entry.name == "increment_key" and not entry.refusal:
+            self._increment(arguments["key"], arguments["ttl"], entry.result)
+        elif entry.name == "touch_key" and not entry.refusal:
+            key, ttl = arguments["key"], arguments["ttl"]
+            assert entry.result == (key in self.values)
+            self.expires_at.pop(key, None)
+            if entry.result and ttl is not None:
+                self.expires_at[key] = self.world.now + ttl
+        elif entry.name == "clear_keys" and not entry.refusal:
+            keys = sorted(key for key in self.values if key.startswith(arguments["prefix"]))
+            assert entry.result == [len(keys), None]
+            for key in keys:
+                self._change(key, None, 0)
+            self._record()
         elif entry.name == "pass_time":
             expired = [key for key in self.values if not items.has(DICT, key)]
             order = [change.key for change in self.world.cluster.state.dicts.changes.values()][::-1]
             for key in sorted(expired, key=order.index, reverse=True):
                 assert self.world.now >= self.expires_at.get(key, math.inf), f"the key {key} has expired early"
+                profile = self.world.profile
+                if not profile.error_chance and profile.max_latency <= LOW_LATENCY_S and self.is_leader_stable():
+                    assert self.world.now <= self.expires_at[key] + MAX_LATE_S, f"the key {key} has expired late"
                 self._change(key, None, 0)
             self._record()
         assert self.values == {key: msgpack.decode(items.get(DICT, key).data) for key in items.keys(DICT)}
@@ -92,6 +142,18 @@ class DictModel:
                 self.expires_at[key] = self.world.now + ttls[key]
         self._record()
 
+    def is_leader_stable(self) -> bool:
+        return not {"election", "outage", "pause_node"}.intersection(self.world.profile.faults)
+
+    def _increment(self, key: str, ttl: float | None, total: int) -> None:
+        assert total == self.values.get(key, 0) + 1, "an increment was lost"
+        expires_at = self.expires_at.get(key) if key in self.values else ttl and self.world.now + ttl
+        self._change(key, total, self.world.cluster.state.dicts.get(DICT, key).version)
+        if expires_at:
+            self.expires_at[key] = expires_at
+        self.sums[total] += 1
+        self._record()
+
     def _take_effect(self, write: Write, version: int) -> None:
         assert not write.version, f"{write} was applied twice"
         assert not write.is_rejected, f"{write} was reported as not committed"
@@ -105,12 +167,14 @@ class DictModel:
         self.expires_at.pop(key, None)
         if value is None:
             del self.values[key], self.versions[key]
+            self.deletions[key] += 1
         else:
             self.values[key], self.versions[key] = value, version
 
     def _record(self) -> None:
         self.times.append(self.world.now)
         self.states.append(dict(self.values))
+        self.entries.append([(key, value, self.versions[key]) for key, value in sorted(self.values.items())])
         self.positions[self.world.cluster.state.dicts.newest(DICT)] = len(self.changes)
 
     def states_since(self, time: float) -> list[dict[str, object]]:
@@ -126,11 +190,13 @@ class Dicts:
         self.operations = self.random.sample(
             [self._set_impatiently, self._update, self._delete, self._get, self._swap, self._transact, self._small], 4
         )
+        self.operations += self.random.sample([self._increment, self._touch, self._clear, self._scan, self._block], 2)
         self.operations.append(self._set)
         self.users: list[tuple[Client, asyncio.Task]] = []
-        #: The last value that each watcher has seen, and the number of changes that each feed has passed.
+        #: The last value that each watcher has seen, the number of changes that each feed has passed, and their prefixes.
         self.watched: dict[Client, object] = {}
         self.followed: dict[Client, int] = {}
+        self.prefixes: dict[Client, str] = {}
         self.sums: set[int] = set()
         self.adds = 0
         self.new_members: set[int] = set()
@@ -139,6 +205,7 @@ class Dicts:
 
     def start(self, client: Client) -> None:
         self.users.append((client, client.spawn(self._user(client))))
+        self.prefixes[client] = self.random.choice(PREFIXES)
         if self.random.random() < 0.5:
             client.spawn(self.random.choice([self._watch, self._follow, self._follow])(client))
 
@@ -192,8 +259,61 @@ class Dicts:
 
     async def _delete(self, client: Client, config: kit.Dict) -> None:
         key, begun_at = self.random.choice(KEYS), self.world.now
-        await config.delete(key)
+        deletions = self.model.deletions[key]
+        if await config.delete(key):
+            assert self.model.deletions[key] > deletions, "a delete has reported a key that did not exist"
         assert any(key not in state for state in self.model.states_since(begun_at)), "a delete had no effect"
+
+    @contextmanager
+    def _in_format_2(self) -> Iterator[None]:
+        format = self.world.cluster.format
+        try:
+            yield
+        except Refused as error:
+            if error.code != OLDER_RELEASE or format > 1:
+                raise
+
+    async def _increment(self, client: Client, config: kit.Dict) -> None:
+        with self._in_format_2():
+            total = await config.increment(COUNT, ttl=self._ttl())
+            self.model.sums[total] -= 1
+            assert self.model.sums[total] >= 0, "two increments have returned the same sum"
+
+    async def _touch(self, client: Client, config: kit.Dict) -> None:
+        key, begun_at = self.random.choice(KEYS), self.world.now
+        with self._in_format_2():
+            await config.touch(key, self._ttl())
+        left = await config.ttl(key)
+        assert any((key in state) == (left is not None) for state in self.model.states_since(begun_at)), "stale TTL"
+        assert left is None or left == math.inf or 0 <= left <= 3 + 1e-6
+
+    async def _clear(self, client: Client, config: kit.Dict) -> None:
+        prefix, begun_at = self.random.choice(PREFIXES), self.world.now
+        with self._in_format_2():
+            await config.clear(prefix)
+            assert any(not within(prefix, state) for state in self.model.states_since(begun_at)), "keys have remained"
+
+    async def _scan(self, client: Client, config: kit.Dict) -> None:
+        prefix, after, begun_at = self.random.choice(PREFIXES), self.random.choice([None, *KEYS]), self.world.now
+        page = await config.scan(prefix, after=after, limit=2)
+        recent = self.model.entries[-len(self.model.states_since(begun_at)) :]
+        assert page in [
+            [entry for entry in entries if entry[0].startswith(prefix) and entry[0] > (after or "")][:2]
+            for entries in recent
+        ], "stale page"
+        found = await config.get_many(KEYS[:2]) if self.random.random() < 0.5 else await config.contents("a")
+        found.pop(COUNT, None)
+        states = self.model.states_since(begun_at)
+        assert found in [{key: state[key] for key in KEYS[:2] if key in state} for state in states], "stale keys"
+
+    async def _block(self, client: Client, config: kit.Dict) -> None:
+        """Runs one of the operations above on the blocking handle."""
+        operation = self.random.choice([self._increment, self._touch, self._clear, self._scan, self._delete])
+
+        def program(shared: kit.BlockingShared, _: object) -> None:
+            run_now(operation(client, Awaited(shared.dict(DICT))))
+
+        await in_thread(client, program)
 
     async def _get(self, client: Client, config: kit.Dict) -> None:
         key, begun_at = self.random.choice(KEYS), self.world.now
@@ -242,29 +362,40 @@ class Dicts:
                 assert count <= BURST + RATE * (self.world.now - start) + 1e-3, "the rate limit was exceeded"
 
     async def _watch(self, client: Client) -> None:
-        position = len(self.model.states) - 1
+        position, prefix = len(self.model.states) - 1, self.prefixes[client]
         self.watched[client] = NotImplemented
-        async for contents in client.shared.dict(DICT).watch():
-            assert contents in self.model.states[position:], "a watch has gone back in time"
-            position, self.watched[client] = self.model.states.index(contents, position), contents
+        async for contents in client.shared.dict(DICT).watch(prefix=prefix):
+            states = [within(prefix, state) for state in self.model.states[position:]]
+            assert contents in states, "a watch has gone back in time, or has seen a part of a write"
+            assert contents != self.watched[client], "a watch has repeated a value"
+            position, self.watched[client] = position + states.index(contents), contents
 
     async def _follow(self, client: Client) -> None:
         """Reads the whole change feed, and often resumes it as a restarted application would."""
         config, since, self.followed[client] = client.shared.within(None).dict(DICT), 0, 0
+        resumed_at = 0
         while True:
             try:
-                async for change in config.changes(since=since):
+                async for change in config.changes(since=since, prefix=self.prefixes[client]):
+                    self._skip_other_keys(client)
                     expected = self.model.changes[self.followed[client]]
                     assert (change.key, change.value) == expected, "a change was skipped"
                     self.followed[client] += 1
-                    since = change.version
+                    since, resumed_at = change.version, self.followed[client]
                     # Library format 1 cannot resume in the middle of a write with several keys.
                     if self.world.profile.first_format > 1 and self.random.random() < 0.3:
                         break
             except kit.BeginAgain:
-                assert len(self.model.changes) - self.followed[client] > KEPT_CHANGES, "no change was dropped"
+                assert len(self.model.changes) - resumed_at > KEPT_CHANGES, "no change was dropped"
                 since = (await config.contents()).version
-                self.followed[client] = self.model.positions[since]
+                resumed_at = self.followed[client] = self.model.positions[since]
+
+    def _skip_other_keys(self, client: Client) -> int:
+        for key, _ in self.model.changes[self.followed[client] :]:
+            if key.startswith(self.prefixes[client]):
+                break
+            self.followed[client] += 1
+        return self.followed[client]
 
     async def finish(self) -> None:
         model, world = self.model, self.world
@@ -273,8 +404,12 @@ class Dicts:
             return (
                 all(task.done() for client, task in self.users if not client.is_killed)
                 and not model.expires_at
-                and all(seen == model.values for client, seen in self.watched.items() if not client.is_killed)
-                and all(seen == len(model.changes) for client, seen in self.followed.items() if not client.is_killed)
+                and all(
+                    seen == within(self.prefixes[client], model.values)
+                    for client, seen in self.watched.items()
+                    if not client.is_killed
+                )
+                and all(self._skip_other_keys(one) == len(model.changes) for one in self.followed if not one.is_killed)
             )
 
         await world.eventually(is_settled, 120, "calls end, keys expire, and watchers see the last change")

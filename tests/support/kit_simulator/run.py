@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from unittest.mock import patch
 
 from raftify_ffi.kit._channels import state as _channels
+from raftify_ffi.kit._dicts import feed
 from raftify_ffi.kit._dicts import state as _dicts
 
 from .channels import BUFFER_BYTES, Channels
@@ -58,6 +59,8 @@ def run_seed(seed: int, *, is_verbose: bool = False) -> str:
         stack.enter_context(patch.object(random, "random", names.random))
         stack.enter_context(patch.object(_dicts, "_MAX_KEPT_CHANGES", KEPT_CHANGES))
         stack.enter_context(patch.object(_channels, "_BUFFER_BYTES", BUFFER_BYTES))
+        stack.enter_context(patch.object(_dicts, "_MAX_REPLY_CHANGES", 3))
+        stack.enter_context(patch.object(feed, "PAGE_KEYS", 2))
         logging.disable()
         stack.callback(logging.disable, logging.NOTSET)
         # The batcher keeps statistics in weak references, so a garbage collection would change the run.

@@ -1,0 +1,163 @@
+"""Follows the changes of a dict, so that a watch costs the cluster only as much as what has changed.
+
+Every step stores its progress before the next `await`, so a cancelled or failed call can simply be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from ..._errors import RaftError, Refused
+from .._common.part import Place
+from .._common.retry import with_retries
+from .._common.upgrade import OLDER_RELEASE, after_upgrade
+from .state import Change, Dicts, KeyPage
+
+T = TypeVar("T")
+
+#: The keys in each query of a scan. Commands wait while a node answers it.
+PAGE_KEYS: Final = 2000
+
+
+class BeginAgain(RaftError):
+    """The requested changes of a dict are no longer retained.
+
+    Read the dict with `contents()`, and resume with `changes(since=contents.version)`.
+    """
+
+
+class Feed:
+    """Reads the changes of the keys with a prefix, after the version `since`. With `retries`, it outlasts outages."""
+
+    def __init__(self, place: Place, name: str, prefix: str, since: int | None, *, retries: bool = True) -> None:
+        self.place, self.name, self.prefix = place, name, prefix
+        self.since = since
+        #: Whether the last read returned all changes, and no later one has been announced.
+        self.is_current = False
+        self._retries = retries
+        #: Whether the nodes filter by the prefix. Older releases cannot, so the client does it.
+        self._is_filtered = bool(prefix)
+        self._newest = (
+            place.watch(Dicts.newest_with_prefix, name, prefix) if prefix else place.watch(Dicts.newest, name)
+        )
+
+    async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
+        return await (with_retries(call) if self._retries else call())
+
+    async def _filtered(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Makes a call that depends on `_is_filtered`, and repeats it without the filter if the node lacks that."""
+        if self._is_filtered:
+            try:
+                return await after_upgrade("a prefix", call())
+            except Refused as error:
+                if error.code != OLDER_RELEASE:
+                    raise
+            self._is_filtered, self._newest = False, self.place.watch(Dicts.newest, self.name)
+        return await call()
+
+    async def wait(self) -> None:
+        """Waits until there may be changes to read. The first call waits only for the cluster."""
+        newest = await self._filtered(lambda: anext(self._newest))
+        self.since, self.is_current = newest if self.since is None else self.since, False
+
+    async def read(self) -> list[Change]:
+        """Returns the next changes, of which there may be none. Raises `BeginAgain` if some are no longer retained."""
+
+        def call() -> Awaitable[Any]:
+            assert self.since is not None
+            if self._is_filtered:
+                return self.place.call(Dicts.changes_with_prefix, self.name, self.since, self.prefix)
+            return self.place.call(Dicts.changes_since, self.name, self.since)
+
+        try:
+            reply = await self.ask(partial(self._filtered, call))
+        except Refused as refused:
+            raise BeginAgain(refused.text) if refused.code == "begin_again" else refused from None
+        self.since, self.is_current = reply.version, not reply.is_full
+        return [change for change in reply.changes if change.key.startswith(self.prefix)]
+
+
+class Copy:
+    """A local copy of the keys of a feed. It is loaded in pages, and the feed repairs what changes meanwhile."""
+
+    def __init__(self, feed: Feed) -> None:
+        self._feed = feed
+        self._start_over()
+
+    def _start_over(self) -> None:
+        self.data: dict[str, bytes] = {}
+        #: Whether the first page has been read, and the key after which the next page starts, if there is one.
+        self._has_begun = False
+        self._after: str | None = None
+
+    async def update(self) -> None:
+        """Makes `data` equal to the keys at the feed's version."""
+        feed = self._feed
+        while not (self._has_begun and self._after is None and feed.is_current):
+            try:
+                if not self._has_begun:
+                    await self._begin()
+                elif not feed.is_current:
+                    self._apply(await feed.read())
+                else:
+                    self._add(await self._page())
+                    feed.is_current = False
+            except BeginAgain:
+                self._start_over()
+            except Refused as error:
+                if error.code != OLDER_RELEASE:
+                    raise
+                self._start_over()  # another node has answered
+
+    async def _page(self) -> KeyPage:
+        feed = self._feed
+        call = partial(feed.place.call, Dicts.key_page, feed.name, feed.prefix, self._after, PAGE_KEYS)
+        return await after_upgrade("a scan", feed.ask(call))
+
+    async def _begin(self) -> None:
+        feed, page = self._feed, None
+        try:
+            page = await self._page()
+        except Refused as error:
+            if error.code != OLDER_RELEASE:
+                raise
+        # A whole dict that fits in a page is read again, because `contents` keeps the order of insertion.
+        if page is None or (page.next is None and not feed.prefix):
+            items, feed.since = await feed.ask(partial(feed.place.call, Dicts.contents, feed.name))
+            self.data = {key: item.data for key, item in items.items() if key.startswith(feed.prefix)}
+        else:
+            self._add(page)
+            feed.since = page.version
+        self._has_begun = feed.is_current = True
+
+    def _add(self, page: KeyPage) -> None:
+        self.data.update((key, data) for key, data, _ in page.items)
+        self._after = page.next
+
+    def _apply(self, changes: list[Change]) -> None:
+        for change in changes:
+            if change.data is None:
+                self.data.pop(change.key, None)
+            else:
+                self.data[change.key] = change.data
+
+
+class Copies(AsyncIterator[dict[str, bytes]]):
+    """Yields the keys of a feed whenever they have changed. It waits while there is no leader."""
+
+    def __init__(self, feed: Feed) -> None:
+        self._feed = feed
+        self._copy = Copy(feed)
+        self._last: dict[str, bytes] | None = None
+
+    async def __anext__(self) -> dict[str, bytes]:
+        if self._feed.since is None:
+            await self._feed.wait()
+        while True:
+            await self._copy.update()
+            if self._copy.data != self._last:
+                self._last = self._copy.data.copy()
+                return self._last
+            await self._feed.wait()
