@@ -14,7 +14,7 @@ HOURLY = 1 / 3600
 @pytest.fixture
 def limits():
     limits = kit.Limits()
-    limits.raft.now = 4e9  # the clock stands still until a test advances it
+    limits.raft.now = 4e9  # a future time, which only the test advances
     return limits
 
 
