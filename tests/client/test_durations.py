@@ -39,7 +39,7 @@ def test_every_public_time_parameter_is_annotated_as_a_duration():
         if TIME_NAME.fullmatch(parameter.name) or re.match(r"float\b", str(parameter.annotation))
     }
     assert len(times) > 100
-    numbers = [name for name, annotation in times.items() if not re.match(r"(Duration|Timeout|Span)\b", annotation)]
+    numbers = [name for name, annotation in times.items() if not re.match(r"(Duration|Timeout)\b", annotation)]
     assert [name for name in numbers if not NOT_DURATIONS.fullmatch(name)] == []
 
 

@@ -15,13 +15,11 @@ import msgspec
 from msgspec import Meta, msgpack
 
 from ..._errors import InvalidArgument
-from ..._ffi.durations import DURATION_FORMS, Duration, to_seconds
+from ..._ffi.durations import DURATION_FORMS, to_seconds
 from ..._replicated.codec.validation import contents
 
 T = TypeVar("T")
 
-#: The accepted forms of a duration.
-Span = Duration
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9
 Seconds = Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
