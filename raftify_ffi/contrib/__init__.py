@@ -1,1 +1,3 @@
 """Adapters for Celery, APScheduler, Django and limits. Each needs the extra of the same name."""
+
+__all__: list[str] = []
