@@ -61,6 +61,7 @@ def _publish(addr: str, name: str, value: Any) -> None:
 
 
 @_channel.command("subscribe", short_help="Print a channel's messages as they are published.")
+@_options.json_option
 @_options.any_node
 @click.argument("name", metavar="CHANNEL")
 @click.option("--count", type=click.IntRange(1), help="Exit after this many messages.")
