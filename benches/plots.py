@@ -200,29 +200,19 @@ def newest(stress: list[Row], scenario: str, series: str) -> Any:
 
 
 def failover(stress: list[Row], to: Path) -> None:
-    served, timeout = newest(stress, "failover", "served"), newest(stress, "failover", "election timeout")
-    if not served:
+    pauses = {name: newest(stress, "failover", f"{name}, 3 nodes") for name in ("raftify_ffi", "etcd")}
+    if not pauses["raftify_ffi"]:
         return
     figure, axes = pyplot.subplots(figsize=(6.4, 3.2), layout="constrained")
-    times = sorted(value / timeout for value in served)
-    axes.step(
-        [0, *times], [0, *(100 * (n + 1) / len(times) for n in range(len(times)))], where="post", color=COLORS["c"]
-    )
-    title = f"{len(times)} times kill -9 of the leader"
-    dress(axes, title, "election timeouts until a proposal has succeeded again", "% of the kills")
-    axes.set_xlim(0, max(4.2, times[-1] + 0.2))
+    for (name, seconds), color in zip(pauses.items(), (COLORS["python"], INK)):
+        if seconds:
+            times = sorted(1000 * value for value in seconds)
+            shares = [100 * n / len(times) for n in range(len(times) + 1)]
+            axes.step([times[0], *times], shares, where="post", color=color)
+            axes.annotate(name, (times[len(times) // 2], 50), (8, 0), textcoords="offset points", color=color)
+    title = f"{len(pauses['raftify_ffi'])} times kill -9 of the leader of three nodes"
+    dress(axes, title, "pause in a client's writes (ms)", "% of the kills", log="x")
     axes.set_ylim(0, 102)
-    for at, part, name in ((2, 95, "goal: 95 %"), (4, 100, "goal: all")):
-        axes.plot([at], [part], "x", color=INK, markersize=7)
-        axes.annotate(
-            name,
-            (at, part),
-            (6, -12),
-            textcoords="offset points",
-            color=INK,
-            ha="left" if at < 4 else "right",
-            fontsize=9,
-        )
     save(figure, to / "failover.svg")
 
 

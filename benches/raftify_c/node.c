@@ -22,8 +22,8 @@
 
 enum { EVENTS = 256, MAX_PEERS = 16, CHUNK = 1 << 20 };
 
-/* Tokens that are higher than any that a load uses. */
-static const uint64_t ASKED_SNAPSHOT = UINT64_C(1) << 40, ASKED_PROPOSAL = (UINT64_C(1) << 40) + 1;
+/* A token that is higher than any that a load uses. */
+static const uint64_t ASKED_SNAPSHOT = UINT64_C(1) << 40;
 
 typedef struct node {
   raftify_node *raft;
@@ -60,26 +60,13 @@ static void submit(load *l) {
 
 /* ---- requests and events of the library ---- */
 
-static void proposed(const raftify_event *event) {
-  char line[1024];
-  if (event == NULL) {
-    say("PROPOSED {\"ok\":true}");
-    return;
-  }
-  snprintf(line, sizeof line, "PROPOSED {\"ok\":%s,\"status\":%d}", event->status == RAFTIFY_OK ? "true" : "false",
-           (int)event->status);
-  say(line);
-}
-
 static void apply(const raftify_event *event) {
   raftify_error *error = NULL;
   const raftify_entry *entries = (const raftify_entry *)(const void *)event->data;
   uint32_t i;
   for (i = 0; i < event->count; i++) {
     map_apply(&self.map, event->data + entries[i].offset, entries[i].len);
-    if (entries[i].token == ASKED_PROPOSAL) {
-      proposed(NULL);
-    } else if (entries[i].token != 0 && self.load.running) {
+    if (entries[i].token != 0 && self.load.running) {
       load_answered(&self.load, entries[i].token, 1, self.now);
     }
   }
@@ -188,8 +175,6 @@ static void completion(const raftify_event *event) {
              event->status == RAFTIFY_OK ? "true" : "false", clock_now() - self.snapshot_asked, (int)event->len,
              (const char *)event->data);
     say(line);
-  } else if (event->token == ASKED_PROPOSAL) {
-    proposed(event);
   } else if (l->running) {
     if (l->plan.reads && event->status == RAFTIFY_OK) {
       uint64_t key;
@@ -272,10 +257,6 @@ static int command(char *line) {
     self.snapshot_asked = clock_now();
     if (raftify_snapshot(self.raft, ASKED_SNAPSHOT, RAFTIFY_TIMEOUT_DEFAULT, &error) != RAFTIFY_OK)
       die("snapshot", error);
-  } else if (strncmp(line, "PROPOSE", 7) == 0) {
-    static const uint8_t value[2 * MAP_KEY];
-    if (raftify_propose(self.raft, ASKED_PROPOSAL, value, sizeof value, RAFTIFY_TIMEOUT_DEFAULT, &error) != RAFTIFY_OK)
-      die("propose", error);
   } else if (strncmp(line, "STATUS", 6) == 0) {
     status();
   } else if (strncmp(line, "STATE", 5) == 0) {

@@ -8,8 +8,10 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable
+from functools import partial
 
 from cluster import OUT
+from turns import positive
 
 from . import catching_up, clients, digests, failover, half_load, idle, many, snapshots, starting
 from .report import Report
@@ -31,12 +33,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--full", action="store_true", help="as long and as large as the goals say; else a quick form")
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"some of {', '.join(SCENARIOS)}")
+    parser.add_argument(
+        "--kills", type=positive, help="of each cluster in `failover`; by default 5, or 100 with --full"
+    )
     args = parser.parse_args()
     if unknown := set(args.scenarios) - set(SCENARIOS):
         parser.error(f"there is no scenario {', '.join(sorted(unknown))}")
     report = Report(OUT / "stress.jsonl")
-    for name in args.scenarios or SCENARIOS:
-        SCENARIOS[name](report, not args.full)
+    scenarios = {**SCENARIOS, "failover": partial(failover.run, kills=args.kills)}
+    for name in args.scenarios or scenarios:
+        scenarios[name](report, not args.full)
     return 0
 
 
