@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import deque
 from collections.abc import Iterator
@@ -53,12 +54,15 @@ class Cluster:
         self._directory = directory
         # The nodes connect through proxies, so that the demo can simulate a network partition.
         ports = dict(zip(INITIAL_NODES, free_ports(len(INITIAL_NODES))))
-        self._links = Links(ports)
+        self._links = Links(ports, refuses=True)
+        #: Set whenever a node's process exits.
+        self.exited = threading.Event()
         addrs = dict(self._links.addrs)
         founders = [f"{node_id}={addr}" for node_id, addr in addrs.items()]
         #: Several threads read this list. Replace it instead of mutating it.
         self.nodes = [
-            NodeProcess(node_id, addrs[node_id], port, directory, founders) for node_id, port in ports.items()
+            NodeProcess(node_id, addrs[node_id], port, directory, founders, self.exited)
+            for node_id, port in ports.items()
         ]
         #: The next node to add. It is created early so that the page can show its address in commands.
         self.spare = self._new(len(addrs) + 1)
@@ -74,7 +78,7 @@ class Cluster:
 
     def _new(self, node_id: int) -> NodeProcess:
         (port,) = free_ports(1)
-        return NodeProcess(node_id, self._links.add(node_id, port), port, self._directory, [])
+        return NodeProcess(node_id, self._links.add(node_id, port), port, self._directory, [], self.exited)
 
     def start(self) -> None:
         self.tell("starting three nodes")

@@ -45,6 +45,7 @@ def run(port: int | None, open_browser: bool) -> None:
                 printed = 0
                 while signals.first is None:
                     cluster.look()
+                    writer.look()
                     chaos.look()
                     for told in cluster.news[printed:]:
                         print(told.clock, told.text, flush=True)

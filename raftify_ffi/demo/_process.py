@@ -44,7 +44,10 @@ class Pause:
 class NodeProcess:
     """One node. Its id, addresses and data directory stay the same across restarts."""
 
-    def __init__(self, node_id: int, addr: str, port: int, parent: Path, founders: list[str]) -> None:
+    def __init__(
+        self, node_id: int, addr: str, port: int, parent: Path, founders: list[str], exited: threading.Event
+    ) -> None:
+        self._exited = exited
         self.id = node_id
         self.addr = addr
         self._directory = parent / f"node-{node_id}"
@@ -138,7 +141,7 @@ class NodeProcess:
         with reports:
             for line in reports:
                 if not line.endswith(b"\n"):
-                    return  # the node was killed while writing this line
+                    break  # the node was killed while writing this line
                 report = json.loads(line)
                 status, before = report["status"], self.status
                 self.status, self.text = status, report["text"]
@@ -150,6 +153,7 @@ class NodeProcess:
                     self.first_of_term = before.get("last_index", 0) + 1
                 if any(status[key] != before.get(key) for key in ("term", "leader_id")):
                     self.vote = self._voted(status["term"])
+        self._exited.set()
 
     def _voted(self, term: int) -> int:
         """Reads the node's vote in `term` from its data directory. Returns 0 if the vote is unknown."""

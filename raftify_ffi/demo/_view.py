@@ -44,6 +44,10 @@ class View:
             "lost": self._writer.lost,
             "waitsSince": self._writer.since - self._begun if self._writer.answered else now,
             "answers": [answer for answer in answers if answer[0] > max(since, now - HISTORY_S)],
+            "pauses": [
+                {"term": term, "until": answer.time - self._begun, "took": answer.took}
+                for term, answer in list(self._writer.pauses)
+            ],
             "leader": reigns[-1].leader,
             "reigns": [
                 {

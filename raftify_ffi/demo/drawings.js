@@ -6,12 +6,15 @@ const CELL_PX = 10;
 const TICK_ENTRIES = 10;
 // The number of `--term-N` colours in base.css.
 const TERM_COLOURS = 4;
+// The least width of a shaded pause, so that one of a few milliseconds is visible.
+const MIN_PAUSE_PX = 4;
 // The range of the chart's logarithmic latency axis, in seconds.
 const LEAST = 0.0005, MOST = 1;
 
 const style = getComputedStyle(document.documentElement);
 const colour = name => style.getPropertyValue(`--${name}`);
 export const termColour = term => `var(--term-${term % TERM_COLOURS})`;
+export const duration = seconds => seconds < 1 ? `${Math.round(seconds * 1000)} ms` : `${seconds.toFixed(1)} s`;
 const inTerm = term => colour(`term-${term % TERM_COLOURS}`);
 
 // Clears the canvas. Returns its context, scaled to CSS pixels, and its width and height.
@@ -56,7 +59,8 @@ export function drawLine(canvas, frame, answers, now) {
   for (const [begun, until] of writes) {
     if (until < now - seconds) continue;
     const lacksLeader = () => frame.reigns.some(reign => reign.time > begun && reign.time < until + frame.gap);
-    if (until - begun > frame.gap && lacksLeader()) gaps.push([begun, until]);
+    const isPause = frame.pauses.some(pause => pause.until === until);
+    if (isPause || (until - begun > frame.gap && lacksLeader())) gaps.push([begun, until]);
     else if (joined && until < now) to.lineTo(x(until), y(until - begun));
     else if (until < now) to.moveTo(x(until), y(until - begun));
     joined = gaps.at(-1)?.[1] !== until;
@@ -66,11 +70,11 @@ export function drawLine(canvas, frame, answers, now) {
   for (const [begun, until] of gaps) {
     to.fillStyle = colour("bad");
     to.globalAlpha = 0.25;
-    to.fillRect(x(begun), top, x(until) - x(begun), bottom - top);
+    to.fillRect(x(begun), top, Math.max(MIN_PAUSE_PX, x(until) - x(begun)), bottom - top);
     to.globalAlpha = 1;
     to.textAlign = "center";
     to.font = "bold 15px system-ui, sans-serif";
-    to.fillText(`${(until - begun).toFixed(1)} s`, Math.max(left + 20, Math.min((x(begun) + x(until)) / 2, width - 20)), top - 11);
+    to.fillText(duration(until - begun), Math.max(left + 30, Math.min((x(begun) + x(until)) / 2, width - 30)), top - 11);
     to.font = "12px system-ui, sans-serif";
     to.fillStyle = colour("text");
     if (x(until) - x(begun) > to.measureText("no leader").width) to.fillText("no leader", (x(begun) + x(until)) / 2, top + 10);

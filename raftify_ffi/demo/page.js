@@ -1,5 +1,5 @@
 // Renders the frames that the server sends ten times a second. Server data is always inserted as text, never as HTML.
-import { drawLine, drawLog, termColour } from "/drawings.js";
+import { drawLine, drawLog, duration, termColour } from "/drawings.js";
 
 const $ = id => document.getElementById(id);
 const COUNTS = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven"];
@@ -151,7 +151,9 @@ function leadership(leader) {
   if (!leader && frame.reigns.length === 1) return "The nodes are starting.";
   if (!leader) return whole > count / 2 ? "Electing a leader…" : `No majority: ${whole} of ${count} nodes available.`;
   const before = frame.reigns.findLast(reign => reign.leader && reign.leader !== leader.id);
-  return before ? `Node ${leader.id} took over from node ${before.leader}.` : `Node ${leader.id} is the leader.`;
+  const pause = frame.pauses.find(one => one.term === leader.term);
+  const paused = pause ? ` Writes paused for ${duration(pause.took)}.` : "";
+  return before ? `Node ${leader.id} took over from node ${before.leader}.${paused}` : `Node ${leader.id} is the leader.`;
 }
 
 function showCluster() {

@@ -7,6 +7,9 @@ Connections without a handshake belong to clients, and are never cut.
 A cut link behaves like a network that drops every packet: nothing gets through, not even the closing of a connection,
 and neither end is notified. Bytes in flight arrive once the link is restored, as if TCP had retransmitted them.
 
+By default a relay accepts connections even while its node is down, so the other nodes notice a death only by their
+election timeout. With `refuses`, it stops listening until the node is back, as if there were no relay.
+
 The relays have their own thread and event loop, so a test that blocks its loop does not cut the links.
 """
 
@@ -19,12 +22,16 @@ import threading
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
+from ._ports import free_ports
+
 _LOOPBACK_HOST: Final = "127.0.0.1"
 #: Enough iterations of the event loop for an accepted socket to reach its callback.
 _ACCEPT_ITERATIONS: Final = 3
 _READ_BYTES: Final = 1 << 16
 #: The handshake is within this many bytes of the start of a connection, after a few hundred bytes of HTTP/2.
 _MAX_HANDSHAKE_BYTES: Final = 4096
+#: How often a relay that refuses connections checks whether its node is back, in seconds.
+_POLL_INTERVAL_S: Final = 0.05
 
 
 def _varint(number: int) -> bytes:
@@ -52,11 +59,12 @@ def _handshake(speaker: int, to: int, addr: str) -> bytes:
 class Links:
     """The relays of one cluster. `addrs` holds the addresses that its nodes advertise."""
 
-    def __init__(self, listen_ports: Mapping[int, int]) -> None:
+    def __init__(self, listen_ports: Mapping[int, int], *, refuses: bool = False) -> None:
         self._ports = dict(listen_ports)
-        self._sockets = {node_id: socket.create_server((_LOOPBACK_HOST, 0)) for node_id in self._ports}
+        self._refuses = refuses
+        self._sockets = {node_id: self._new_socket() for node_id in self._ports}
         self.addrs = {node_id: _address(one) for node_id, one in self._sockets.items()}
-        self._servers: list[asyncio.Server] = []
+        self._servers: dict[int, asyncio.Server] = {}
         #: The active partitions, each mapping node ids to groups. Nodes that a partition does not list form one more
         #: group.
         self._partitions: list[dict[int, int]] = []
@@ -67,6 +75,10 @@ class Links:
         self._thread = threading.Thread(target=self._run, name="raftify-test-links", daemon=True)
         self._thread.start()
 
+    def _new_socket(self) -> socket.socket:
+        # An outgoing connection could take an ephemeral port while the relay is not listening.
+        return socket.create_server((_LOOPBACK_HOST, free_ports(1)[0] if self._refuses else 0))
+
     # ---- called from other threads -----------------------------------------------------------------------------------
 
     def add(self, node_id: int, listen_port: int) -> str:
@@ -74,7 +86,7 @@ class Links:
 
         async def added() -> str:
             self._ports[node_id] = listen_port
-            self._sockets[node_id] = socket.create_server((_LOOPBACK_HOST, 0))
+            self._sockets[node_id] = self._new_socket()
             self.addrs[node_id] = _address(self._sockets[node_id])
             await self._listen(node_id)
             return self.addrs[node_id]
@@ -128,11 +140,11 @@ class Links:
             self._loop.run_forever()
         finally:
             # asyncio leaks a connection that it is still accepting when its server is closed.
-            for listening in self._sockets.values():
-                self._loop.remove_reader(listening)
+            for node_id in self._servers:
+                self._loop.remove_reader(self._sockets[node_id])
             for _ in range(_ACCEPT_ITERATIONS):
                 self._loop.run_until_complete(asyncio.sleep(0))
-            for server in self._servers:
+            for server in self._servers.values():
                 server.close()
             for task in self._connections:
                 task.cancel()
@@ -149,7 +161,7 @@ class Links:
             task.add_done_callback(self._connections.pop)
             task.add_done_callback(lambda _: writer.transport.abort())  # also if it is cancelled before it starts
 
-        self._servers.append(await asyncio.start_server(accepted, sock=self._sockets[node_id]))
+        self._servers[node_id] = await asyncio.start_server(accepted, sock=self._sockets[node_id])
 
     def _wake(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
@@ -162,8 +174,23 @@ class Links:
                 await asyncio.gather(self._pass_on(link, reader, back, True), self._pass_on(link, there, writer, False))
             finally:
                 back.transport.abort()
+        except ConnectionRefusedError:  # the node is not running
+            if self._refuses and link.to in self._servers:
+                writer.transport.abort()
+                await self._refuse_while_down(link.to)
         except OSError:
-            pass  # the node is not running
+            pass
+
+    async def _refuse_while_down(self, node_id: int) -> None:
+        address = self._sockets[node_id].getsockname()
+        self._servers.pop(node_id).close()
+        while node_id not in self._servers:
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            with contextlib.suppress(OSError):
+                _, probe = await asyncio.open_connection(_LOOPBACK_HOST, self._ports[node_id])
+                probe.transport.abort()
+                self._sockets[node_id] = socket.create_server(address)
+                await self._listen(node_id)
 
     async def _pass_on(
         self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_speaker: bool

@@ -131,6 +131,9 @@ def test_a_killed_leader_is_replaced_and_nothing_is_lost(demo: Demo) -> None:
     after = demo.wait("another node leads", lambda frame: frame["leader"] not in (0, before["leader"]))
     assert after["reigns"][-1]["term"] > before["reigns"][-1]["term"]
     demo.wait("the writes go on", lambda frame: frame["answered"] > after["answered"] + 1)
+    demo.wait("the pause is shown", lambda frame: any("writes paused for" in one["text"] for one in frame["news"]))
+    with pytest.raises(ConnectionRefusedError):  # the others need this refusal for a fast failover
+        socket.create_connection(("127.0.0.1", int(killed["addr"].rpartition(":")[2]))).close()
     demo.press(f"/nodes/{killed['id']}/start")
 
     def is_back(frame: Frame) -> bool:
@@ -193,7 +196,10 @@ def test_every_button_does_what_it_says(demo: Demo) -> None:
     )
     demo.press("/chaos/off")
     whole = demo.wait(
-        "it is repaired", lambda frame: all(node["leader"] == frame["leader"] != 0 for node in frame["nodes"])
+        "it is repaired",
+        lambda frame: all(
+            one["state"] == "running" and one["leader"] == frame["leader"] != 0 for one in frame["nodes"]
+        ),
     )
 
     # The CLI command that the page shows beside a button has the same effect.
@@ -280,6 +286,7 @@ async def use_the_page(browser: Browser, url: str) -> None:
     await browser.wait_for("document.querySelector('#kill').click() === undefined")
     after = await browser.wait_for(f"{leader} && {leader} !== '{before}' && {leader}")
     assert after.startswith("Node ")
+    await browser.wait_for("document.querySelector('#state').textContent.includes('Writes paused for')")
     answered = "document.querySelector('#answered').textContent"
     then = (await browser.call("Runtime.evaluate", expression=answered))["result"]["value"]
     await browser.wait_for(f"{answered} !== '{then}'")
