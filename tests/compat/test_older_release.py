@@ -20,6 +20,7 @@ import pytest
 from child_environment import environment
 from cluster import free_addrs
 from locations import PROGRAMS
+from polling import eventually
 from processes import Process, run_command
 from skips import not_applicable
 
@@ -91,6 +92,29 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commi
         assert blocking.verify(timeout=PATIENCE).differences == ()
     # Each command was applied once, in the order of the answers.
     assert numbers == list(range(1, 21))
+
+
+@pytest.mark.parametrize(("size", "upgraded"), [(3, 1), (3, 2), (5, 3)])
+def test_a_mixed_cluster_survives_killed_leaders(tmp_path: Path, size: int, upgraded: int) -> None:
+    """Only the upgraded nodes act on a refused connection (S31, fast failover)."""
+    older = older_environment("5ebaf16")
+    peers = dict(enumerate(free_addrs(size), start=1))
+    with ExitStack() as running:
+
+        def start(node_id: int) -> Process:
+            program = [sys.executable, str(PROGRAMS / "older_node.py"), str(node_id), str(tmp_path), json.dumps(peers)]
+            return running.enter_context(Process(program, tmp_path, environment() if node_id <= upgraded else older))
+
+        nodes = {node_id: start(node_id) for node_id in peers}
+        client = running.enter_context(connect_blocking(*peers.values(), session=True))
+        numbers = [int(client.propose(b"", timeout=PATIENCE))]
+        for _ in range(4):
+            leader = eventually("a leader is known", lambda: client.status(timeout=PATIENCE).leader_id)
+            nodes[leader].kill()
+            numbers.append(int(client.propose(b"", timeout=PATIENCE)))
+            nodes[leader] = start(leader)
+            nodes[leader].wait_for_line("up", PATIENCE)
+    assert numbers == [1, 2, 3, 4, 5]
 
 
 # ---- the kit and SQL, under load
