@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from .._errors import RaftError, Refused
+from .._errors import Closed, RaftError, Refused
 from .._ffi.library import lib
 from .._ffi.pointer import Pointer
 from .._model.call_format import name_of_call
@@ -120,6 +120,9 @@ class Queries:
         self._tell(token, 0, data)
 
     def _failed(self, token: int, error: BaseException) -> None:
+        threads = self._applier.turns.threads
+        if isinstance(error, Closed) and threads is not None and threads.is_stopped:
+            return  # the query did not fail: the node is stopping, and the caller will ask another one
         text = text_of(error)
         if isinstance(error, Refused):
             try:

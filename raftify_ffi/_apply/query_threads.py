@@ -192,7 +192,7 @@ class QueryThreads:
         self.reading: set[Query] = set()
         #: Resolved when `reading` becomes empty.
         self._unread: asyncio.Future[None] | None = None
-        self._stopped = False
+        self.is_stopped = False
 
     # ---- queries -----------------------------------------------------------------------------------------------------
 
@@ -201,7 +201,7 @@ class QueryThreads:
 
         Must not be called while a store method is in progress.
         """
-        if self._stopped:
+        if self.is_stopped:
             raise self._closed()
         known = self._quick.get(key)
         if known is not None and 0.0 <= (begun := time.monotonic()) - known < _REPEAT_WINDOW_S:
@@ -327,7 +327,7 @@ class QueryThreads:
             return
         thread.has_ended()  # consume the signal, so that the next batch is waited for
         thread.is_left, query = False, thread.query
-        if self._stopped:
+        if self.is_stopped:
             thread.begin(None)
         else:
             self._idle.append(thread)
@@ -419,7 +419,7 @@ class QueryThreads:
 
     def end_threads(self) -> None:
         """Stops the threads. Thread-safe, and works even if the event loop is gone."""
-        self._stopped = True
+        self.is_stopped = True
         while self._idle:
             self._idle.pop().begin(None)
 
