@@ -60,7 +60,10 @@ class LossyWay:
         if self._is_shut:
             return writer.close()
         host, port = self._addr.rsplit(":", 1)
-        there_reader, there_writer = await asyncio.open_connection(host, int(port))
+        try:
+            there_reader, there_writer = await asyncio.open_connection(host, int(port))
+        except OSError:  # the node has stopped
+            return writer.close()
 
         async def to_node() -> None:
             while data := await reader.read(1 << 16):

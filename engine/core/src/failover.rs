@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A refusal does not prove that the leader is dead, so it decides only *when* an ordinary election starts. The
-//! election timer keeps running throughout, and takes over if this module elects nobody.
+//! election timer keeps running throughout, and takes over if these campaigns fail.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
