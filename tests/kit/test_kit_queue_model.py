@@ -11,8 +11,9 @@ from queue_history import digest_of
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.replicated import signature_of
+from raftify_ffi._util import sorted_rows
 from raftify_ffi.kit import Queues
-from raftify_ffi.kit._queues import job_store, pages, sorted_names
+from raftify_ffi.kit._queues import job_store, pages
 from raftify_ffi.kit._queues.pages import Pages
 from raftify_ffi.kit._queues.sorted_names import SortedNames
 from raftify_ffi.kit._queues.state import STATES, Held, New, Taker
@@ -26,7 +27,7 @@ QUEUES = ["a", "b", "c"]
 def small_limits(monkeypatch):
     monkeypatch.setattr(pages, "_MAX_PAGE_ENTRIES", 4)
     monkeypatch.setattr(pages, "_MAX_PAGE_BYTES", 300)
-    monkeypatch.setattr(sorted_names, "_MAX_BLOCK_NAMES", 4)
+    monkeypatch.setattr(sorted_rows, "_MAX_CHUNK_ROWS", 4)
 
 
 def test_pages_and_names_are_sorted_sets():
@@ -38,7 +39,7 @@ def test_pages_and_names_are_sorted_sets():
         if draw.random() < (0.8, 0.1)[step // 500 % 2]:
             model[name] = key + draw.randbytes(draw.choice([0, 5, 400]))
             stored.add(model[name])
-            names.add(name)
+            names.include(name)
         else:
             model.pop(name, None)
             names.discard(name)

@@ -71,7 +71,7 @@ class JobStore(Timers):
     def _finish_loading(self) -> Iterator[None]:
         yield from super()._finish_loading()
         for queue in self.priorities:
-            self._queue_names.add(queue)
+            self._queue_names.include(queue)
             yield
 
     def _is_used_queue(self, queue: str) -> bool:
@@ -80,7 +80,7 @@ class JobStore(Timers):
     def _use_queue(self, queue: str) -> None:
         if queue not in self.priorities:
             self.priorities[queue] = ()
-            self._queue_names.add(queue)
+            self._queue_names.include(queue)
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 

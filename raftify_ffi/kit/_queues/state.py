@@ -628,7 +628,7 @@ class Queues(JobStore):
 
     def _known_queues(self) -> Iterator[str]:
         """In library format 1, a timer does not create its queue before it fires."""
-        return (name for name in self._queue_names if self.raft._format >= 2 or name in self.priorities)
+        return (name for name in self._queue_names.scan() if self.raft._format >= 2 or name in self.priorities)
 
     def _check(self, queue: str) -> None:
         if queue in self.priorities or (self.raft._format >= 2 and self._has_queue(queue)):

@@ -226,9 +226,9 @@ class Timers(Timed):
 
     def _index_timer(self, name: str, timer: Timer) -> None:
         if is_pending(timer):
-            self._timer_names.add(name)
+            self._timer_names.include(name)
         self._timers_per_queue[timer.queue] = self._timers_per_queue.get(timer.queue, 0) + 1
-        self._queue_names.add(timer.queue)
+        self._queue_names.include(timer.queue)
 
     def _delete_timer(self, name: str) -> bool:
         timer = self.timers.pop(name, None)
