@@ -30,6 +30,8 @@ class Item(NamedTuple):
     add: Callable[[kit.Shared, range], Awaitable[object]]
     #: The most bytes that an item should take.
     goal: int | None
+    #: For a key, the options of the `SET` that stores it in Redis.
+    redis_options: str | None = None
 
 
 async def put_jobs(shared: kit.Shared, numbers: range, **options: Any) -> None:
@@ -37,7 +39,17 @@ async def put_jobs(shared: kit.Shared, numbers: range, **options: Any) -> None:
     await asyncio.gather(*(queue.put(VALUE, **options) for _ in numbers))
 
 
+def keys_of(numbers: range) -> list[str]:
+    return [f"user:{number:08}" for number in numbers]
+
+
+async def set_keys(shared: kit.Shared, numbers: range, **options: Any) -> None:
+    await shared.dict("users").update(dict.fromkeys(keys_of(numbers), VALUE), **options)
+
+
 ITEMS = [
+    Item("a key", set_keys, 220, ""),
+    Item("a key with a TTL", partial(set_keys, ttl="1d"), None, " EX 86400"),
     Item("a waiting job", put_jobs, 200),
     Item("a delayed job", partial(put_jobs, delay="1d"), 200),
 ]
@@ -86,9 +98,37 @@ async def bytes_per_item(item: Item, count: int) -> tuple[float, float]:
         shutil.rmtree(directory)
 
 
+async def bytes_per_redis_key(options: str, count: int) -> float:
+    """Returns the same figure for a running Redis server."""
+    port = free_pairs(1)[0]
+    arguments = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(DATA), "--save", ""]
+    server = await asyncio.create_subprocess_exec("redis-server", *arguments, stdout=subprocess.PIPE)
+    try:
+        while b"Ready to accept connections" not in (line := await server.stdout.readline()):
+            if not line:
+                raise RuntimeError("redis-server did not start")
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        empty = resident_bytes(server.pid)
+        for first in range(0, count, BATCH_ITEMS):
+            keys = keys_of(range(first, min(first + BATCH_ITEMS, count)))
+            writer.write("".join(f"SET {key} {VALUE}{options}\r\n" for key in keys).encode())
+            for _ in keys:
+                if (reply := await reader.readline()) != b"+OK\r\n":
+                    raise RuntimeError(f"Redis replied {reply!r}")
+        writer.close()
+        await asyncio.sleep(SETTLE_S)
+        return (resident_bytes(server.pid) - empty) / count
+    finally:
+        server.terminate()
+        await server.wait()
+
+
 def measure(count: int) -> None:
     print(f"\nbytes of memory for each of {count:,} items, with values of {len(VALUE)} characters\n")
-    print("| item | running | restored | goal |\n|---|---:|---:|---:|", flush=True)
+    print("| item | running | restored | goal | Redis |\n|---|---:|---:|---:|---:|", flush=True)
     for item in ITEMS:
         running, restored = asyncio.run(bytes_per_item(item, count))
-        print(f"| {item.name} | {running:.0f} | {restored:.0f} | {item.goal or ''} |", flush=True)
+        redis = ""
+        if item.redis_options is not None and shutil.which("redis-server"):
+            redis = f"{asyncio.run(bytes_per_redis_key(item.redis_options, count)):.0f}"
+        print(f"| {item.name} | {running:.0f} | {restored:.0f} | {item.goal or ''} | {redis} |", flush=True)

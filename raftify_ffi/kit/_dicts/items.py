@@ -1,7 +1,7 @@
 """The keys of all dicts, with their order and their expiry.
 
 A key is one entry in its dict's table. The value of that entry is a record: a header with the key's version and
-deadline, followed by the data. Two sorted indexes refer to the same strings: one by name and key, one by deadline.
+any deadline, followed by the data. Two sorted indexes refer to the same strings: one by name and key, one by deadline.
 
 A TTL works like an alarm (`_replicated/timed.py`). It is fresh until the leader's next time report, which turns it into
 a deadline. A key whose deadline has passed reads as absent, even if earlier keys must be deleted before it. TTLs that
@@ -22,11 +22,9 @@ from ..._util.collector import untracked, untracked_chunks
 from ..._util.sorted_rows import SortedRows
 from .._common.rows import pair
 
-#: The header of a record: the version, and the deadline on the clock of the alarms, or 0.
-_HEADER: Final = struct.Struct("<Qd")
-_HEADER_BYTES: Final = _HEADER.size
-_pack: Final = _HEADER.pack
-_unpack: Final = _HEADER.unpack_from
+#: The header of a record is twice the version. An odd number is followed by the deadline, on the clock of the alarms.
+_HEADER: Final = struct.Struct("<Q")
+_HEADER_WITH_DEADLINE: Final = struct.Struct("<Qd")
 #: Tables up to this length are replaced instead of changed, so that a snapshot can keep them by reference.
 _MAX_IMMUTABLE_KEYS: Final = 16
 #: The number of references that a snapshot copies in one step.
@@ -49,6 +47,20 @@ class Item(NamedTuple):
 
 #: An item in format 1, with the previous and the next key.
 _Linked = tuple[Item, str | None, str | None]
+
+
+def _record(data: bytes, version: int, deadline: float = 0.0) -> bytes:
+    return (_HEADER_WITH_DEADLINE.pack(2 * version + 1, deadline) if deadline else _HEADER.pack(2 * version)) + data
+
+
+def _item_of(record: bytes) -> Item:
+    header = _HEADER_WITH_DEADLINE if record[0] & 1 else _HEADER
+    return Item(record[header.size :], header.unpack_from(record)[0] >> 1)
+
+
+def _deadline_of(record: bytes) -> float:
+    """Returns 0 if the record has no deadline."""
+    return _HEADER_WITH_DEADLINE.unpack_from(record)[1] if record[0] & 1 else 0.0
 
 
 class Items(Replicated):
@@ -86,8 +98,7 @@ class Items(Replicated):
         table = self.tables.get(name)
         if table is None or (record := table.get(key)) is None:
             return None
-        version, deadline = _unpack(record)
-        return None if 0 < deadline <= self.passed else Item(record[_HEADER_BYTES:], version)
+        return None if 0 < _deadline_of(record) <= self.passed else _item_of(record)
 
     def sorted_keys(self, name: str, prefix: str, after: str | None) -> Iterator[str]:
         """Yields the stored keys that start with `prefix` and follow `after`, in order."""
@@ -114,10 +125,10 @@ class Items(Replicated):
         if (record := table.get(key)) is None:
             self._order.add(name, key)
         elif keeps_ttl:
-            deadline = _unpack(record)[1]
+            deadline = _deadline_of(record)
         elif self.fresh or self._deadlines:
             self._forget_ttl(name, key, record)
-        table[key] = _pack(version, deadline) + data
+        table[key] = _record(data, version, deadline)
 
     def delete(self, name: str, key: str) -> bool:
         """Deletes a key, and returns whether it was stored."""
@@ -143,7 +154,7 @@ class Items(Replicated):
 
     def _forget_ttl(self, name: str, key: str, record: bytes) -> bool:
         """Removes a key from `fresh` or the index, and returns whether its record has a deadline."""
-        if deadline := _unpack(record)[1]:
+        if deadline := _deadline_of(record):
             self._deadlines.remove(deadline, name, key)
         elif self.fresh:
             self.fresh.pop((name, key), None)
@@ -151,12 +162,11 @@ class Items(Replicated):
 
     def _set_deadline(self, name: str, key: str, deadline: float) -> None:
         table = self._writable(name)
-        record = table[key]
-        table[key] = _pack(_unpack(record)[0], deadline) + record[_HEADER_BYTES:]
+        table[key] = _record(*_item_of(table[key]), deadline)
 
     def deadline(self, name: str, key: str) -> float | None:
         """Returns the deadline of a stored key, if its TTL is counting down."""
-        return _unpack(self.tables[name][key])[1] or None
+        return _deadline_of(self.tables[name][key]) or None
 
     # The next three methods are those of `timed.OwnAlarms`.
 
@@ -209,7 +219,7 @@ class Items(Replicated):
         tables = self.tables
         if name == "items":
             for (dict_name, key), (item, _, _) in piece.items():
-                tables.setdefault(dict_name, {})[key] = _pack(item.version, 0.0) + item.data
+                tables.setdefault(dict_name, {})[key] = _record(*item)
                 self._order.add(dict_name, key)
         elif name == "ends":
             for dict_name in piece:
@@ -221,7 +231,7 @@ class Items(Replicated):
                     table.update(records)
                 for key, record in records.items():
                     self._order.add(dict_name, key)
-                    if deadline := _unpack(record)[1]:
+                    if deadline := _deadline_of(record):
                         self._deadlines.add(deadline, dict_name, key)
 
 
@@ -263,7 +273,7 @@ def _linked_items(copies: Iterator[_Copy]) -> Iterator[dict[tuple[str, str], _Li
         previous, entry = None, next(entries, None)
         while entry is not None:
             (key, record), entry = entry, next(entries, None)
-            piece[name, key] = Item(record[_HEADER_BYTES:], _unpack(record)[0]), previous, entry and entry[0]
+            piece[name, key] = _item_of(record), previous, entry and entry[0]
             previous, size = key, size + len(record)
             if len(piece) == _PIECE_KEYS or size >= _PIECE_BYTES:
                 yield piece
