@@ -18,8 +18,9 @@ if TYPE_CHECKING:
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.
 _SLICE_S: Final = 0.004
 _FAST_PAUSE_S: Final = 0.008
-#: The node counts as idle after this long without a command.
-_IDLE_AFTER_S: Final = 0.05
+_SLOW_PAUSE_S: Final = 0.05
+#: The node counts as idle after this long without a command. A trickle of writes must not cause a walk for each one.
+_IDLE_AFTER_S: Final = 1.0
 #: The most time that an idle node can save up for walks.
 _MAX_SAVED_S: Final = 5.0
 #: How often the quota is read while the state changes.
@@ -33,16 +34,18 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
     saved, saved_at = _MAX_SAVED_S, time.monotonic()
     read_at = warned_at = -_WARNING_INTERVAL_S
     is_fast = is_full = False
+    written, written_at = size.written, saved_at
     size.set_limit(_limit(raft))
     while True:
         await size.changed.wait()
-        written = size.written
-        await asyncio.sleep(_FAST_PAUSE_S if is_fast else _IDLE_AFTER_S)
+        await asyncio.sleep(_FAST_PAUSE_S if is_fast else _SLOW_PAUSE_S)
         if node.applier is not None and node.applier.turns.busy:
             continue  # commands are waiting for a snapshot or a digest, which the walk would prolong
         now = time.monotonic()
         saved, saved_at = min(_MAX_SAVED_S, saved + (now - saved_at) * TIME_SHARE), now
-        is_idle = size.written == written
+        if size.written != written:
+            written, written_at = size.written, now
+        is_idle = now - written_at >= _IDLE_AFTER_S
         # While writes are rejected or throttled, finding out whether there is room again matters more than throughput.
         is_fast = is_full or size.is_guess or (is_idle and saved > _SLICE_S)
         if is_fast and not size.is_current:

@@ -12,7 +12,7 @@ import raftify_ffi
 
 #: Lines that have to fail end with what is said of them.
 PROGRAM = """
-from raftify_ffi import Command, Raft, RaftServiceClient, Refused, Replicated, command, query, run
+from raftify_ffi import Command, Raft, RaftServiceClient, Refused, Replicated, command, kit, query, run
 
 
 class Accounts(Replicated):
@@ -97,6 +97,24 @@ async def beside(raft: Raft[Accounts]) -> None: ...
 def whole_programs() -> None:
     run(Accounts(), nodes={1: "127.0.0.1:7001"}, node_id=1, main=beside)
     run(Locks(), nodes={1: "127.0.0.1:7001"}, node_id=1, main=beside)  # ! Argument "main" to "run"
+
+
+async def typed_dicts(shared: kit.Shared, blocking: kit.BlockingShared, bare: kit.Dict) -> int:
+    ages = shared.dict("ages", int)
+    await ages.set("ann", "old")  # ! Argument 2 to "set" of "Dict" has incompatible type "str"; expected "int"
+    await ages.get("ann") + 1  # ! Unsupported operand types for + ("None" and "int")
+    len(await ages.get("ann", 0))  # ! Argument 1 to "len" has incompatible type "int
+    len((await ages.scan())[0].value)  # ! Argument 1 to "len" has incompatible type "int"
+    len((await anext(ages.changes())).value)  # ! Argument 1 to "len" has incompatible type "int"
+    len((await anext(ages.watch(prefix="a")))["ann"])  # ! Argument 1 to "len" has incompatible type "int"
+    len(blocking.dict("ages", int).get("ann", 0))  # ! Argument 1 to "len" has incompatible type "int
+    await shared.dict("either", int | str).set("ann", "old")
+    await bare.transaction(untyped)
+    return len(await bare.get("a")) + len(blocking.dict("any").get("a")) + len(await anext(bare.watch("a")))
+
+
+async def untyped(keys: kit.Transaction) -> None:
+    keys.set("a", await keys.get("a") + 1)
 
 
 def changes_what_is_the_librarys(accounts: Accounts) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Typ
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
+from .._common.errors import WrongType
 from .._common.part import Values, bounded
 from .._common.typed import V, ValueCodec
 from .._common.upgrade import after_upgrade
@@ -236,7 +237,10 @@ class Dict(Generic[V]):
         return found
 
     def _decoded(self, data: dict[str, bytes]) -> dict[str, V]:
-        return {key: self._decode(key, one) for key, one in data.items()}
+        try:
+            return dict(zip(data, map(self._codec.decode, data, data.values())))
+        except WrongType:  # describing each key takes longer than decoding it
+            return {key: self._decode(key, one) for key, one in data.items()}
 
     async def transaction(self, work: Callable[[Transaction[V]], Awaitable[T]]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
