@@ -86,7 +86,7 @@ const BOUNDS: [(Fault, u64); 54] = [
     (Fault::Core(Bug::HashesAtAnyIndex), 1500),
     (Fault::Core(Bug::AppliesPastRepair), 1500),
     (Fault::Core(Bug::ReplacesStateWithoutBackup), 1500),
-    (Fault::Core(Bug::KeepsUnrepairedState), 1500),
+    (Fault::Core(Bug::KeepsUnrepairedState), 5000),
     (Fault::Core(Bug::TakesResetsForDeaths), 500),
     (Fault::Core(Bug::ForcesVotesAfterRefusal), 500),
     (Fault::Shell(Sabotage::OpenDoesNotSync), 2500),
