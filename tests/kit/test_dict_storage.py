@@ -159,8 +159,8 @@ class Linked(Rows[str, str, tuple[bytes, int]]):
 async def test_dicts_match_a_model_across_snapshots_and_formats(seed: int) -> None:
     pair = Pair(random.Random(seed))
     first, second = pair.replicas
-    for number in range(30):
-        if number == 12:
+    for number in range(20):
+        if number == 8:
             first.format = second.format = 2
         for _ in range(8):
             pair.step()
@@ -170,10 +170,11 @@ async def test_dicts_match_a_model_across_snapshots_and_formats(seed: int) -> No
         index = first._index
         entries: list[bytes] = []
         second.apply = lambda entry, log=entries.append: (log(entry), Replica.apply(second, entry))[1]
-        for _ in range(4):  # commands continue while the snapshot is encoded
+        for _ in range(12):  # commands continue while the snapshot is encoded
             pair.step()
         del second.apply
         snapshot = b"".join([piece async for piece in pieces])
+        assert not first.state.items._undo_logs
         if first.format == 1:
             assert [rows_of(snapshot)["items.items"], rows_of(snapshot)["items.ends"]] == expected
         second.machine.restore(snapshot)

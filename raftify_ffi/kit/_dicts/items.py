@@ -6,13 +6,18 @@ any deadline, followed by the data. Two sorted indexes refer to the same strings
 A TTL works like an alarm (`_replicated/timed.py`). It is fresh until the leader's next time report, which turns it into
 a deadline. A key whose deadline has passed reads as absent, even if earlier keys must be deleted before it. TTLs that
 were set in library format 1 are alarms, and are not stored here.
+
+Commands wait while a snapshot captures the tables, so it copies little. Small tables are replaced on every write, and
+are captured by reference. Of a large table it copies only the keys, and writes save the old records in its undo log.
 """
 
 from __future__ import annotations
 
 import struct
+import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, compress, islice, takewhile
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -25,7 +30,7 @@ from .._common.rows import pair
 #: The header of a record is twice the version. An odd number is followed by the deadline, on the clock of the alarms.
 _HEADER: Final = struct.Struct("<Q")
 _HEADER_WITH_DEADLINE: Final = struct.Struct("<Qd")
-#: Tables up to this length are replaced instead of changed, so that a snapshot can keep them by reference.
+#: Tables up to this length are small.
 _MAX_IMMUTABLE_KEYS: Final = 16
 #: The number of references that a snapshot copies in one step.
 _REFERENCES_PER_STEP: Final = 1 << 13
@@ -47,6 +52,10 @@ class Item(NamedTuple):
 
 #: An item in format 1, with the previous and the next key.
 _Linked = tuple[Item, str | None, str | None]
+
+
+class _UndoLog(dict[int, Table]):
+    """The records that have been overwritten or deleted since a snapshot began, by the id of their table."""
 
 
 def _record(data: bytes, version: int, deadline: float = 0.0) -> bytes:
@@ -78,6 +87,7 @@ class Items(Replicated):
     reported_at: Annotated[float, Added(2, float)]
     _order: Annotated[SortedRows, Derived(lambda: SortedRows(str, str))]
     _deadlines: Annotated[SortedRows, Derived(lambda: SortedRows(float, str, str))]
+    _undo_logs: Annotated[list[weakref.ref[_UndoLog]], Derived(list)]
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -114,14 +124,19 @@ class Items(Replicated):
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    def _writable(self, name: str) -> Table:
+    def _writable(self, name: str, key: str) -> Table:
+        """Returns the table in which this key may be changed."""
         table = self.tables.get(name)
         if table is None or len(table) <= _MAX_IMMUTABLE_KEYS:
             table = self.tables[name] = {} if table is None else table.copy()
+        elif self._undo_logs and key in table:
+            for reference in tuple(self._undo_logs):
+                if (log := reference()) is not None:
+                    log.setdefault(id(table), {}).setdefault(key, table[key])
         return table
 
     def put(self, name: str, key: str, data: bytes, version: int, keeps_ttl: bool = False) -> None:
-        table, deadline = self._writable(name), 0.0
+        table, deadline = self._writable(name, key), 0.0
         if (record := table.get(key)) is None:
             self._order.add(name, key)
         elif keeps_ttl:
@@ -134,7 +149,7 @@ class Items(Replicated):
         """Deletes a key, and returns whether it was stored."""
         if not self.has(name, key):
             return False
-        table = self._writable(name)
+        table = self._writable(name, key)
         self._forget_ttl(name, key, table.pop(key))
         self._order.remove(name, key)
         del self.tables[name]
@@ -161,7 +176,7 @@ class Items(Replicated):
         return bool(deadline)
 
     def _set_deadline(self, name: str, key: str, deadline: float) -> None:
-        table = self._writable(name)
+        table = self._writable(name, key)
         table[key] = _record(*_item_of(table[key]), deadline)
 
     def deadline(self, name: str, key: str) -> float | None:
@@ -195,7 +210,8 @@ class Items(Replicated):
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
-        tables = self.tables
+        tables, log = self.tables, _UndoLog()
+        self._undo_logs.append(weakref.ref(log, partial(_forget, self._undo_logs)))
         slices = (untracked_chunks(one, len(tables), _REFERENCES_PER_STEP) for one in (tables, tables.values()))
         for names, values in zip(*slices):
             lengths = untracked(map(len, values))
@@ -204,15 +220,11 @@ class Items(Replicated):
             if name == "ends":
                 yield _ends(names, values, lengths, [_ends_of(table) for table in large])
                 continue
-            count = sum(map(len, large))
-            columns = []
-            for view in (dict.keys, dict.values):
-                chunks: deque[Sequence[Any]] = deque()
-                for chunk in untracked_chunks(chain.from_iterable(map(view, large)), count, _REFERENCES_PER_STEP):
-                    chunks.append(chunk)
-                    yield ()
-                columns.append(_drained(chunks))
-            copies = _copies(names, values, lengths, zip(*columns))
+            chunks: deque[Sequence[str]] = deque()
+            for chunk in untracked_chunks(chain.from_iterable(large), sum(map(len, large)), _REFERENCES_PER_STEP):
+                chunks.append(chunk)
+                yield ()
+            copies = _copies(names, values, lengths, _drained(chunks), log)
             yield _linked_items(copies) if name == "items" else _tables(copies)
 
     def _load_field(self, name: str, piece: Any) -> None:
@@ -240,6 +252,10 @@ def _start(prefix: str, after: str | None) -> str:
     return prefix if after is None else max(prefix, after + "\0")
 
 
+def _forget(references: list[weakref.ref[_UndoLog]], dead: weakref.ref[_UndoLog]) -> None:
+    references[:] = [one for one in references if one is not dead]
+
+
 def _drained(chunks: deque[Sequence[Any]]) -> Iterator[Any]:
     """Yields the items of the chunks, and frees each chunk after use."""
     while chunks:
@@ -247,11 +263,18 @@ def _drained(chunks: deque[Sequence[Any]]) -> Iterator[Any]:
 
 
 def _copies(
-    names: Sequence[str], tables: Sequence[Table], lengths: Sequence[int], large: Iterator[tuple[str, bytes]]
+    names: Sequence[str], tables: Sequence[Table], lengths: Sequence[int], keys: Iterator[str], log: _UndoLog
 ) -> Iterator[_Copy]:
-    """Yields the captured dicts. `large` has the entries of the tables that may have changed since."""
+    """Yields the dicts as they were captured. `keys` has the keys of all large tables."""
     for name, table, length in zip(names, tables, lengths):
-        yield name, length, islice(large, length) if length > _MAX_IMMUTABLE_KEYS else iter(table.items())
+        if length > _MAX_IMMUTABLE_KEYS:
+            yield name, length, _captured(islice(keys, length), table, log.setdefault(id(table), {}))
+        else:
+            yield name, length, iter(table.items())
+
+
+def _captured(keys: Iterator[str], table: Table, old: Table) -> Iterator[tuple[str, bytes]]:
+    return ((key, old.get(key) or table[key]) for key in keys)
 
 
 def _tables(copies: Iterator[_Copy]) -> Iterator[dict[str, Table]]:
