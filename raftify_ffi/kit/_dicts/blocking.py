@@ -67,7 +67,7 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         return self._run("touch()", lambda one: one.touch(key, ttl))
 
     def clear(self, prefix: str = "") -> int:
-        """Deletes all keys, or those that start with `prefix`, and returns their number."""
+        """Deletes all keys, or the keys that start with `prefix`, and returns their number."""
         return self._run("clear()", lambda one: one.clear(prefix))
 
     def size(self) -> int:

@@ -184,7 +184,7 @@ class Dict(Generic[V]):
         return await after_upgrade("touch()", call)
 
     async def clear(self, prefix: str = "") -> int:
-        """Deletes all keys, or those that start with `prefix`, and returns their number.
+        """Deletes all keys, or the keys that start with `prefix`, and returns their number.
 
         Keys are deleted in order, 1,000 at a time, so a key that is set meanwhile may remain. After an error, call it
         again.

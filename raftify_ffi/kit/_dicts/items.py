@@ -183,7 +183,7 @@ class Items(Replicated):
         """Returns the deadline of a stored key, if its TTL is counting down."""
         return _deadline_of(self.tables[name][key]) or None
 
-    # The next three methods are those of `timed.OwnAlarms`.
+    # The next three methods implement `timed.OwnAlarms`.
 
     def start(self, passed: float, seen: int) -> None:
         self.passed, self.reported_at = passed, self.raft.now

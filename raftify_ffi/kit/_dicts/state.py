@@ -9,7 +9,7 @@ others, which lets `if_version` recognise them without storing anything.
 
 A reader of the change feed must resume before the changes after its version are discarded, even if none of them concern
 it. From format 2, a checkpoint follows each half of the retained history. It wakes the readers that would otherwise fall
-behind: those of a prefix, and those of a dict that has no retained changes.
+behind: readers of a prefix, and of a dict that has no retained changes.
 """
 
 from __future__ import annotations
