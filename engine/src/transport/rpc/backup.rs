@@ -92,6 +92,10 @@ fn part(body: BackupPartBody) -> Bytes {
 
 /// Sends a backup on a stream that a client has opened.
 pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
+    // Check this first: while it waits for the request, the stream holds a slot that members need too.
+    if let Err(denied) = stream.caller.authorize(&stream.shared, Action::Backup) {
+        return say(stream, part(BackupPartBody::Refused(error_to_wire(&denied)))).await;
+    }
     let asked = match timeout(stream.shared.config.hello_timeout, stream.stream.message()).await {
         Ok(Ok(Some(message))) => limits::decode::<BackupAsk>(&message)?,
         Ok(Ok(None)) => return Ok(()),
@@ -107,9 +111,6 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
 /// Sends a backup. The inner error is a local failure, to be reported to the client.
 async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
     let gate = Gate { shared: Arc::clone(&stream.shared), caller: Arc::clone(&stream.caller) };
-    if let Err(denied) = gate.caller.authorize(&gate.shared, Action::Backup) {
-        return Ok(Err(denied));
-    }
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
         let text = format!("this node is already sending {MOST} backups; use another member, or try again later");
         return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));
