@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import re
+import time
 import warnings
 from pathlib import Path
 
@@ -12,7 +13,8 @@ import pytest
 from sqlite_store import copied, opened
 
 from raftify_ffi import Refused
-from raftify_ffi.kit._sqlite.regexp import regexp
+from raftify_ffi.kit._sqlite.format import write_query
+from raftify_ffi.kit._sqlite.regexp import Pattern, regexp
 
 TOKENS = [
     *"aabbAé1_ \n.^$||*+?()[]-{},",
@@ -69,6 +71,7 @@ def test_generated_patterns_match_as_in_re(seed: int) -> None:
         ("[a", "incomplete"),
         ("[b-a]", "invalid range"),
         ("((){9999}){9999}", "too large"),
+        ("(a{0}a{0}){9999}", "too large"),
         ("(" * 99, "nested too deeply"),
         ("(a?){3000}b", "steps"),
     ],
@@ -90,3 +93,23 @@ async def test_regexp_works_in_queries_and_writes_from_format_2(tmp_path: Path) 
         with pytest.raises(Refused, match="unbalanced"):
             await db.ask("SELECT v REGEXP '(' FROM t")
         assert await copied(db) and db.rows()
+
+
+async def test_an_interruption_stops_the_remaining_matches_of_a_row(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with opened(tmp_path / "data.db", write_timeout=0.5) as db:
+        searched = []
+
+        def search_until_interrupted(_: Pattern, text: str) -> bool:
+            searched.append(text)
+            while not all(watch.reason for watch in list(db.store._opened.writer.watchdog._watches)):
+                time.sleep(0.01)
+            return True
+
+        monkeypatch.setattr(Pattern, "search", search_until_interrupted)
+        sql = "SELECT 'a' REGEXP 'x', 'b' REGEXP 'x'"
+        with pytest.raises(Refused, match="deadline"):
+            await db.methods.query(write_query(sql, (), 0.1))
+        assert "write_timeout" in str((await db.run(sql))[0])
+        assert "b" not in searched

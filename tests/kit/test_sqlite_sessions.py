@@ -10,10 +10,12 @@ from pathlib import Path
 import pytest
 from cluster import one_node
 from sqlite_clusters import stores
+from sqlite_store import opened
 
 from raftify_ffi import Refused
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite import transactions
+from raftify_ffi.kit._sqlite.format import Action, Begin, read_indexed_rows, write_request, write_session_query
 from raftify_ffi.kit._sqlite.sessions import Session, Settings
 from raftify_ffi.testing import RaftClusters
 
@@ -78,3 +80,32 @@ async def test_cancelling_a_query_stops_it_on_the_node(
         while running:
             await asyncio.sleep(0.01)
         assert await session.execute("SELECT 2") == [(2,)]
+
+
+async def test_a_snapshot_whose_first_answer_was_lost_is_not_used_again(tmp_path: Path) -> None:
+    async with opened(tmp_path / "data.db") as db:
+
+        async def read(read_index: int | None) -> tuple[list[tuple[int]], int]:
+            query = write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT_S, True, read_index, 0)
+            return read_indexed_rows(await db.methods.query(query))
+
+        await db.run("CREATE TABLE t (v)")
+        assert await read(None) == ([], 1)
+        await db.run("INSERT INTO t VALUES (7)")
+        # Another node has answered the retry of the first read, at index 2.
+        assert await read(2) == ([(7,)], 2)
+        await db.run("DELETE FROM t")
+        assert await read(2) == ([(7,)], 2)
+
+
+async def test_a_failed_first_read_leaves_no_snapshot_open(tmp_path: Path) -> None:
+    async with opened(tmp_path / "data.db") as db:
+        with pytest.raises(Refused, match="no such table"):
+            await db.methods.query(write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT_S, True, None, 0))
+        assert not db.store._opened.queries._transactions
+
+
+async def test_a_last_row_id_out_of_range_does_not_stop_the_leader(tmp_path: Path) -> None:
+    async with opened(tmp_path / "data.db") as db:
+        (verdict,) = await db.prepare(write_request(b"id", 1, Action.BEGIN, begin=Begin(last_row_id=1 << 63)))
+        assert isinstance(verdict, Refused) and verdict.code == "sqlite3.ProgrammingError"

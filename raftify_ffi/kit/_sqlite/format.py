@@ -22,7 +22,7 @@ import enum
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import msgpack
@@ -119,7 +119,7 @@ class Begin(msgspec.Struct, array_like=True):
     """The options of an interactive transaction."""
 
     foreign_keys: bool = True
-    last_row_id: int = 0
+    last_row_id: Annotated[int, msgspec.Meta(ge=_MIN_INTEGER, le=MAX_ROW_ID)] = 0
     #: The log index of the state that it has already read. It cannot begin if the data has changed since.
     read_index: int | None = None
 
@@ -144,6 +144,8 @@ class SessionQuery(msgspec.Struct, array_like=True):
     #: Whether it belongs to the read transaction with this id, and the log index of that transaction's first read.
     in_transaction: bool = False
     read_index: int | None = None
+    #: In the first read, an index that the snapshot is known to include. A node's file can record a lower one.
+    known_index: int = 0
 
 
 _ENTRY: Final = msgpack.Decoder(Entry)
@@ -281,10 +283,10 @@ def write_query(sql: Any, parameters: Any, seconds: float | None) -> bytes:
 
 
 def write_session_query(
-    id: bytes, sql: Any, parameters: Any, seconds: float, in_transaction: bool = False, read_index: int | None = None
+    id: bytes, sql: Any, parameters: Any, seconds: float, in_transaction: bool, read_index: int | None, known_index: int
 ) -> bytes:
     return _SESSION_QUERY_PREFIX + _encoded(
-        (id, _sql(sql), _parameters(parameters), seconds, in_transaction, read_index)
+        (id, _sql(sql), _parameters(parameters), seconds, in_transaction, read_index, known_index)
     )
 
 

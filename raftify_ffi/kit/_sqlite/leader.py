@@ -41,7 +41,7 @@ from .format import (
     stale_snapshot,
     write_entry,
 )
-from .limits import Budget, LimitExceeded, WriteLimits
+from .limits import Budget, LimitExceeded, WriteLimits, stopping_functions
 from .plans import LOOP_TIME_LIMIT_S
 from .statements import LeftChanges, Statements
 from .syntax import Kind, classify
@@ -240,7 +240,7 @@ class Leader:
                 return "was interrupted"
             return budget.exceeded()
 
-        with writer.watchdog.watching(file.db, check) as watch:
+        with writer.watchdog.watching(file.db, check) as watch, stopping_functions(watch):
             try:
                 yield
             except _SQL_ERRORS:

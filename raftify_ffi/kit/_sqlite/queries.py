@@ -23,7 +23,7 @@ from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
 from .file import BUSY_TIMEOUT_PRAGMA, DatabaseFile, connect
 from .format import CANCEL_PREFIX, ID_BYTES, EncodedRows, SessionQuery, read_query, refusal_of, stale_snapshot
-from .limits import Watchdog, WriteLimits, limit_values, resident_bytes
+from .limits import Watchdog, WriteLimits, limit_values, resident_bytes, stopping_functions
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import CHANGES, PLACE, QueryRules
 from .syntax import classify, with_numbered_parameters
@@ -159,7 +159,7 @@ class Queries:
                 return "the query was not answered before its deadline"
             return "the query needs too much memory; ask for less" if resident_bytes() > most_memory else ""
 
-        with self._watchdog.watching(reader.db, check) as watch:
+        with self._watchdog.watching(reader.db, check) as watch, stopping_functions(watch):
             try:
                 return _rows(reader.db, query.sql, query.parameters, reader.read_index)
             except (sqlite3.Error, sqlite3.Warning) as error:
@@ -175,9 +175,12 @@ class Queries:
 
     async def _answer_in_transaction(self, query: SessionQuery, deadline: float) -> bytes:
         reader = self._take_transaction(query.id)
+        if reader is not None and query.read_index not in (None, reader.read_index):
+            reader.db.close()  # the first read was retried, and the client got the answer of another snapshot
+            reader = None
 
         def run() -> tuple[Reader, bytes | Refused]:
-            own = reader or self._begin_transaction(query.read_index)
+            own = reader or self._begin_transaction(query)
             try:
                 return own, self._run(own, query, deadline)
             except Refused as error:
@@ -188,8 +191,9 @@ class Queries:
 
         async with self._threads:
             reader, answer = await self._workers.run(run)
-        # SQLite ends a transaction after some errors.
-        if self._closing or query.id in self._watchdog.cancelled or not reader.db.in_transaction:
+        # SQLite ends a transaction after some errors. If the first read fails, the client uses another id for the next.
+        has_ended = not reader.db.in_transaction or (query.read_index is None and isinstance(answer, Refused))
+        if has_ended or self._closing or query.id in self._watchdog.cancelled:
             reader.db.close()
         else:
             self._end_transaction(query.id)  # a retry of the query may have begun another
@@ -201,8 +205,8 @@ class Queries:
             raise answer
         return answer
 
-    def _begin_transaction(self, read_index: int | None) -> Reader:
-        db = self._connect()
+    def _begin_transaction(self, query: SessionQuery) -> Reader:
+        db, read_index = self._connect(), query.read_index
         try:
             db.execute("BEGIN")
             ((applied,),) = db.execute(f"SELECT ifnull(max(applied), 0) FROM {PLACE}").fetchall()
@@ -211,7 +215,7 @@ class Queries:
         except BaseException:
             db.close()
             raise
-        return Reader(db, QueryRules(db), applied)
+        return Reader(db, QueryRules(db), max(applied, query.known_index) if read_index is None else read_index)
 
     def _take_transaction(self, id: bytes) -> Reader | None:
         if id not in self._transactions:

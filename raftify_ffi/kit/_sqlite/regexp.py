@@ -15,6 +15,8 @@ from itertools import accumulate, chain
 from typing import Any, Final, NoReturn
 from unicodedata import ucd_3_2_0
 
+from .limits import raise_if_interrupted
+
 _MAX_PATTERN_LENGTH: Final = 10_000
 _MAX_NESTING: Final = 40
 #: The limit on the size of a pattern once its repetitions are expanded.
@@ -183,6 +185,8 @@ class Pattern:
             self._fail("has a repetition whose maximum is below its minimum")
 
         def add(following: int) -> int:
+            if most == 0:
+                return self._add([following])  # every part adds a state, so `_MAX_STATES` also limits the time
             state = following
             if most is None:
                 state = self._add(successors := [following])
@@ -266,4 +270,5 @@ def regexp(pattern: Any, value: Any) -> bool | None:
         return None
     if isinstance(pattern, bytes) or isinstance(value, bytes):
         raise ValueError("REGEXP does not accept blobs; use CAST(… AS TEXT)")
+    raise_if_interrupted()
     return _compiled(str(pattern)).search(str(value))

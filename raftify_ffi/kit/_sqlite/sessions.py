@@ -148,11 +148,10 @@ class Session:
     async def _query(self, sql: str, parameters: Parameters) -> Rows:
         timeout = self.settings.statement_timeout
         id, read_index = self._snapshot or (os.urandom(ID_BYTES), None)
-        query = write_session_query(id, sql, parameters, timeout, self.in_transaction, read_index)
         known_index = 0
         if self.in_transaction and read_index is None:
-            # The snapshot will include this index. A node's file can record a lower one than the leader's.
             known_index = (await self._client._ask(write_query("SELECT 1", (), timeout), None, timeout)).index
+        query = write_session_query(id, sql, parameters, timeout, self.in_transaction, read_index, known_index)
         try:
             answer = await self._client._ask(query, None, timeout)
         except asyncio.CancelledError:
@@ -170,7 +169,7 @@ class Session:
         if not self.in_transaction:
             return read_rows(answer.data)
         found, index = read_indexed_rows(answer.data)
-        self._snapshot = self._snapshot or (id, max(index, known_index))
+        self._snapshot = id, index
         return found
 
     async def _end_snapshot(self) -> None:
