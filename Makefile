@@ -262,8 +262,12 @@ test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## test r
 test-integrations: $(INSTALLED) ## SQLAlchemy's dialect suite and ORM tests, from its source distribution, against a database node
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations --asyncio
+	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
+	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations celery
+	RAFTIFY_TURN=all $(BIN)/pytest tests/contrib/test_celery_failures.py -n 3
 
 test-integrations-quick: $(INSTALLED) ## the slice of test-integrations that `make test` runs
+	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations --quick $(firstword $(call this_turn,kombu celery kombu celery))
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations test/dialect/test_suite.py test/orm/test_transaction.py \
 		-k 'LastrowidTest or RowCountTest or AutocommitIsolationTest or CleanSavepointTest or RollbackRecoverTest'
 

@@ -25,6 +25,8 @@ nav:
       - kit/dicts.md
       - kit/rate-limits.md
       - kit/channels.md
+  - Integrations:
+      - integrations/celery.md
   - Operations:
       - operations/deploy.md
       - operations/operating.md

@@ -35,6 +35,7 @@ WORKS = {
     "propose": "a command of bytes is proposed, or a value is set",
     "blocking": "blocking calls, compared with an async proposal",
     "memory": "the memory that an item takes",
+    "celery": "Celery runs empty tasks",
 }
 #: The rows of the `blocking` table: their names, clusters and workloads.
 BLOCKING_ROWS = [
@@ -134,6 +135,9 @@ def main() -> int:
         parser.error(f"{', '.join(sorted(unknown))}: a service is raftify, {' or '.join(PROGRAMS)}")
     has_memory, args.only = "memory" in args.only, [work for work in args.only if work != "memory"]
     services = [one for one in args.services or ["raftify", *PROGRAMS] if args.only and is_there(one)]
+    brokers = [one for one in ("raftify", "redis") if one in services and "celery" in args.only]
+    args.only = [work for work in args.only if work != "celery"]
+    services = services if args.only else []
     if not os.environ.get("BENCH_BUILT") and set(services) & set(PROGRAMS):
         subprocess.run(make("peers", "clients"), check=True)
     if "raftify" in services:
@@ -155,6 +159,12 @@ def main() -> int:
         for service in services:
             sides.append(start(service))
         measure(sides, args)
+        while sides:
+            sides.pop().stop()
+        if brokers:
+            from . import celery_tasks  # only this workload needs Celery
+
+            celery_tasks.measure(brokers, args.windows, args.secs)
     finally:
         for side in sides:
             side.stop()

@@ -1,0 +1,29 @@
+"""A Celery broker, result backend and beat scheduler that keep their data in a cluster.
+
+```python
+app.conf.broker_transport = "raftify_ffi.contrib.celery:Transport"
+app.conf.broker_url = app.conf.result_backend = "raftify://ann:7001?node=bob:7001&node=cat:7001"
+app.conf.beat_scheduler = "raftify"
+```
+
+Importing this package also registers the `raftify://` scheme with kombu, which has no entry points for transports.
+"""
+
+from __future__ import annotations
+
+try:
+    import celery as _celery  # noqa: F401
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(
+        f"{__name__} requires Celery; install it with `pip install 'raftify_ffi[celery]'`", name=error.name
+    ) from error
+
+from kombu.transport import TRANSPORT_ALIASES
+
+from ._backend import Backend
+from ._beat import Scheduler
+from ._transport import Transport
+
+__all__ = ["Backend", "Scheduler", "Transport"]
+
+TRANSPORT_ALIASES["raftify"] = f"{__name__}:Transport"

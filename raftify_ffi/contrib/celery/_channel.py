@@ -1,0 +1,404 @@
+"""The kombu channel: queues are kit queues, fanout exchanges are kit channels, and bindings are keys of a dict.
+
+Invariants:
+- Every job that has been taken is in `_arrived`, `_unacked` or `_acked` until it is settled, and the kit renews its
+  lease for that long. Closing the channel settles or returns all of them.
+- At most one take is in flight, and only while `_arrived` is empty, so the prefetch count is respected.
+- A forked child never touches the jobs of its parent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent import futures
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from amqp.exceptions import RecoverableConnectionError
+from kombu.transport import virtual
+from kombu.utils.json import dumps, loads
+
+from ... import Closed, RaftError, Refused, kit
+from ._session import FLUSH_TIMEOUT_S, RETRY_DELAY_S, Session, is_outage, session_for, through_outages
+
+if TYPE_CHECKING:
+    from ._transport import Transport
+
+T = TypeVar("T")
+Job = kit.Job[Any]
+Payload = dict[str, Any]
+
+logger = logging.getLogger("raftify.celery")
+
+#: The dict whose keys are JSON lists of an exchange, a routing key and a queue. The values are the topic patterns.
+BINDINGS: Final = "kombu.bindings"
+_FANOUT_PREFIX: Final = "kombu.fanout."
+#: A broker redelivers a message for as long as it is not acknowledged, so jobs get the most attempts.
+_ATTEMPTS: Final = 1_000_000
+_MAX_JOBS_PER_TAKE: Final = 1000
+#: How long one wait for jobs lasts. An idle consumer notices an outage at its end.
+_WAIT_S: Final = 20.0
+#: How many broadcast messages are kept for a slow consumer.
+_MAX_UNREAD_BROADCASTS: Final = 10_000
+_MIN_TTL_S: Final = 0.001
+#: How long acknowledgements are collected, so that they share one command.
+_ACK_DELAY_S: Final = 0.025
+#: How long a consumer that holds more than half of its prefetch count waits for more room, to take a larger batch.
+_REFILL_DELAY_S: Final = 0.005
+
+
+class Channel(virtual.Channel):  # type: ignore[misc]
+    supports_fanout = True
+    do_restore = False  # `close` returns the jobs themselves, instead of publishing copies
+
+    def __init__(self, connection: Transport, **options: Any) -> None:
+        super().__init__(connection, **options)
+        self._transport = connection
+        self._pid = os.getpid()
+        #: The queues that are being consumed: their callbacks, and whether messages need no acknowledgement.
+        self._receivers: dict[str, tuple[Callable[[Any], object], bool]] = {}
+        self._listening: dict[str, list[futures.Future[None]]] = {}
+        #: Identifies the take in flight, whose task only the session's thread uses.
+        self._taking: object = None
+        self._take_task: asyncio.Task[Any] | None = None
+        self._arrived: deque[Job] = deque()
+        self._unacked: dict[str, Job] = {}
+        #: Whether the refill delay is running, and whether it has passed since the last take.
+        self._delays_refill = self._may_refill = False
+        #: The acknowledged jobs that have not been reported, and whether that is scheduled.
+        self._acked: deque[Job] = deque()
+        self._is_ack_scheduled = False
+        self._settling: set[futures.Future[Any]] = set()
+
+    @property
+    def _session(self) -> Session:
+        return session_for(self._transport.url)
+
+    @property
+    def _shared(self) -> kit.Shared:
+        return self._session.shared
+
+    def _run(self, call: Coroutine[Any, Any, T]) -> T:
+        return self._transport.run(call)
+
+    # ---- queues and bindings -----------------------------------------------------------------------------------------
+
+    def queue_bind(
+        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
+    ) -> None:
+        exchange = exchange or "amq.direct"
+        if (kind := self.typeof(exchange)).type == "fanout":
+            subscriptions = self._transport.subscriptions.setdefault(queue, {})
+            if exchange not in subscriptions:
+                subscriptions[exchange] = self._run(self._shared.channel(_FANOUT_PREFIX + exchange).subscribe())
+            return
+        self._transport.routed_queues.add(queue)
+        bindings, key = self._shared.dict(BINDINGS), json.dumps([exchange, routing_key or "", queue])
+        # Reading first lets a worker start, and empty its queue, while the cluster is over its quota.
+        if self._run(bindings.entry(key)) is None:
+            self._run(bindings.set(key, kind.prepare_bind(queue, exchange, routing_key or "", arguments)[1]))
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", *_: Any, **__: Any) -> None:
+        exchange = exchange or "amq.direct"
+        if self._transport.subscriptions.get(queue, {}).pop(exchange, None) is not None and queue in self._receivers:
+            self._listen(queue)
+        self._run(self._shared.dict(BINDINGS).delete(json.dumps([exchange, routing_key or "", queue])))
+
+    def get_table(self, exchange: str) -> list[tuple[str, str | None, str]]:
+        found = self._run(self._shared.dict(BINDINGS).scan(f"[{json.dumps(exchange)},", limit=None))
+        return [(key[1], one.value, key[2]) for one in found for key in [json.loads(one.key)]]
+
+    def _bindings_of(self, queue: str) -> list[str]:
+        found = self._run(self._shared.dict(BINDINGS).scan(limit=None))
+        return [one.key for one in found if json.loads(one.key)[2] == queue]
+
+    def _counts(self, queue: str) -> int | None:
+        """Returns the number of messages that no consumer has, or None if the queue has never been used."""
+        try:
+            counts = self._run(self._shared.queue(queue).counts())
+        except Refused:
+            return None
+        return counts.waiting + counts.delayed
+
+    def _size(self, queue: str) -> int:
+        return self._counts(queue) or 0
+
+    def _new_queue(self, queue: str, **_: Any) -> None:
+        self._transport.subscriptions.setdefault(queue, {})
+
+    def _has_queue(self, queue: str, **_: Any) -> bool:
+        is_declared = queue in self._transport.subscriptions
+        return is_declared or self._counts(queue) is not None or bool(self._bindings_of(queue))
+
+    def _purge(self, queue: str) -> int:
+        return self._run(self._shared.queue(queue).purge())
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
+        if if_empty and self._size(queue):
+            return
+        self._transport.subscriptions.pop(queue, None)
+        self._transport.routed_queues.discard(queue)
+        for key in self._bindings_of(queue):
+            self._run(self._shared.dict(BINDINGS).delete(key))
+        if self._counts(queue) is not None:
+            with suppress(Refused):  # another client has just deleted it
+                self._run(self._shared.queue(queue).delete())
+
+    # ---- publishing --------------------------------------------------------------------------------------------------
+
+    def _put(self, queue: str, message: Payload, **_: Any) -> None:
+        priority = self._get_message_priority(message) * self._transport.priority_sign
+        expiration, ttl = message["properties"].get("expiration"), None
+        # An expired task must reach a worker, which records it as revoked.
+        if expiration is not None and "task" not in message["headers"]:
+            ttl = max(float(expiration) / 1000, _MIN_TTL_S)
+        self._run(self._shared.queue(queue).put(dumps(message), priority=priority, attempts=_ATTEMPTS, ttl=ttl))
+
+    def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
+        self._run(self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message)))
+
+    # ---- consuming ---------------------------------------------------------------------------------------------------
+
+    def basic_consume(self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **options: Any) -> None:
+        super().basic_consume(queue, no_ack, callback, consumer_tag, **options)
+        self._transport.inbox.open()
+        self._receivers[queue] = callback, no_ack
+        self._listen(queue)
+        if self._has_jobs(queue):
+            self._stop_taking()  # the next take includes this queue
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        queue = self._tag_to_queue.get(consumer_tag)
+        super().basic_cancel(consumer_tag)
+        if queue in self._receivers and queue not in self._active_queues and self._pid == os.getpid():
+            del self._receivers[queue]
+            self._listen(queue)
+            self._stop_taking()
+            self._return([self._arrived.popleft() for _ in range(len(self._arrived))])
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        while (job := self._run(_take_one(self._shared.queue(queue), self._transport.lease))) is not None:
+            if (message := self._accept(job, no_ack)) is not None:
+                return message
+        return None
+
+    def _has_jobs(self, queue: str) -> bool:
+        """Returns False for a queue that only receives broadcasts, and so does not exist in the cluster."""
+        return queue in self._transport.routed_queues or not self._transport.subscriptions.get(queue)
+
+    def request_jobs(self) -> None:
+        """Starts a take if the consumers have room for more messages."""
+        if self._taking is not None or self._arrived or not self._receivers or not self.qos.can_consume():
+            return
+        if queues := [queue for queue in self._receivers if self._has_jobs(queue)]:
+            # worker_disable_prefetch replaces `can_consume`, which must then be asked for every message.
+            room = 1 if "can_consume" in vars(self.qos) else self.qos.can_consume_max_estimate() or 1
+            if self._may_refill or 2 * room >= self.qos.prefetch_count:
+                self._taking = take = object()
+                self._may_refill = False
+                self._session.start(self._take(take, queues, min(room, _MAX_JOBS_PER_TAKE)))
+            elif not self._delays_refill:
+                self._delays_refill = True
+                self._session.start(self._delay_refill())
+
+    async def _delay_refill(self) -> None:
+        def end() -> bool:
+            self._delays_refill, self._may_refill = False, True
+            return False
+
+        await asyncio.sleep(_REFILL_DELAY_S)
+        self._transport.inbox.post(end)
+
+    async def _take(self, take: object, queues: list[str], count: int) -> None:
+        transport, failure = self._transport, None
+        self._take_task = asyncio.current_task()
+        try:
+            group = self._shared.queues(queues, round_robin=transport.round_robin)
+            jobs = await group.take_many(count, lease=transport.lease, timeout=_WAIT_S, auto_renew=True)
+        except kit.QueueEmpty:
+            jobs = []
+        except Exception as error:
+            jobs, failure = [], error
+            await asyncio.sleep(RETRY_DELAY_S)
+        self._arrived.extend(jobs)
+        transport.inbox.post(partial(self._end_take, take, failure), *[self._deliver_job] * len(jobs))
+
+    def _end_take(self, take: object, failure: Exception | None) -> bool:
+        if take is self._taking:
+            self._taking = None
+            if failure is not None:
+                self._report(failure)
+        return False
+
+    def _report(self, failure: Exception) -> None:
+        if not is_outage(failure) and not isinstance(failure, kit.LeaseLost):
+            raise failure
+        # After a connection error, Celery closes its channels. That would redeliver the tasks that are still running.
+        if not any(channel._unacked for channel in self._transport.channels):
+            raise RecoverableConnectionError(str(failure)) from failure
+        logger.warning("cannot take messages from %s, and will retry: %s", self._transport.url, failure)
+
+    def _stop_taking(self) -> None:
+        """Cancels the take in flight. Afterwards, the kit has returned its jobs, or they are in `_arrived`."""
+
+        async def stop() -> None:
+            if self._take_task is not None and self._take_task.cancel():
+                await asyncio.wait([self._take_task])
+
+        if self._taking is not None:
+            self._taking = None
+            with suppress(Closed):
+                self._session.run(stop())
+
+    def _deliver_job(self) -> bool:
+        if not self._arrived:
+            return False  # a cancelled consumer has returned it
+        job = self._arrived.popleft()
+        callback, no_ack = self._receivers[job.queue]
+        if (message := self._accept(job, no_ack)) is not None:
+            callback(message)
+        return message is not None
+
+    def _accept(self, job: Job, no_ack: bool) -> Any:
+        """Returns the message in a job, or None if another kind of client has put something else into the queue."""
+        if (message := self._parse(job.value, job)) is None:
+            self._settle(_send_outcome(job, partial(job.fail, "not a kombu message")))
+            return None
+        # The token makes the tag unique, even if this channel gets the same job again after its lease has expired.
+        message.delivery_tag = message.properties["delivery_tag"] = tag = f"{job.number}.{job.token}"
+        message.delivery_info["redelivered"] = job.attempt > 1
+        if no_ack:
+            self._ack(job)
+        else:
+            self._unacked[tag] = job
+            self.qos.append(message, tag)
+        return message
+
+    def _parse(self, value: Any, source: object) -> Any:
+        try:
+            payload = loads(value)
+            payload["properties"]["delivery_info"].setdefault("redelivered", False)
+            return self.Message(payload, channel=self)
+        except (AttributeError, LookupError, TypeError, ValueError) as error:
+            logger.error("skipping %s, which is not a kombu message: %r", source, error)
+            return None
+
+    # ---- broadcasts --------------------------------------------------------------------------------------------------
+
+    def _listen(self, queue: str) -> None:
+        """Makes the queue's listeners match its consumers and fanout bindings."""
+        for listener in self._listening.pop(queue, ()):
+            listener.cancel()
+        if queue in self._receivers:
+            subscriptions = self._transport.subscriptions.get(queue, {}).values()
+            self._listening[queue] = [self._session.start(self._forward(queue, one)) for one in subscriptions]
+
+    async def _forward(self, queue: str, subscription: kit.Subscription[Any]) -> None:
+        inbox, is_dropping = self._transport.inbox, False
+        while True:
+            try:
+                value = await through_outages(partial(anext, subscription))
+            except kit.MessagesMissed as error:
+                logger.warning("%s", error)
+                continue
+            except RaftError as error:
+                inbox.post(partial(_raise, error))
+                return
+            was_dropping, is_dropping = is_dropping, len(inbox.events) >= _MAX_UNREAD_BROADCASTS
+            if not is_dropping:
+                inbox.post(partial(self._deliver_broadcast, queue, value))
+            elif not was_dropping:
+                logger.warning("the consumer of %r is too slow, so broadcast messages are being dropped", queue)
+
+    def _deliver_broadcast(self, queue: str, value: Any) -> bool:
+        if queue not in self._receivers or (message := self._parse(value, f"a broadcast for {queue!r}")) is None:
+            return False
+        self._receivers[queue][0](message)
+        return True
+
+    # ---- settling ----------------------------------------------------------------------------------------------------
+
+    def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        tags = list(self._unacked) if multiple and delivery_tag in self._unacked else [delivery_tag]
+        for tag in tags[: tags.index(delivery_tag) + 1]:
+            if (job := self._pop(tag)) is not None:
+                self._ack(job)
+
+    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        if (job := self._pop(delivery_tag)) is None:
+            return
+        if requeue:  # this waits, because the caller may ask for the message again right away
+            requeued = self._settle(_send_outcome(job, partial(job.fail, "requeued", retry_in=0)))
+            futures.wait([requeued], FLUSH_TIMEOUT_S)
+        else:
+            self._ack(job)
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        self._return([job for tag in list(self._unacked) if (job := self._pop(tag)) is not None])
+
+    def _pop(self, tag: str) -> Job | None:
+        job = self._unacked.pop(tag, None) if self._pid == os.getpid() else None
+        if job is not None:
+            self.qos.ack(tag)
+            self._transport.on_room()
+        return job
+
+    def _ack(self, job: Job) -> None:
+        self._acked.append(job)
+        if not self._is_ack_scheduled:
+            self._is_ack_scheduled = True
+            self._settle(self._send_acks())
+
+    async def _send_acks(self) -> None:
+        await asyncio.sleep(_ACK_DELAY_S)
+        self._is_ack_scheduled = False  # first, so that a job that is added from now on schedules another call
+        jobs = [self._acked.popleft() for _ in range(len(self._acked))]
+        await asyncio.gather(*(_send_outcome(job, job.done) for job in jobs))
+
+    def _settle(self, call: Coroutine[Any, Any, None]) -> futures.Future[None]:
+        """Starts a background call that `close` waits for."""
+        settled = self._session.finish_later(call)
+        self._settling.add(settled)
+        settled.add_done_callback(self._settling.discard)
+        return settled
+
+    def _return(self, jobs: list[Job]) -> None:
+        """Puts jobs back at the front of their queues, in the same order."""
+
+        async def release() -> None:
+            await asyncio.gather(*(job.release() for job in reversed(jobs)))
+
+        if jobs:
+            with suppress(Closed):  # their leases expire
+                self._session.run(release())
+
+    def close(self) -> None:
+        super().close()
+        if self._pid == os.getpid():
+            self.basic_recover()
+            futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)
+
+
+async def _send_outcome(job: Job, send: Callable[[], Awaitable[bool]]) -> None:
+    try:
+        if not await through_outages(send):
+            logger.warning("%s was no longer leased to this consumer, so it may be delivered again", job)
+    except RaftError as error:
+        logger.warning("%s was not acknowledged, so it will be delivered again: %s", job, error)
+
+
+async def _take_one(queue: kit.Queue[Any], lease: float) -> Job | None:
+    try:
+        return await queue.take(lease=lease, timeout=0, auto_renew=True)
+    except kit.QueueEmpty:
+        return None
+
+
+def _raise(error: Exception) -> bool:
+    raise error

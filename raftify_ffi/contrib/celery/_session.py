@@ -1,0 +1,139 @@
+"""The connection that all of a process's transports, backends and schedulers share for one URL.
+
+Celery is synchronous, but a consumer must wait for queues and channels, send acknowledgements and renew leases all at
+the same time. So the async kit runs on an event loop in a background thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar
+
+from celery.exceptions import ImproperlyConfigured
+from kombu.utils.compat import detect_environment
+
+from ... import (
+    Closed,
+    ConnectionFailed,
+    LeadershipLost,
+    NotLeader,
+    Overloaded,
+    RaftError,
+    RaftTimeout,
+    Refused,
+    ResultLost,
+    SessionExpired,
+    kit,
+)
+
+T = TypeVar("T")
+
+#: The delay before a background call is retried during an outage.
+RETRY_DELAY_S: Final = 0.5
+#: How long a closing channel or an exiting process waits for its acknowledgements.
+FLUSH_TIMEOUT_S: Final = 10.0
+_OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
+
+
+def is_outage(error: BaseException | None) -> bool:
+    """Returns whether the same call may succeed later."""
+    return isinstance(error, _OUTAGES) or (isinstance(error, Refused) and error.code == "raftify.older_release")
+
+
+def is_conflict(error: RaftError) -> bool:
+    """Returns whether a write was rejected because of its `if_version`."""
+    return isinstance(error, Refused) and error.code == "changed"
+
+
+async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
+    """Retries an idempotent call until the cluster answers it."""
+    while True:
+        try:
+            return await call()
+        except RaftError as error:
+            if not is_outage(error):
+                raise
+        await asyncio.sleep(RETRY_DELAY_S)
+
+
+def check_setup(url: str) -> None:
+    """Raises if the URL is invalid or the process has no real threads. It does not connect."""
+    if (library := detect_environment()) != "default":
+        raise ImproperlyConfigured(
+            f"raftify_ffi needs real threads to renew leases, but {library} has monkey-patched this process; start "
+            "workers with --pool=threads or --pool=prefork, and gunicorn with --worker-class=gthread"
+        )
+    if (os.getpid(), url) not in _sessions:
+        kit.connect(url)
+
+
+class Session:
+    """A connection to the kit, and the thread that runs it."""
+
+    def __init__(self, url: str) -> None:
+        self.shared = kit.connect(url)
+        self.pid = os.getpid()
+        self._is_closed = False
+        #: The background calls that should finish before the process exits.
+        self._pending: set[Future[Any]] = set()
+        self._loop = asyncio.new_event_loop()
+        threading.Thread(target=self._loop.run_forever, name="raftify-celery", daemon=True).start()
+
+    def start(self, call: Coroutine[Any, Any, T]) -> Future[T]:
+        """Starts a call. Calls start in the order in which one thread submits them."""
+        if self._is_closed:
+            call.close()
+            raise Closed("the connection to the cluster is closed, because the process is exiting")
+        return asyncio.run_coroutine_threadsafe(call, self._loop)
+
+    def run(self, call: Coroutine[Any, Any, T]) -> T:
+        """Returns the result of a call. If a signal handler raises during the wait, the call is cancelled."""
+        future = self.start(call)
+        try:
+            return future.result()
+        finally:
+            future.cancel()
+
+    def finish_later(self, call: Coroutine[Any, Any, T]) -> Future[T]:
+        """Starts a call that an exiting process waits for."""
+        future = self.start(call)
+        self._pending.add(future)
+        future.add_done_callback(self._pending.discard)
+        return future
+
+    def close(self) -> None:
+        async def finish() -> None:
+            if pending := [asyncio.wrap_future(future) for future in self._pending.copy()]:
+                await asyncio.wait(pending, timeout=FLUSH_TIMEOUT_S)
+            await self.shared.close()
+
+        closing = self.start(finish())
+        self._is_closed = True
+        closing.result()
+
+
+#: By process id and URL. A forked child keeps its parent's entries, so that no finalizer touches their event loops.
+_sessions: dict[tuple[int, str], Session] = {}
+_locks: dict[int, threading.RLock] = {}
+
+
+def session_for(url: str) -> Session:
+    """Returns this process's session for a URL."""
+    key = os.getpid(), url
+    if key not in _sessions:
+        with _locks.setdefault(key[0], threading.RLock()):
+            if key not in _sessions:
+                _sessions[key] = Session(url)
+    return _sessions[key]
+
+
+@atexit.register
+def _close_all() -> None:
+    for session in list(_sessions.values()):
+        if session.pid == os.getpid():
+            session.close()

@@ -1,0 +1,161 @@
+"""The kombu transport. It delivers messages from `drain_events`, or from Celery's event loop."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Coroutine
+from importlib import metadata
+from typing import Any, Final, TypeVar
+
+from amqp.exceptions import RecoverableConnectionError
+from celery.exceptions import ImproperlyConfigured
+from kombu.transport import virtual
+
+from ... import RaftError, kit
+from ._channel import BINDINGS, Channel
+from ._inbox import Inbox
+from ._session import check_setup, is_outage, session_for
+
+T = TypeVar("T")
+
+_DEFAULT_LEASE_S: Final = 30.0
+_PRIORITY_SIGNS: Final = {"redis": -1, "rabbitmq": 1}
+_IS_ROUND_ROBIN: Final = {"round_robin": True, "priority": False}
+
+
+class Transport(virtual.Transport):  # type: ignore[misc]
+    """A broker on the kit's queues, for URLs such as `raftify://ann:7001?node=bob:7001`."""
+
+    Channel = Channel
+    can_parse_url = True
+    driver_name = "raftify_ffi"
+    #: Celery enables mingle, gossip, fanout events and `worker_disable_prefetch` by this name, and all of them work.
+    driver_type = "redis"
+    implements = virtual.Transport.implements.extend(
+        asynchronous=True, exchange_type=frozenset(("direct", "topic", "fanout"))
+    )
+    recoverable_connection_errors = (RecoverableConnectionError,)
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        super().__init__(client, **options)
+        self.url = _url_of(client)
+        check_setup(self.url)
+        settings = client.transport_options
+        self.lease = _lease_of(settings.get("lease", _DEFAULT_LEASE_S))
+        self.priority_sign = _choice(settings, "priority_order", _PRIORITY_SIGNS)
+        self.round_robin = _choice(settings, "queue_order_strategy", _IS_ROUND_ROBIN)
+        #: For each declared queue, its subscriptions by fanout exchange. They start when the queue is bound.
+        self.subscriptions: dict[str, dict[str, kit.Subscription[Any]]] = {}
+        #: The queues that are bound to a direct or topic exchange.
+        self.routed_queues: set[str] = set()
+        self.inbox = Inbox()
+        self._pid = os.getpid()
+        self._hub: Any = None
+        self._is_draining = False
+
+    def run(self, call: Coroutine[Any, Any, T]) -> T:
+        """Returns the result of a call to the kit, and raises an outage as kombu's connection error."""
+        try:
+            return session_for(self.url).run(call)
+        except RaftError as error:
+            if is_outage(error):
+                raise RecoverableConnectionError(str(error)) from error
+            raise
+
+    def establish_connection(self) -> Any:
+        shared, timeout = session_for(self.url).shared, self.client.connect_timeout
+        # This also checks that the cluster serves the kit, in a library format that has the calls we need.
+        self.run((shared.within(timeout) if timeout else shared).dict(BINDINGS).size())
+        return super().establish_connection()
+
+    def close_connection(self, connection: Any) -> None:
+        hub, self._hub = self._hub, None
+        if hub is not None and self._pid == os.getpid():  # a forked child shares the poller with its parent
+            hub.on_tick.discard(self._on_tick)
+            hub.remove(self.inbox.fileno())
+        try:
+            super().close_connection(connection)
+        finally:
+            self.inbox.close()
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        """Delivers one message, or raises `socket.timeout`."""
+        deadline = None if timeout is None else time.monotonic() + timeout
+        self._is_draining = True
+        try:
+            while True:
+                while self.inbox.events:
+                    if self.inbox.events.popleft()():
+                        return
+                self._request_jobs()
+                if not self.inbox.wait(None if deadline is None else max(0.0, deadline - time.monotonic())):
+                    raise TimeoutError("no message arrived in time")
+        finally:
+            self._is_draining = False
+
+    def on_room(self) -> None:
+        """Called when a message is settled, possibly by another thread than the one that waits for the next."""
+        if self._is_draining:
+            self.inbox.post()
+
+    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+        self._hub = loop
+        loop.add_reader(self.inbox.fileno(), self._on_readable)
+        loop.on_tick.add(self._on_tick)
+
+    def _on_readable(self) -> None:
+        self.inbox.wait(0)
+        for _ in range(len(self.inbox.events)):
+            if self.inbox.events:  # a callback may have called `drain_events`
+                self.inbox.events.popleft()()
+
+    def _on_tick(self) -> None:
+        self._request_jobs()
+        if self.inbox.events:
+            self.inbox.post()
+
+    def _request_jobs(self) -> None:
+        for channel in self.channels:
+            channel.request_jobs()
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        return self.url
+
+    def driver_version(self) -> str:
+        return metadata.version("raftify_ffi")
+
+    @property
+    def default_connection_params(self) -> dict[str, Any]:
+        return {}
+
+
+def _url_of(client: Any) -> str:
+    if len(client.alt) > 1:
+        raise ImproperlyConfigured(
+            "the broker has several URLs; list all nodes in one, as in raftify://HOST:PORT?node=HOST:PORT"
+        )
+    if client.ssl:
+        raise ImproperlyConfigured(
+            "broker_use_ssl does not apply to raftify_ffi; add tls_cert, tls_key and tls_ca to the broker's URL"
+        )
+    if not client.hostname:
+        raise ImproperlyConfigured("the broker has no URL; set broker_url to raftify://HOST:PORT?node=HOST:PORT")
+    if "://" in client.hostname or not client.port:
+        return str(client.hostname)
+    return f"raftify://{client.hostname}:{client.port}"
+
+
+def _lease_of(value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or not 1 <= value < math.inf:
+        raise ImproperlyConfigured(f"the transport option lease={value!r} must be a number of seconds, at least 1")
+    return float(value)
+
+
+def _choice(settings: dict[str, Any], name: str, choices: dict[str, T]) -> T:
+    """Returns the meaning of a transport option. The first choice is the default."""
+    value = settings.get(name, next(iter(choices)))
+    if not isinstance(value, str) or value not in choices:
+        raise ImproperlyConfigured(f"the transport option {name}={value!r} must be {' or '.join(map(repr, choices))}")
+    return choices[value]

@@ -1,0 +1,242 @@
+"""The kombu transport, the result backend and the beat scheduler, called from the test's own process."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import uuid
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+import kombu
+import pytest
+from celery import states
+from celery.exceptions import ImproperlyConfigured
+from celery.exceptions import TimeoutError as ResultTimeout
+from celery.schedules import crontab
+from celery_cluster import PATIENCE_S, Cluster, app_for, cluster_of
+
+from raftify_ffi import InvalidConfig, kit
+from raftify_ffi.contrib.celery import Scheduler
+from raftify_ffi.contrib.celery._chords import Chord
+
+pytestmark = pytest.mark.xdist_group("celery")
+SEEDS = range(int(os.environ.get("CELERY_TEST_SEEDS", "3")))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster_of(1, tmp_path_factory.mktemp("celery")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def url(cluster: Cluster) -> str:
+    return cluster.url(uuid.uuid4().hex)
+
+
+@pytest.fixture
+def shared(url: str) -> Iterator[kit.BlockingShared]:
+    with kit.connect_blocking(url) as shared:
+        yield shared
+
+
+def connect(url: str, **options: object) -> Any:
+    return kombu.Connection(url, connect_timeout=PATIENCE_S, transport_options=options)
+
+
+def publish(url: str, *bodies: object, **options: Any) -> None:
+    with connect(url) as connection:
+        for body in bodies:
+            connection.Producer().publish(body, **{"routing_key": "mail", **options})
+
+
+def receive(connection: Any, count: int, *queues: kombu.Queue, **options: Any) -> list[Any]:
+    messages: list[Any] = []
+    with connection.Consumer(queues or [kombu.Queue("mail")], on_message=messages.append, **options):
+        while len(messages) < count:
+            connection.drain_events(timeout=PATIENCE_S)
+    return messages
+
+
+def payloads(messages: list[Any]) -> list[object]:
+    return [message.payload for message in messages]
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        ({"broker_url": "raftify://127.0.0.1"}, "is not the address of one node"),
+        ({"broker_url": "raftify://127.0.0.1:1?nodes=a"}, "option 'nodes' is unknown"),
+        ({"broker_url": "redis://127.0.0.1:1/0"}, "is not the URL of a cluster"),
+        ({"broker_url": "raftify://127.0.0.1:1;raftify://127.0.0.1:2"}, "list all nodes in one"),
+        ({"broker_url": None}, "the broker has no URL"),
+        ({"broker_use_ssl": True}, "add tls_cert"),
+        ({"broker_transport_options": {"lease": 0}}, "lease=0 must be a number of seconds"),
+        ({"broker_transport_options": {"priority_order": "asc"}}, "must be 'redis' or 'rabbitmq'"),
+    ],
+)
+def test_a_wrong_setting_is_rejected_without_connecting(url: str, settings: dict[str, object], text: str) -> None:
+    with pytest.raises((InvalidConfig, ImproperlyConfigured), match=text):
+        app_for(url, **settings).connection_for_read().create_transport()
+
+
+def test_the_backend_and_the_scheduler_reject_a_wrong_url(url: str) -> None:
+    with pytest.raises(InvalidConfig, match="is not the address of one node"):
+        app_for(url, result_backend="raftify://127.0.0.1").backend  # noqa: B018
+    with pytest.raises(ImproperlyConfigured, match="set broker_url or beat_raftify_url"):
+        Scheduler(app_for("memory://"))
+
+
+def test_a_consumer_respects_its_prefetch_count_and_returns_its_messages_in_order(
+    url: str, shared: kit.BlockingShared
+) -> None:
+    publish(url, *range(6))
+    with connect(url) as connection:
+        messages = receive(connection, 3, prefetch_count=3)
+        assert shared.queue("mail").counts()[:3] == (3, 0, 3)
+        messages[1].ack()
+    with connect(url) as connection:
+        assert payloads(receive(connection, 5, no_ack=True)) == [0, 2, 3, 4, 5]
+    assert shared.queue("mail").counts()[:4] == (0, 0, 0, 0)
+
+
+def test_a_requeued_message_is_marked_as_redelivered(url: str) -> None:
+    publish(url, "letter")
+    with connect(url) as connection:
+        (first,) = receive(connection, 1)
+        first.requeue()
+        (second,) = receive(connection, 1)
+        assert [one.delivery_info["redelivered"] for one in (first, second)] == [False, True]
+
+
+def test_a_forked_child_leaves_its_parents_messages_alone(url: str, shared: kit.BlockingShared) -> None:
+    publish(url, "letter")
+    with connect(url) as connection:
+        receive(connection, 1)
+        if (child := os.fork()) == 0:
+            try:
+                connection.close()
+                publish(url, "from the child")
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert shared.queue("mail").counts()[:3] == (1, 0, 1)
+
+
+def test_a_job_that_is_no_message_does_not_stop_the_consumer(url: str, shared: kit.BlockingShared) -> None:
+    for value in ("text", "{}", '{"properties": 1}', {"a": 1}, b"\xff", None):
+        shared.queue("mail").put(value, attempts=1)
+    publish(url, "letter")
+    with connect(url) as connection:
+        assert payloads(receive(connection, 1)) == ["letter"]
+    assert shared.queue("mail").counts().dead == 6
+
+
+@pytest.mark.parametrize(("order", "expected"), [("redis", [0, 5, 9]), ("rabbitmq", [9, 5, 0])])
+def test_priorities_follow_either_convention(url: str, order: str, expected: list[int]) -> None:
+    with connect(url, priority_order=order) as connection:
+        for priority in (5, 0, 9):
+            connection.Producer().publish(priority, routing_key="mail", priority=priority)
+        assert payloads(receive(connection, 3)) == expected
+
+
+def test_bindings_are_shared_between_connections_until_their_queue_is_deleted(
+    url: str, shared: kit.BlockingShared
+) -> None:
+    exchange = kombu.Exchange("news", "topic")
+    queue = kombu.Queue("sports", exchange, "sports.*")
+    with connect(url) as connection:
+        queue(connection.default_channel).declare()
+        publish(url, "rain", exchange=exchange, routing_key="weather.today", declare=[exchange])
+        publish(url, "goal", exchange=exchange, routing_key="sports.today", declare=[exchange])
+        assert payloads(receive(connection, 1, queue)) == ["goal"]
+    with connect(url) as connection:
+        queue(connection.default_channel).delete()
+    publish(url, "late", exchange=exchange, routing_key="sports.today", declare=[exchange])
+    assert (shared.dict("kombu.bindings").size(), shared.list_queues()) == (0, [])
+
+
+def test_a_success_is_final(url: str) -> None:
+    backend = app_for(url).backend
+    seen = []
+    for state in (states.STARTED, "PROGRESS", states.SUCCESS, states.STARTED):
+        backend.store_result("id", state.lower(), state)
+        seen.append(backend.get_task_meta("id", cache=False)["result"])
+    assert seen == ["started", "progress", "success", "success"]
+
+
+def test_a_caller_sees_progress_and_the_results_of_a_large_group(url: str, shared: kit.BlockingShared) -> None:
+    app = app_for(url, result_expires=3600)
+    with pytest.raises(ResultTimeout):
+        app.AsyncResult("first").get(timeout=0.01)
+    app.backend.store_result("first", 50, "PROGRESS")
+    seen = []
+
+    def on_message(meta: dict[str, Any]) -> None:
+        seen.append(meta["status"])
+        app.backend.mark_as_done("first", 100)
+
+    assert app.AsyncResult("first").get(PATIENCE_S, on_message=on_message) == 100
+    assert seen == ["PROGRESS", "SUCCESS"]
+    assert 0 < (shared.dict("celery.results").ttl("celery-task-meta-first") or 0) <= 3600
+
+    unfinished = list(range(150))
+
+    def finish_all() -> None:
+        while unfinished:
+            app.backend.mark_as_done(f"id{unfinished[-1]}", unfinished.pop())
+
+    group = app.GroupResult("group", [app.AsyncResult(f"id{number}") for number in unfinished])
+    assert group.get(PATIENCE_S, interval=0.01, on_interval=finish_all) == list(range(150))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_one_task_completes_a_chord_wherever_its_workers_die(url: str, seed: int) -> None:
+    rng = random.Random(seed)
+    async with kit.connect(url) as shared:
+        for number in range(10):
+            chord, size, senders = Chord(shared, f"chord{number}", None), rng.randint(1, 6), {}
+            await chord.set_size(size)
+
+            async def deliver(index: int, chord: Chord = chord, senders: dict[int, object] = senders) -> None:
+                for dies_after in [rng.random() * 0.01 for _ in range(rng.randrange(3))]:
+                    attempt = asyncio.ensure_future(chord.finish_part(f"task{index}", index, index))
+                    await asyncio.wait([attempt], timeout=dies_after)
+                    attempt.cancel()
+                    with suppress(asyncio.CancelledError):
+                        await attempt
+                if (header := await chord.finish_part(f"task{index}", index, index)) is not None:
+                    senders[index] = header.outcomes
+                    await chord.delete()
+
+            await asyncio.gather(*map(deliver, rng.sample(range(size), size)))
+            assert list(senders.values()) == [list(range(size))]
+            assert await chord.finish_part("task0", 0, 0) is None
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_schedulers_with_skewed_clocks_send_each_tick_once(url: str, shared: kit.BlockingShared, seed: int) -> None:
+    rng = random.Random(seed)
+    now = datetime(2030, 1, 1, 12, 0, 30, tzinfo=timezone.utc)
+
+    def start() -> Scheduler:
+        skew = timedelta(seconds=rng.uniform(-20, 20))
+        app = app_for(url, timezone="Asia/Seoul", broker_connection_timeout=PATIENCE_S)
+        app.now = lambda: (now + skew).astimezone(app.timezone)
+        app.conf.beat_schedule = {"minutely": {"task": "tick", "schedule": crontab()}}
+        return Scheduler(app)
+
+    schedulers = [start() for _ in range(3)]
+    for _ in range(10 * 6 + 1):
+        if rng.random() < 0.1:
+            schedulers[rng.randrange(3)] = start()
+        for scheduler in rng.sample(schedulers, 3):
+            assert 0 <= scheduler.tick() <= 120
+        now += timedelta(seconds=10)
+    assert (
+        shared.queue("celery").counts().waiting == shared.dict("celery.beat").get("minutely")["total_run_count"] == 10
+    )

@@ -1,0 +1,120 @@
+"""Celery with real worker and beat processes, while they and the nodes are killed."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pytest
+from celery import chord
+from celery.exceptions import BackendGetMetaError, TaskRevokedError
+from celery_cluster import PATIENCE_S, app_for, cluster_of, kill_group, wait_until
+from kombu.exceptions import OperationalError
+from turns import in_turns
+
+from raftify_ffi import kit
+
+pytestmark = pytest.mark.hangs_after(600)
+LEASE_S = 5
+
+
+def is_empty(url: str) -> bool:
+    with kit.connect_blocking(url) as shared:
+        return shared.queue("celery").counts()[:4] == (0, 0, 0, 0)
+
+
+@pytest.mark.parametrize(
+    "pool", [pytest.param("prefork", marks=in_turns(0, 2)), pytest.param("threads", marks=in_turns(1, 3))]
+)
+def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path) -> None:
+    with cluster_of(3, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+        run = app.signature("run")
+        doomed = cluster.worker(url, pool, "doomed", LEASE_S)
+        held = run.delay("held", gate="held")
+        wait_until(lambda: cluster.records("started"))
+        kill_group(doomed)
+        cluster.open_gate("held")
+
+        survivor = cluster.worker(url, pool, "survivor", LEASE_S)
+        long = run.delay("long", 3 * LEASE_S)
+        distant = run.apply_async(["distant"], countdown=3 * LEASE_S)
+        wait_until(lambda: "long" in cluster.records("started"))
+        names = [f"task{number}" for number in range(20)]
+        joined = chord([run.clone([name]) for name in names[:10]], app=app)(app.signature("join"))
+        cluster.nodes[cluster.leader()].kill()
+        results = [held, long, distant, *(run.delay(name) for name in names[10:])]
+
+        assert [result.get(PATIENCE_S) for result in results] == ["held", "long", "distant", *names[10:]]
+        assert joined.get(PATIENCE_S) == " ".join(names[:10])
+        wait_until(lambda: is_empty(url))
+        assert cluster.records("started") == {"held": 2, **dict.fromkeys(["long", "distant", "join", *names], 1)}
+        survivor.interrupt(signal.SIGTERM)
+        assert survivor.wait(PATIENCE_S) == 0
+
+
+def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_gracefully(tmp_path: Path) -> None:
+    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+        run = app.signature("run")
+        worker = cluster.worker(cluster.url(timeout=1), "prefork")
+        header = [app.signature("crash_once", ["crash"]), run.clone(["plain"])]
+        assert chord(header, app=app)(app.signature("join")).get(PATIENCE_S) == "crash plain"
+
+        revoked = run.apply_async(["revoked"], countdown=3600)
+        inspect = app.control.inspect(timeout=PATIENCE_S, limit=1)
+        wait_until(lambda: inspect.scheduled()["celery@worker"])
+        revoked.revoke()
+        with pytest.raises(TaskRevokedError):
+            revoked.get(PATIENCE_S)
+
+        during = run.delay("during", gate="during")
+        wait_until(lambda: "during" in cluster.records("started"))
+        cluster.nodes[1].kill()
+        with app_for(cluster.url(timeout=0.2), broker_connection_timeout=0.2, task_publish_retry=False) as impatient:
+            with pytest.raises(OperationalError):
+                impatient.send_task("run", ["unsent"])
+            with pytest.raises(BackendGetMetaError, match="cannot read from the result backend"):
+                impatient.AsyncResult(during.id).ready()
+        cluster.open_gate("during")
+        worker.wait_for_line("cannot write to the result backend", PATIENCE_S)
+        cluster.start_node(1)
+        assert during.get(PATIENCE_S) == "during"
+
+        last = run.delay("last", gate="last")
+        run.apply_async(["unstarted"], countdown=3600)
+        worker.wait_for_line(f"[{last.id}] received", PATIENCE_S)
+        worker.wait_for_line("] received", PATIENCE_S)
+        wait_until(lambda: "last" in cluster.records("started"))
+        worker.interrupt(signal.SIGTERM)
+        worker.wait_for_line("Warm shutdown", PATIENCE_S)
+        cluster.open_gate("last")
+        assert (worker.wait(PATIENCE_S), last.get(PATIENCE_S)) == (0, "last")
+        assert cluster.records("started") == {"crash": 2, "plain": 1, "join": 1, "during": 1, "last": 1}
+        with kit.connect_blocking(url) as shared:
+            waiting = "".join(job.value for job in shared.queue("celery").jobs())
+            assert ("'unstarted'" in waiting, "'last'" in waiting) == (True, False)
+
+
+@in_turns(0, 1)
+def test_beat_continues_after_a_scheduler_and_the_leader_are_killed(tmp_path: Path) -> None:
+    with cluster_of(3, tmp_path) as cluster, kit.connect_blocking(url := cluster.url()) as shared:
+        first = cluster.celery(url, "beat")
+        wait_until(lambda: cluster.records("beats"))
+        others = [cluster.celery(url, "beat", "--loglevel=info") for _ in range(2)]
+        for other in others:
+            other.wait_for_line("beat: Starting", PATIENCE_S)
+        first.kill()
+        cluster.nodes[cluster.leader()].kill()
+        wait_until(lambda: sum(cluster.records("beats")[str(other.pid)] for other in others) >= 6)
+        for other in others:
+            other.kill()
+        sent = shared.queue("celery").counts().waiting
+        ticks = shared.dict("celery.beat").get("tick")["total_run_count"]
+        assert ticks - 3 <= sent <= ticks  # each killed scheduler may have claimed a tick without sending it
+
+
+@in_turns(0, 1)
+def test_a_gevent_worker_is_rejected(tmp_path: Path) -> None:
+    with cluster_of(1, tmp_path) as cluster:
+        worker = cluster.worker(cluster.url(), "gevent")
+        worker.wait_for_line("gevent has monkey-patched this process; start workers with --pool=threads", PATIENCE_S)
+        assert worker.wait(PATIENCE_S) != 0

@@ -1,0 +1,124 @@
+"""Runs kombu's or Celery's own integration tests against a node of `raftify_cli serve`.
+
+    python tests/integrations/celery_suites.py DIRECTORY kombu|celery [--quick] [--redis] [--shards N] [PYTEST_ARGUMENT]...
+
+The suites come from the source distributions that requirements.txt pins, which are unpacked in DIRECTORY. `--redis` runs
+them on Redis instead, for comparison. Celery's tests record what their tasks did in Redis, so they need redis-server,
+except for the slice that `--quick` selects.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "support"))
+
+from processes import Process, free_ports  # noqa: E402
+from sdists import sources  # noqa: E402
+
+from raftify_ffi import kit  # noqa: E402
+
+#: The other files test other brokers and backends, or use none.
+CELERY_FILES = ("beat", "canvas", "group_chains", "inspect", "security", "tasks")
+SUITES = {
+    "kombu": ["--noconftest", str(HERE / "kombu_suite.py")],
+    "celery": [
+        "-pcelery.contrib.pytest",
+        "-pcelery_plugin",
+        *(f"t/integration/test_{name}.py" for name in CELERY_FILES),
+    ],
+}
+QUICK = {
+    "kombu": "test_Message or test_Priority or test_fanout or test_topic",
+    "celery": "test_simple_chain or test_eager_chord_inside_task or test_chord_in_chain_with_args or (test_inspect and test_ping)",
+}
+#: Celery's tests spend most of their time waiting for replies from workers, so several shards run at a time.
+DEFAULT_SHARDS = 4
+#: Many of these tests assert timings, so both projects mark them as flaky and rerun them up to five times.
+RERUNS = 2
+TESTS_FAILED = 1
+
+
+def start_node(stack: contextlib.ExitStack, directory: Path) -> str:
+    addr = f"127.0.0.1:{free_ports(1)[0]}"
+    serve = [sys.executable, "-m", "raftify_ffi.cli", "serve", "--id", "1", "--peers", f"1={addr}"]
+    stack.enter_context(Process(serve, directory))
+    with kit.connect_blocking(addr) as shared:
+        shared.within(60).counter("started").add(1)
+    return addr
+
+
+def start_redis(stack: contextlib.ExitStack, directory: Path) -> int:
+    if shutil.which("redis-server") is None:
+        sys.exit("these tests need redis-server; install it from your system's packages")
+    (port,) = free_ports(1)
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    stack.enter_context(Process(command, directory)).wait_for_line("Ready to accept", 60)
+    return port
+
+
+def reserve_port(stack: contextlib.ExitStack) -> int:
+    """Returns a port that refuses connections, so that no test reaches a Redis that happens to run on this machine."""
+    reserved = stack.enter_context(socket.socket())
+    reserved.bind(("127.0.0.1", 0))
+    return int(reserved.getsockname()[1])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(usage=__doc__, allow_abbrev=False)
+    parser.add_argument("directory", type=Path)
+    parser.add_argument("suite", choices=SUITES)
+    parser.add_argument("--quick", action="store_true")
+    parser.add_argument("--redis", action="store_true")
+    parser.add_argument("--shards", type=int, default=DEFAULT_SHARDS)
+    args, extra = parser.parse_known_args()
+    root = sources(args.suite, args.directory)
+    command = [sys.executable, "-m", "pytest", "-q", "-rfE", "--disable-warnings"]
+    command += ["-c", os.devnull, "--rootdir", str(root), "-o", "python_classes=test_*", *SUITES[args.suite]]
+    command += [*(["-k", QUICK[args.suite]] if args.quick else []), *extra]
+    needs_redis = args.redis or (args.suite == "celery" and not args.quick)
+    shards = args.shards if args.suite == "celery" and not args.quick else 1
+    with contextlib.ExitStack() as stack:
+        work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        addr = None if args.redis else start_node(stack, work)
+        runs = []
+        for shard in range(shards):
+            port = start_redis(stack, work) if needs_redis else reserve_port(stack)
+            url = f"raftify://{addr}/shard{shard}" if addr else f"redis://127.0.0.1:{port}"
+            environment = {
+                **{name: value for name, value in os.environ.items() if not name.startswith("CELERY_")},
+                "PYTHONPATH": os.pathsep.join(filter(None, [str(HERE), os.environ.get("PYTHONPATH")])),
+                "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+                "TEST_BROKER": url,
+                "TEST_BACKEND": f"redislike+{url}" if addr else url,
+                "TEST_SHARD": f"{shard}/{shards}",
+                "WORKER_LOGLEVEL": "INFO",  # some tests read the worker's log
+                "REDIS_HOST": "127.0.0.1",
+                "REDIS_PORT": str(port),
+            }
+            own = [*command, "-o", f"cache_dir={work / str(shard)}"]
+            with (work / f"{shard}.log").open("w") as log:
+                run = subprocess.Popen(own, cwd=root, env=environment, stdout=log, stderr=subprocess.STDOUT)
+            runs.append((stack.enter_context(run), own, environment))
+            stack.callback(run.terminate)
+        codes = [run.wait() for run, _, _ in runs]
+        for shard, (_, own, environment) in enumerate(runs):
+            print((work / f"{shard}.log").read_text(), flush=True)
+            for _ in range(RERUNS):
+                if codes[shard] == TESTS_FAILED:
+                    again = {**environment, "TEST_SHARD": "0/1"}
+                    codes[shard] = subprocess.run([*own, "--last-failed"], cwd=root, env=again, check=False).returncode
+        return int(any(codes))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,62 @@
+"""A Celery application whose tasks record each run in the working directory."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+from typing import Any
+
+from celery import Celery, signals
+
+app = Celery()
+app.conf.update(
+    broker_transport="raftify_ffi.contrib.celery:Transport",
+    broker_url=os.environ["TEST_URL"],
+    broker_transport_options={"lease": float(os.environ["TEST_LEASE"])},
+    result_backend=os.environ["TEST_URL"],
+    task_acks_late=True,
+    task_reject_on_worker_lost=True,
+    beat_scheduler="raftify",
+    beat_schedule={"tick": {"task": "tick", "schedule": 0.5}},
+)
+
+
+def record(kind: str, line: object) -> None:
+    with open(f"{kind}.txt", "a") as file:
+        file.write(f"{line}\n")
+
+
+@app.task(name="run")
+def run(name: str, seconds: float = 0, gate: str | None = None) -> str:
+    record("started", name)
+    time.sleep(seconds)
+    while gate is not None and not Path(f"{gate}.open").exists():
+        time.sleep(0.05)
+    return name
+
+
+@app.task(name="crash_once")
+def crash_once(name: str) -> str:
+    record("started", name)
+    if not (marker := Path(f"{name}.crashed")).exists():
+        marker.touch()
+        os.kill(os.getpid(), signal.SIGKILL)
+    return name
+
+
+@app.task(name="join")
+def join(names: list[str]) -> str:
+    record("started", "join")
+    return " ".join(names)
+
+
+@app.task(name="tick", ignore_result=True, bind=True)
+def tick(self: Any) -> None:
+    record("ticks", self.request.id)
+
+
+@signals.after_task_publish.connect(sender="tick")
+def on_tick_sent(**_: object) -> None:
+    record("beats", os.getpid())
