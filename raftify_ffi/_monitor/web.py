@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import http.client
 import os
 import socket
 import socketserver
@@ -10,15 +11,18 @@ import sys
 import threading
 import time
 import weakref
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 #: The colours and basic styles of both pages.
 BASE_CSS: Final = Path(__file__).with_name("base.css")
 #: Beyond this number the oldest connection is closed, so idle clients can neither exhaust the node's file descriptors
 #: nor lock out a probe.
 MAX_CONNECTIONS: Final = 64
+#: `http.server` alone accepts 6 MB of headers in a request, and needs several times as much memory to parse them.
+MAX_HEADER_BYTES: Final = 32 * 1024
 _ACCEPT_RETRY_S: Final = 0.1
 _CONTENT_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 
@@ -86,7 +90,29 @@ class Server(socketserver.ThreadingTCPServer):
             super().handle_error(request, client_address)
 
 
+class _HeaderReader:
+    """Reads the headers of one request, up to `MAX_HEADER_BYTES`."""
+
+    def __init__(self, readline: Callable[[int], bytes]) -> None:
+        self._readline, self._left = readline, MAX_HEADER_BYTES
+
+    def readline(self, size: int) -> bytes:
+        line = self._readline(min(size, self._left + 1))
+        self._left -= len(line)
+        if self._left < 0:
+            raise http.client.HTTPException(f"the headers exceed {MAX_HEADER_BYTES} bytes")  # answered with 431
+        return line
+
+
 class Handler(BaseHTTPRequestHandler):
+    def parse_request(self) -> bool:
+        stream = self.rfile
+        self.rfile = cast(Any, _HeaderReader(stream.readline))
+        try:
+            return super().parse_request()
+        finally:
+            self.rfile = stream
+
     def log_message(self, format: str, *args: Any) -> None:
         """Disables the access log."""
 

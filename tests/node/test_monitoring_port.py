@@ -211,6 +211,22 @@ async def test_the_port_is_read_only_and_idle_clients_do_not_lock_out_a_probe(
         await asyncio.to_thread(use, addr)
 
 
+@pytest.mark.parametrize("lines", [1, 8])
+async def test_the_headers_of_a_request_are_limited(raft_cluster: RaftClusters, lines: int) -> None:
+    raft = (await raft_cluster(kit.SharedState, nodes=1))[1].raft
+
+    def status_of(addr: str, size: int) -> bytes:
+        headers = (b"X: ".ljust(size // lines - 2, b"x") + b"\r\n") * lines
+        with socket.create_connection(("127.0.0.1", int(addr.partition(":")[2])), TIMEOUT) as connection:
+            connection.sendall(b"GET /healthz HTTP/1.0\r\n" + headers + b"\r\n")
+            with connection.makefile("rb") as reply:
+                return reply.readline().split()[1]
+
+    async with monitored(raft) as addr:
+        assert await asyncio.to_thread(status_of, addr, web.MAX_HEADER_BYTES) == b"431"
+        assert await asyncio.to_thread(status_of, addr, web.MAX_HEADER_BYTES - 8) == b"200"
+
+
 async def test_the_page_shows_members_queues_locks_and_timers_as_text(
     raft_cluster: RaftClusters, tmp_path: Path
 ) -> None:
