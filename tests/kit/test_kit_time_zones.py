@@ -9,11 +9,11 @@ import pytest
 from kit_clock import later
 from machines import Replica
 
-from raftify_ffi import InvalidArgument
+from raftify_ffi import InvalidArgument, Refused
 from raftify_ffi.kit import Queues
 from raftify_ffi.kit._queues.cron import text_of_times, times_of
 from raftify_ffi.kit._queues.zone_lookup import zone_of
-from raftify_ffi.kit._queues.zones import next_time_in
+from raftify_ffi.kit._queues.zones import Zone, next_time_in
 
 #: `ZONE_EXAMPLES=300 pytest …` tries more.
 EXAMPLES = int(os.environ.get("ZONE_EXAMPLES", "8"))
@@ -124,6 +124,13 @@ async def test_timers_share_a_zone_and_new_rules_replace_the_old_ones():
 def test_an_unknown_zone_is_rejected(tz):
     with pytest.raises(InvalidArgument, match="Europe/Berlin"):
         zone_of(tz)
+
+
+def test_a_zone_that_changes_too_often_is_rejected():
+    queues, zone = Queues(), Zone("Restless", 0, tuple((4_000_000_000 + at, at % 2) for at in range(2000)))
+    with pytest.raises(Refused, match="'Restless' changes its UTC offset twice within two days"):
+        queues.schedule_timer("t", times_of("0 0 29 2 *"), "jobs", b"", zone=zone)
+    assert not queues.timers and not queues._timer_zones
 
 
 def test_a_fixed_offset_is_a_zone():

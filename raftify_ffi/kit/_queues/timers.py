@@ -21,7 +21,7 @@ from .._common.lengths import check_length
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
 from .sorted_names import SortedNames
-from .zones import Zone, next_time_in
+from .zones import Zone, is_plausible, next_time_in
 
 #: The alarm for the next date. Dates are rechecked at least every `_RECHECK_INTERVAL_S`, because clocks can be
 #: adjusted.
@@ -155,6 +155,11 @@ class Timers(Timed):
             return self._set(name, Timer(queue, data, priority, attempts, schedule, 0.0, None, 0.0, 0), overlap)
         if zone is not None:
             zone = zone._replace(changes=tuple(sorted(dict(zone.changes).items())))
+            if not is_plausible(zone):
+                raise Refused(
+                    f"the time zone {zone.name!r} changes its UTC offset twice within two days; use an IANA time zone",
+                    code="invalid_zone",
+                )
         times = in_order(schedule)
         date = self._first_date(name, times, zone)
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0), overlap, zone)

@@ -11,6 +11,7 @@ import calendar
 import math
 from bisect import bisect_right
 from datetime import datetime, timezone
+from itertools import pairwise
 from operator import itemgetter
 from typing import Annotated, Final, NamedTuple
 
@@ -73,6 +74,11 @@ def next_time_in(zone: Zone, times: Times, after: float) -> float | None:
         # Skip the periods before the match, unless the next one may repeat local times that were not searched.
         at, is_inclusive = end if end - at < _MAX_SHIFT_S else max(end, local - _MAX_SHIFT_S), True
     return None
+
+
+def is_plausible(zone: Zone) -> bool:
+    """Returns whether the changes are at least two days apart. Each closer one would cost `next_time_in` a search."""
+    return all(later - earlier >= _MAX_SHIFT_S for (earlier, _), (later, _) in pairwise(zone.changes))
 
 
 def start_of(year: int) -> float:
