@@ -5,6 +5,7 @@ import random
 from dataclasses import dataclass
 
 import pytest
+from kit_clock import later
 from machines import Replica
 from queue_history import digest_of
 
@@ -13,6 +14,7 @@ from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.replicated import signature_of
 from raftify_ffi._util import sorted_rows
 from raftify_ffi.kit import Queues
+from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._queues import job_store, pages
 from raftify_ffi.kit._queues.pages import Pages
 from raftify_ffi.kit._queues.sorted_names import SortedNames
@@ -52,6 +54,21 @@ def test_pages_and_names_are_sorted_sets():
 
 def test_format_1_has_the_results_and_states_of_release_5ebaf16():
     assert [digest_of(seed) for seed in range(3)] == ["581f8d28940680ba", "bd71b0783aa230a0", "338af3847140f86c"]
+
+
+@pytest.mark.parametrize("state", ["waiting", "dead"])
+def test_a_purge_after_an_upgrade_reads_only_the_jobs_that_it_deletes(state, monkeypatch):
+    queues, keys, seen = Queues(), Rows.keys, []
+    queues.raft._format, queues.raft.index = 1, 1
+    for number in queues.put_all("a", [New(b"", attempts=1)] * 200)[:100]:
+        queues.fail("a", number, queues.take("a", "ann", 1.0).token, "no")
+    queues.raft._format = 2
+    monkeypatch.setattr("raftify_ffi.kit._queues.state.MAX_JOBS_PER_COMMAND", 10)
+    monkeypatch.setattr(Rows, "keys", lambda *arguments: (seen.append(key) or key for key in keys(*arguments)))
+    assert [queues.purge_jobs("a", [state])[0] for _ in range(11)] == [10] * 10 + [0]
+    assert len(seen) == 100
+    later(queues, 0.0)
+    assert not queues.jobs.items and sum(queues.counts("a")) == 100, "the other jobs have left format 1"
 
 
 @dataclass

@@ -160,6 +160,7 @@ class JobStore(Timers):
         LinkedJobs(self).extract(queue, job)
         if self.raft._format >= 2:
             LinkedJobs(self).forget(queue, job)
+            self._begin_migration()
 
     def _forget_job(self, queue: str, job: Record) -> None:
         if job.expires:

@@ -80,6 +80,16 @@ class LinkedJobs:
         assert job is not None
         return queue, job
 
+    def numbers(self, queue: str, state: int) -> Iterator[int]:
+        """Yields the numbers of the jobs in a state, in any order. Only delayed jobs need a search."""
+        if state == WAITING:
+            for priority in self._priorities.get(queue, ()):
+                yield from self._waiting.keys((queue, priority))
+        elif state == DEAD:
+            yield from self._dead.keys(queue)
+        else:
+            yield from (job.number for job in self.scan(queue, state, 0))
+
     def scan(self, queue: str, state: int, after: int) -> Iterator[Record]:
         numbers: Iterator[int]
         if state == DEAD:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta
@@ -26,6 +26,7 @@ from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, EXPIRES, Deadline
 from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, JobStore, job_alarm
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
+from .linked_jobs import LinkedJobs
 from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 
 #: The maximum number of jobs that one command takes or deletes. The application is blocked while it runs.
@@ -427,7 +428,11 @@ class Queues(JobStore):
         return left
 
     def _numbers_of_jobs(self, queue: str, state: int, limit: int) -> list[int]:
-        return [job.number for job in islice(self._scan_jobs(queue, state, 0), limit)] if limit else []
+        """Returns some jobs in a state. Those from library format 1 come first, and then the others by number."""
+        if not limit or not self._count_jobs(queue)[state]:
+            return []
+        new = (job.number for job in self._job_table.scan(queue, state, 0))
+        return list(islice(chain(LinkedJobs(self).numbers(queue, state), new), limit))
 
     @query
     def counts(self, queue: str) -> Counts:
@@ -442,7 +447,7 @@ class Queues(JobStore):
 
     @query
     def dead_letters(self, queue: str, most: Annotated[int, Meta(ge=1)] = 1000) -> list[Dead]:
-        """Returns the dead letters, the oldest first."""
+        """Returns the dead letters by number, or in library format 1 in the order of their last failures."""
         self._check(queue)
         if self.raft._format >= 2:
             jobs = self._scan_jobs(queue, DEAD, 0)
@@ -569,8 +574,6 @@ class Queues(JobStore):
 
     def _lease_job(self, queue: str, job: Record, worker: str, lease: float) -> Taken:
         """Gives a worker a waiting job, or the job that it has."""
-        if self.jobs.ends:
-            self._begin_migration()
         if not job.token:
             if job.state == WAITING or self.raft._format >= 2:
                 self._extract_job(queue, job)
