@@ -34,6 +34,8 @@ async def inherited_route(client: RaftServiceClient, refused: Route, limit: floa
     theirs = msgpack.decode(answer.data, type=Description)
     if method.owner.__raftify__.name not in theirs.bases:
         raise refusal
+    if all(one.name != method.name for one in theirs.methods):
+        raise Refused(f"{theirs.cls} has no command {method.name!r}", code="raftify.wrong_call", committed=False)
     signature = signature_of(method).at(theirs.version)
     if msgpack.encode(describe_method(method.name, "command", signature)) not in map(msgpack.encode, theirs.methods):
         raise Refused(

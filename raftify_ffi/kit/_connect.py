@@ -20,6 +20,7 @@ from ._channels.state import ChannelInfo, Channels
 from ._common.namespace import Namespace
 from ._common.part import Place, bounded
 from ._common.releases import Releases
+from ._common.sorted_page import page_size
 from ._common.typed import value_codec
 from ._common.upgrade import after_upgrade
 from ._common.values import text_of
@@ -192,8 +193,9 @@ class Shared:
         Args:
             prefix: The start of the names, with or without their kind: `"rep"`, `"lock/rep"` or `"election/"`.
             after: The last name of the previous page. The page after the last one is empty.
-            limit: The maximum number of results.
+            limit: The maximum number of results, up to 100,000.
         """
+        limit = page_size("list_locks()", limit)
         return await self._leases().page(text_of("list_locks()", prefix), after and text_of("after", after), limit)
 
     async def break_lock(self, name: str, *, token: int | None = None) -> list[Holder]:
@@ -284,7 +286,7 @@ class Shared:
         self, prefix: str = "", *, after: str | None = None, limit: int = 1000
     ) -> list[LimiterInfo]:
         """Returns a page of the rate limiters that do not have their full burst, like `list_locks`."""
-        stored = self._names.stored
+        stored, limit = self._names.stored, page_size("list_limiters()", limit)
         found = await after_upgrade(
             "listing rate limiters", self._part("limits").call(Limits.limit_page, stored(prefix), stored(after), limit)
         )
@@ -306,7 +308,7 @@ class Shared:
         self, prefix: str = "", *, after: str | None = None, limit: int = 1000
     ) -> list[ChannelInfo]:
         """Returns a page of the channels that have messages in the cluster's buffer, like `list_locks`."""
-        stored = self._names.stored
+        stored, limit = self._names.stored, page_size("list_channels()", limit)
         found = await self._publisher.query(self._limit, Channels.channel_page, stored(prefix), stored(after), limit)
         return [replace(one, name=self._names.local(one.name)) for one in found]
 
@@ -335,6 +337,7 @@ class Connected(Shared):
     _cluster: RaftServiceClient
 
     async def close(self) -> None:
+        await self._waiters.close()
         await super().close()
         await self._cluster.close()
 

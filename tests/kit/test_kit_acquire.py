@@ -5,7 +5,9 @@ import threading
 
 import pytest
 
-from raftify_ffi import InvalidArgument, kit
+from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, kit
+from raftify_ffi._replicated.calls import ClientAt
+from raftify_ffi.kit._leases import breaks
 
 
 @pytest.fixture
@@ -97,3 +99,33 @@ async def test_a_thread_learns_that_its_lease_was_broken(addr):
                 election.release()
 
     await asyncio.to_thread(program)
+
+
+async def test_holders_hear_of_breaks_once_their_node_is_upgraded(addr, monkeypatch):
+    watch, refusals = ClientAt.watch, [Refused("Leases has no query 'latest_break'", code="raftify.wrong_call")]
+
+    def watch_after_a_refusal(*arguments):
+        if refusals:
+            raise refusals.pop()
+        return watch(*arguments)
+
+    monkeypatch.setattr(ClientAt, "watch", watch_after_a_refusal)
+    monkeypatch.setattr(breaks, "_RETRY_DELAY_S", 0)
+    async with kit.connect(addr) as shared:
+        lost = asyncio.Event()
+        await shared.lock("a", ttl="10d").acquire(on_lost=lost.set)
+        await shared.break_lock("a")
+        await lost.wait()
+
+
+@pytest.mark.parametrize("prefix", ["", "shop"])
+async def test_paging_ends_when_leases_have_their_own_kinds(addr, prefix):
+    async with RaftServiceClient.connect(f"raftify://{addr}/{prefix}") as client:
+        for name in ("alpha", "lock/shop:a", "zone/shop:a", "zone/shop:b"):
+            await client.at("leases").call(kit.Leases.claim, name, name, 1e6)
+        shared, after = kit.on(client), None
+        for lease in await shared.list_locks():
+            assert [one.name for one in await shared.list_locks(after=after, limit=1)] == [after := lease.name]
+        assert await shared.list_locks(after=after) == []
+        with pytest.raises(InvalidArgument, match="the limit must be an integer from 1 to 100,000, not 0"):
+            await shared.list_locks(limit=0)

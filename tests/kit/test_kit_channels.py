@@ -6,6 +6,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 
 import pytest
+from cluster import free_addrs
 from machines import Replica
 
 from raftify_ffi import Raft, RaftTimeout, Refused, Replicated, kit
@@ -127,3 +128,15 @@ def test_a_member_leaves_it_to_the_log_whether_a_new_command_exists(upgraded):
     with nullcontext() if upgraded else pytest.raises(Refused, match="has no part '_channels'"):
         replica.apply(beginning + method.write(([("news", b"")],), {}))
     assert replica.state._channels.newest == upgraded
+
+
+def test_a_subscriber_is_told_when_the_cluster_was_restored_to_an_earlier_state():
+    channels = kit.Channels()
+    channels.publish_messages([("news", b"published after the restore")])
+    assert channels.messages_after("news", 50) == state.Delivery(has_gap=True, messages=[], cursor=1)
+
+
+async def test_an_oversized_message_is_not_sent():
+    with pytest.raises(Refused, match="limit is 1,048,576") as refused:
+        await kit.connect(*free_addrs(1)).channel("news").publish(bytes(1 << 20))
+    assert (refused.value.code, refused.value.committed) == ("too_long", False)

@@ -4,8 +4,11 @@ import asyncio
 import random
 
 import pytest
+from cluster import free_addrs
 
-from raftify_ffi import Closed, kit
+from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
+from raftify_ffi._replicated import machine
+from raftify_ffi.kit._limiters import waiters
 from raftify_ffi.kit._limiters.schedule import permits_behind
 
 HOURLY = 1 / 3600
@@ -127,3 +130,69 @@ async def test_cancelled_and_rejected_waits_take_no_permits(cluster):
         await reserved(shared, 1)
     with pytest.raises(Closed):
         await waiting
+
+
+async def test_closing_the_client_cancels_the_reservations_of_its_waiters(cluster):
+    async with kit.connect(cluster.addrs[1]) as other:
+        async with kit.connect(cluster.addrs[1]) as shared:
+            waits = asyncio.gather(*(shared.limiter("api", HOURLY).wait() for _ in range(11)), return_exceptions=True)
+            await reserved(other, 10)
+        assert [type(one) for one in await waits].count(Closed) == 10
+        assert [one.reserved for one in await other.list_limiters()] == [0]
+
+
+class OwnLimits(kit.Limits):
+    pass
+
+
+class Shop(Replicated):
+    limits: OwnLimits
+
+    def __init__(self) -> None:
+        self.limits = OwnLimits()
+
+
+async def test_a_subclass_of_the_part_falls_back_to_polling_in_format_1(raft_cluster, monkeypatch):
+    monkeypatch.setattr(machine, "NEWEST_FORMAT", 1)
+    async with kit.connect((await raft_cluster(Shop, nodes=1)).addrs[1]).within(None) as shared:
+        await shared.limiter("api", HOURLY).wait()
+        assert not await shared.limiter("api", HOURLY).allows()
+        with pytest.raises(Refused, match="runs an older release"):
+            await shared.limiter("api", HOURLY).reset()
+
+
+async def test_a_waiter_that_polls_joins_the_wait_queue_after_the_upgrade(raft_cluster, monkeypatch):
+    monkeypatch.setattr(machine, "NEWEST_FORMAT", 1)
+    monkeypatch.setattr(waiters, "_PROBE_INTERVAL_S", 0)
+    cluster, upgraded, polling = await raft_cluster(kit.SharedState, nodes=1), asyncio.Event(), asyncio.Event()
+    node, poll = cluster[1], waiters.Waiters._poll
+
+    async def poll_after_the_upgrade(*arguments):
+        polling.set()
+        await upgraded.wait()
+        return await poll(*arguments)
+
+    monkeypatch.setattr(waiters.Waiters, "_poll", poll_after_the_upgrade)
+    async with kit.connect(cluster.addrs[1]).within(None) as shared:
+        assert await shared.limiter("api", HOURLY).allows()
+        waiting = asyncio.create_task(shared.limiter("api", HOURLY).wait())
+        await polling.wait()
+        await node.stop()
+        monkeypatch.setattr(machine, "NEWEST_FORMAT", 2)
+        await node.start()
+        while node.raft.status.format is None or node.raft.status.format.active < 2:
+            await asyncio.sleep(0.01)
+        upgraded.set()
+        await reserved(shared, 1)
+        await shared.limiter("api", HOURLY).reset()
+        await waiting
+
+
+@pytest.mark.parametrize("number", [0, 10**9 + 1, 1.0, True, None])
+async def test_an_invalid_count_or_burst_is_named(number):
+    shared = kit.connect(*free_addrs(1))
+    with pytest.raises(InvalidArgument, match="the burst must be an integer from 1 to 1,000,000,000"):
+        shared.limiter("api", 1, number)
+    for call in (shared.limiter("api", 1).wait, shared.limiter("api", 1).allows):
+        with pytest.raises(InvalidArgument, match="the count must be an integer from 1 to 1,000,000,000"):
+            await call(number)

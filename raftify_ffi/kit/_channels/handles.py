@@ -19,7 +19,7 @@ from .._common.runner import BlockingHandle
 from .._common.typed import V, ValueCodec
 from .._common.upgrade import after_upgrade, is_older_release
 from .._common.values import text_of
-from .state import Channels, Delivery
+from .state import Channels, Delivery, check_size
 
 _FEATURE: Final = "publish and subscribe"
 
@@ -32,6 +32,7 @@ class Publisher:
         self._batches = ByName(self._send, abandoned)
 
     async def publish(self, name: str, data: bytes, limit: Timeout) -> None:
+        check_size(name, data, committed=False)
         await self._batches.of(limit).ask((name, data), len(name) + len(data))
 
     async def query(self, limit: Timeout, method: Query[Any, P, R], *args: P.args, **kwargs: P.kwargs) -> R:

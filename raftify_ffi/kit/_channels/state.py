@@ -78,13 +78,7 @@ class Channels(Replicated):
         """Publishes messages, each given by its channel and its MessagePack data."""
         for name, data in messages:
             check_length(self, "channel name", name)
-            if len(data) > MAX_MESSAGE_BYTES:
-                raise Refused(
-                    f"a message for the channel {name[:100]!r} has {len(data):,} bytes, but the limit is "
-                    f"{MAX_MESSAGE_BYTES:,}; store the data in a dict, and publish its key",
-                    code="too_long",
-                    data={"limit": MAX_MESSAGE_BYTES},
-                )
+            check_size(name, data, committed=True)
         for name, data in messages:
             self._append(name, data)
 
@@ -134,7 +128,8 @@ class Channels(Replicated):
     def messages_after(self, name: str, cursor: int) -> Delivery:
         """Returns the channel's next messages."""
         chain = [*self._chain(name, cursor)]
-        has_gap = (chain[-1][1] if chain else self._last(name)) > cursor
+        # A cursor is ahead of its channel only if the cluster was restored to an earlier state.
+        has_gap = (chain[-1][1] if chain else self._last(name)) > cursor or cursor > self.channel_head(name)
         messages, size = [], 0
         while chain and size < _MAX_REPLY_BYTES:
             cursor, _, data = chain.pop()
@@ -150,6 +145,18 @@ class Channels(Replicated):
             name: [len(one[2]) for one in self._chain(name, 0)] for name in sorted_page(names, start, after, limit)
         }
         return [ChannelInfo(name, len(each), sum(each)) for name, each in sizes.items()]
+
+
+def check_size(name: str, data: bytes, *, committed: bool) -> None:
+    """Raises `Refused` if a message is too large."""
+    if len(data) > MAX_MESSAGE_BYTES:
+        raise Refused(
+            f"a message for the channel {name[:100]!r} has {len(data):,} bytes, but the limit is "
+            f"{MAX_MESSAGE_BYTES:,}; store the data in a dict, and publish its key",
+            code="too_long",
+            data={"limit": MAX_MESSAGE_BYTES},
+            committed=committed,
+        )
 
 
 def _size(name: str, data: bytes | None) -> int:

@@ -78,6 +78,13 @@ def text_of(where: str, text: object) -> str:
     return text
 
 
+def count_of(where: str, what: str, number: object, most: int) -> int:
+    """Returns `number` if it is an integer from 1 to `most`, and raises `InvalidArgument` otherwise."""
+    if isinstance(number, bool) or not isinstance(number, int) or not 1 <= number <= most:
+        raise InvalidArgument(f"{where}: the {what} must be an integer from 1 to {most:,}, not {number!r}")
+    return number
+
+
 async def result_of(value: Awaitable[T]) -> T:
     """Returns the result of a user's function, awaiting it if needed. Synchronous functions are accepted too: by this
     point the work is done, and raising an error would cause it to be repeated."""

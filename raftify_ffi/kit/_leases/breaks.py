@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ..._errors import RaftError
+from ..._errors import RaftError, Refused
 from .._common.part import Place
 from .._common.retry import log_failure
 from .state import Leases
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 #: Leases that are held for a shorter time cost no watch.
 _WATCH_DELAY_S: Final = 0.25
+#: The delay before asking again after a node of an older release has rejected the watch.
+_RETRY_DELAY_S: Final = 5.0
 
 
 class BreakWatch:
@@ -49,10 +51,14 @@ class BreakWatch:
         self._watching = asyncio.get_running_loop().create_task(self._watch())
 
     async def _watch(self) -> None:
-        try:
-            async for index in self._leases.watch(Leases.latest_break):
-                if index > self._latest:
-                    self._latest = index
-                    self._renew([one for one in self._granted.values() if one.token < index])
-        except RaftError as error:
-            log_failure(error)  # the client is closed, or the node runs an older release; renewals still notice
+        while True:
+            try:
+                async for index in self._leases.watch(Leases.latest_break):
+                    if index > self._latest:
+                        self._latest = index
+                        self._renew([one for one in self._granted.values() if one.token < index])
+            except RaftError as error:
+                log_failure(error)  # the client is closed, or the node runs an older release; renewals still notice
+                if not isinstance(error, Refused):
+                    return
+            await asyncio.sleep(_RETRY_DELAY_S)

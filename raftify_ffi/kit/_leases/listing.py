@@ -31,8 +31,8 @@ class Listing:
         self._names = names
 
     def _stored(self, name: str) -> str:
-        kind, _, rest = with_kind(name).partition("/")
-        return f"{kind}/{self._names.stored(rest)}"
+        kind, slash, rest = name.partition("/")
+        return kind + slash + self._names.stored(rest) if slash else name
 
     def _local(self, stored: str) -> str:
         kind, slash, rest = stored.partition("/")
@@ -48,7 +48,8 @@ class Listing:
 
     async def claimant_page(self, name: str, offset: int, limit: int) -> list[Claimant]:
         found = await after_upgrade(
-            "listing lock holders", self._leases.call(Leases.claimant_page, self._stored(name), offset, limit)
+            "listing lock holders",
+            self._leases.call(Leases.claimant_page, self._stored(with_kind(name)), offset, limit),
         )
         return [replace(one, name=self._local(one.name)) for one in found]
 
@@ -59,4 +60,5 @@ class Listing:
         return [replace(one, name=self._local(one.name)) for one in found]
 
     async def break_lease(self, name: str, token: int | None) -> list[Holder]:
-        return await after_upgrade("breaking a lock", self._leases.call(Leases.break_lease, self._stored(name), token))
+        stored = self._stored(with_kind(name))
+        return await after_upgrade("breaking a lock", self._leases.call(Leases.break_lease, stored, token))

@@ -8,8 +8,8 @@ from ..._ffi.timeouts import Timeout, seconds
 from .._common.part import bounded
 from .._common.runner import BlockingHandle
 from .._common.upgrade import after_upgrade
-from .._common.values import text_of
-from .state import MAX_RATE, MIN_RATE, Limits
+from .._common.values import count_of, text_of
+from .state import MAX_PERMITS, MAX_RATE, MIN_RATE, Limits
 from .waiters import Rule, Waiters
 
 
@@ -22,23 +22,24 @@ class Limiter:
             raise InvalidArgument(
                 f"limiter({name!r}): the rate must be between {MIN_RATE:g} and {MAX_RATE:,} per second"
             )
-        if not isinstance(burst, int):
-            raise InvalidArgument(f"limiter({name!r}, burst={burst!r}): the burst must be an integer")
+        count_of(f"limiter({name!r})", "burst", burst, MAX_PERMITS)
         self._waiters = waiters
         self._place = bounded(waiters.place, limit)
         self._rule = Rule(name, rate, burst, limit)
 
     async def allows(self, count: int = 1) -> bool:
         """Returns whether `count` operations are allowed now. If so, they count against the limit."""
+        count_of("allows()", "count", count, MAX_PERMITS)
         return await self._place.call(Limits.take, self.name, self._rule.rate, self._rule.burst, count) == 0.0
 
     async def wait(self, count: int = 1, *, timeout: Duration | None = None) -> None:
         """Waits until `count` operations are allowed, and counts them against the limit. Waiters are admitted in FIFO
-        order. If the wait is cancelled, those behind it move up.
+        order. If the wait is cancelled, later waiters move up.
 
         Raises:
             NotAcquired: The wait would exceed `timeout`, or the deadline set with `within`. This is raised immediately.
         """
+        count_of("wait()", "count", count, MAX_PERMITS)
         await self._waiters.wait(self._rule, count, seconds(self._rule.limit if timeout is None else timeout, None))
 
     async def reset(self) -> bool:

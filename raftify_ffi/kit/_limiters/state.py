@@ -27,9 +27,11 @@ from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
 #: The range of a rate, per second.
 MIN_RATE: Final = 1e-12
 MAX_RATE: Final = 1_000_000
+#: The largest burst, and the most permits in one request.
+MAX_PERMITS: Final = 1_000_000_000
 
 Rate = Annotated[float, Meta(gt=0, le=MAX_RATE)]
-Count = Annotated[int, Meta(ge=1, le=1_000_000_000)]
+Count = Annotated[int, Meta(ge=1, le=MAX_PERMITS)]
 
 #: Times are integer nanoseconds, so that a rounding error never makes a burst one smaller.
 _NS_PER_SECOND: Final = 1_000_000_000

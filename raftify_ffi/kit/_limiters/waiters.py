@@ -3,13 +3,14 @@
 Invariants:
 - A waiter counts its wait from the arrival of a reply, so it is never admitted before its permits are due.
 - The waiters of one event loop are admitted in the order of their tickets. They share one timer and one watch.
-- A waiter that gives up cancels its reservation, even one that is still in flight.
+- A waiter that gives up cancels its reservation, even one that is still in flight. Reservations never expire.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import time
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
@@ -17,7 +18,7 @@ from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from ..._client.abandoned_batches import AbandonedBatches
-from ..._errors import RaftError, Refused, plain_copy
+from ..._errors import Closed, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import Timeout
 from .._common.batcher import ByName
 from .._common.errors import NotAcquired
@@ -30,6 +31,8 @@ from .state import Limits
 
 #: Shorter waits are not worth a watch.
 _WATCH_DELAY_S: Final = 0.05
+#: How often waiters that poll check whether the cluster has been upgraded.
+_PROBE_INTERVAL_S: Final = 1.0
 
 
 class Rule(NamedTuple):
@@ -107,7 +110,7 @@ class _WaitQueue:
 
     async def _watch(self, place: Place, name: str, queue: int) -> None:
         await asyncio.sleep(_WATCH_DELAY_S)
-        failure = None
+        failure = None  # the limit was reset
         try:
             schedules = place.watch(Limits.limit_schedule, name)
             while (schedule := await anext(schedules)) is not None and schedule.queue == queue:
@@ -115,11 +118,15 @@ class _WaitQueue:
                 self._reschedule(self._waiters)
         except RaftError as error:
             failure = error
+        self.end(failure)
+
+    def end(self, failure: RaftError | None) -> None:
+        """Ends every wait with this error. Without one, the waiters reserve their permits again."""
         for waiter in sorted(self._waiters):
             if waiter.outcome.done():
                 continue
             if failure is None:
-                waiter.outcome.set_result(False)  # the limit was reset
+                waiter.outcome.set_result(False)
             else:
                 waiter.outcome.set_exception(plain_copy(failure))
 
@@ -138,18 +145,27 @@ class Waiters:
         self._cancels = ByName(self._cancel, abandoned, beside=self._reserves)
         self._queues: dict[tuple[str, int, asyncio.AbstractEventLoop], _WaitQueue] = {}
         self._pollers: WeakValueDictionary[tuple[str, asyncio.AbstractEventLoop], asyncio.Lock] = WeakValueDictionary()
+        #: When the cluster last rejected a reservation because of its library format.
+        self._rejected_at = -math.inf
+
+    async def close(self) -> None:
+        """Ends this event loop's waits with `Closed`, and starts cancelling their reservations."""
+        for (_, _, loop), queue in [*self._queues.items()]:
+            if loop is asyncio.get_running_loop():
+                queue.end(Closed("the client is closed", committed=False))
+        await asyncio.sleep(0)  # the waiters run first
 
     async def wait(self, rule: Rule, count: int, timeout: float | None) -> None:
         """Waits for the permits. Raises `NotAcquired` as soon as it is known that this would exceed the timeout."""
         deadline = asyncio.get_running_loop().time() + (math.inf if timeout is None else timeout)
         try:
-            try:
-                while not await self._reserve_and_wait(rule, count, deadline):
-                    pass
-            except Refused as error:
-                if not is_older_release(error):
-                    raise
-                await self._poll(rule, count, deadline)
+            is_admitted = False
+            while not is_admitted:
+                try:
+                    is_admitted = await self._reserve_and_wait(rule, count, deadline)
+                except Refused as error:
+                    self._note_older_release(error)
+                    is_admitted = await self._poll(rule, count, deadline)
         except _TooLate as late:
             raise NotAcquired(
                 f"the rate limiter {rule.name} would admit this request in {late.args[0]:g} s, which exceeds the "
@@ -167,7 +183,7 @@ class Waiters:
                 due = loop.time() + reservation.wait
                 waiter = _Waiter(reservation.ticket, due, reservation.index, rule.rate, deadline, loop.create_future())
                 return await self._wait_in(rule.name, reservation.queue, waiter)
-        except (asyncio.CancelledError, _TooLate):
+        except (asyncio.CancelledError, _TooLate, Closed):
             await asyncio.wait([self._releases.begin(self._give_up(rule, reserving, count))], timeout=RELEASE_WAIT_S)
             raise
         if reservation.wait:
@@ -201,12 +217,34 @@ class Waiters:
         await self.place.call(Limits.cancel_permits, *queue, reservations)
         return [None] * len(reservations)
 
-    async def _poll(self, rule: Rule, count: int, deadline: float) -> None:
-        """Waits in library format 1, which has no reservations. Only the first waiter of an event loop polls."""
+    async def _poll(self, rule: Rule, count: int, deadline: float) -> bool:
+        """Waits in library format 1, which has no reservations. Only the first waiter of an event loop polls.
+
+        Returns False once the cluster accepts reservations, because they would overtake this waiter indefinitely.
+        """
         loop, place = asyncio.get_running_loop(), bounded(self.place, rule.limit)
         turn = self._pollers.setdefault((rule.name, loop), asyncio.Lock())
         async with turn if deadline == math.inf else nullcontext():  # a timeout must not wait for the others
             while wait := await place.call(Limits.take, rule.name, rule.rate, rule.burst, count):
                 if loop.time() + wait > deadline:
                     raise _TooLate(wait)
+                if await self._is_upgraded(rule):
+                    return False
                 await asyncio.sleep(wait)
+        return True
+
+    async def _is_upgraded(self, rule: Rule) -> bool:
+        if time.monotonic() < self._rejected_at + _PROBE_INTERVAL_S:
+            return False
+        try:
+            await self._reserve(rule, [])
+        except Refused as error:
+            self._note_older_release(error)
+            return False
+        return True
+
+    def _note_older_release(self, error: Refused) -> None:
+        """Records that the cluster has no reservations yet. Raises the error if it has another cause."""
+        if not is_older_release(error):
+            raise error
+        self._rejected_at = time.monotonic()
