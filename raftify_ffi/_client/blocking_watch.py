@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 import weakref
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
@@ -61,7 +63,16 @@ class BlockingWatch(Iterator[T_co]):
         return value
 
     def _next(self, limit: float | None) -> Any:
-        return _END if self._reader.is_closed else self._run("watch()", partial(self._reader.next, limit))
+        reader, begun = self._reader, time.monotonic()
+        while not reader.is_closed:
+            try:
+                request = reader.answered().popleft()
+            except IndexError:
+                pass
+            else:
+                return request.result()
+            self._run("watch()", partial(reader.wait, begun, limit))
+        return _END
 
     def close(self) -> None:
         """Ends the watch, and every `for` loop over it. Any thread or signal handler may call this, more than once."""
@@ -84,25 +95,30 @@ class _Reader(Generic[S]):
         self._values: dict[int, AsyncIterator[Any]] = {}
         #: The request for the next value. It outlives a timeout, or short timeouts would never see an answer.
         self._requests: dict[int, asyncio.Future[Any]] = {}
+        self._answered: dict[int, deque[asyncio.Future[Any]]] = {}
 
-    async def next(self, limit: float | None, subject: S) -> Any:
-        pid, loop = os.getpid(), asyncio.get_running_loop()
-        deadline = None if limit is None else loop.time() + limit
+    def answered(self) -> deque[asyncio.Future[Any]]:
+        """Returns the finished requests. The caller's thread takes them out, so an interrupted wait loses no result."""
+        return self._answered.setdefault(os.getpid(), deque())
+
+    async def wait(self, begun: float, limit: float | None, subject: S) -> None:
+        """Waits until a request has been answered or the watch is closed, for at most `limit` seconds after `begun`."""
+        pid, answered = os.getpid(), self.answered()
         if pid not in self._values:
             self._values[pid] = self._begin(subject)
-        while True:
+        while not answered:
             request = self._requests.get(pid)
             if request is None or request.cancelled():
                 request = self._requests[pid] = asyncio.ensure_future(anext(self._values[pid]))
                 request.add_done_callback(_ignore_error)
             if self.is_closed:  # checked after storing the request, so that this or `close` cancels it
                 request.cancel()
-                return _END
+                return
             if request.done():
-                del self._requests[pid]
-                return request.result()
+                answered.append(self._requests.pop(pid))
+                return
             try:
-                await asyncio.wait([request], timeout=None if deadline is None else deadline - loop.time())
+                await asyncio.wait([request], timeout=None if limit is None else begun + limit - time.monotonic())
             except asyncio.CancelledError:
                 request.cancel()
                 raise

@@ -10,6 +10,7 @@ from cluster import free_addrs
 from polling import eventually
 
 from raftify_ffi import Closed, InvalidArgument, RaftTimeout, connect_blocking, kit
+from raftify_ffi._client.loop_thread import ThreadCall
 
 
 @pytest.fixture
@@ -33,6 +34,25 @@ async def test_a_watch_loses_nothing_however_short_its_timeouts_are(addr):
             shared.counter("a").add(5)
             assert eventually("the second value", lambda: poll(watch)) == [5]
         assert list(watch) == []
+
+    await asyncio.to_thread(program)
+
+
+async def test_an_interrupt_as_a_message_arrives_loses_nothing(addr, monkeypatch):
+    outcome = ThreadCall.outcome
+
+    def interrupted_outcome(call):
+        outcome(call)
+        raise KeyboardInterrupt
+
+    def program():
+        with kit.connect_blocking(addr) as shared, shared.channel("a").subscribe() as messages:
+            for number in (1, 2):
+                shared.channel("a").publish(number)
+            with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+                patch.setattr(ThreadCall, "outcome", interrupted_outcome)
+                next(messages)
+            assert next(messages) == 1
 
     await asyncio.to_thread(program)
 
