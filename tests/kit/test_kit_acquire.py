@@ -6,6 +6,7 @@ import threading
 import pytest
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, kit
+from raftify_ffi._client.loop_thread import ThreadCall
 from raftify_ffi._replicated.calls import ClientAt
 from raftify_ffi.kit._leases import breaks
 
@@ -62,6 +63,39 @@ async def test_any_thread_can_release_a_blocking_lock(addr):
         await asyncio.to_thread(lock.release, await waiting)
         await until(shared, [])
     await asyncio.to_thread(blocking.close)
+
+
+@pytest.mark.parametrize("take", ["acquire", "__enter__"])
+async def test_an_interrupt_just_after_the_grant_releases_the_lock(addr, monkeypatch, take):
+    """A signal handler can raise in any function that the caller's thread enters."""
+    outcome, make_held, callers = ThreadCall.outcome, kit.Held.__init__, []
+
+    def interrupt():
+        if callers == [threading.current_thread()]:
+            callers.clear()
+            raise KeyboardInterrupt
+
+    def interrupted_outcome(call):
+        result = outcome(call)
+        if isinstance(result, (kit.Held, tuple)):  # the bookkeeping is done
+            interrupt()
+        return result
+
+    monkeypatch.setattr(ThreadCall, "outcome", interrupted_outcome)
+    monkeypatch.setattr(kit.Held, "__init__", lambda *arguments: interrupt() or make_held(*arguments))
+
+    def program():
+        with kit.connect_blocking(addr) as shared:
+            lock = shared.lock("a", ttl="1h")
+            callers.append(threading.current_thread())
+            with pytest.raises(KeyboardInterrupt):
+                getattr(lock, take)()
+            lock.release(lock.acquire())
+            assert not lock._blocks
+            with pytest.raises(InvalidArgument, match="is not held"):
+                lock.release()
+
+    await asyncio.to_thread(program)
 
 
 async def test_a_broken_lock_passes_on_and_its_holder_is_told_long_before_a_renewal(addr):

@@ -150,7 +150,7 @@ class BlockingHandle(Generic[H]):
 
     def _begin(self, what: str, work: Callable[[H], Awaitable[T]], undo: Callable[[H, T], Awaitable[object]]) -> T:
         """Like `_run`, for work that must be undone later. If the caller is interrupted just as the work completes,
-        `undo` is called here."""
+        `undo` is called here. Do all bookkeeping in `work`, because Ctrl-C can interrupt any call after this one."""
         done: list[T] = []
 
         async def begin(handle: H) -> T:

@@ -86,10 +86,15 @@ class BlockingLease(BlockingHandle[L]):
         """Waits for the lease, and holds it until `release`, like `Lease.acquire`. `on_lost` runs on a new thread."""
         check_callback(on_lost)
         notify = None if on_lost is None else partial(start_daemon, on_lost, "raftify-lost", awaited=False)
-        claimed = self._begin(
-            "acquire()", lambda lease: lease._acquire(timeout, notify), lambda lease, one: lease._release(one)
-        )
-        return self._acquisitions.add(claimed, threading.current_thread())
+        caller = threading.current_thread()
+
+        async def begin(lease: L) -> Held:
+            return self._acquisitions.add(await lease._acquire(timeout, notify), caller)
+
+        async def undo(lease: L, held: Held) -> None:
+            await lease._release(self._acquisitions.take(lease._terms.name, held, caller))
+
+        return self._begin("acquire()", begin, undo)
 
     def release(self, held: Held | None = None) -> None:
         """Releases a lease that `acquire` has returned, like `Lease.release`. Any thread may call this. On a thread
@@ -105,11 +110,18 @@ class BlockingLease(BlockingHandle[L]):
             raise claimed.error()
 
     def __enter__(self) -> Held:
-        caller = _Caller.current()
-        claimed = self._begin("a lease", lambda lease: lease._claim(caller), lambda lease, one: lease._release(one))
-        held = Held(claimed)
-        self._blocks.append(_Block(held, sys._getframe(1), caller))
-        return held
+        caller, frame = _Caller.current(), sys._getframe(1)
+
+        async def begin(lease: L) -> _Block:
+            self._blocks.append(block := _Block(Held(await lease._claim(caller)), frame, caller))
+            return block
+
+        async def undo(lease: L, block: _Block) -> None:
+            with suppress(ValueError):  # another thread has ended it in place of its own block
+                self._blocks.remove(block)
+                await lease._release(block.held._claimed)
+
+        return self._begin("a lease", begin, undo).held
 
     def _ending_block(self, frame: FrameType) -> _Block:
         """Removes and returns the block that ends. A `with` statement enters and exits in the same frame, even in a
