@@ -98,6 +98,21 @@ async def test_an_interrupt_just_after_the_grant_releases_the_lock(addr, monkeyp
     await asyncio.to_thread(program)
 
 
+async def test_an_interrupt_at_the_end_of_a_block_still_releases_the_lock(addr, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    def program():
+        with kit.connect_blocking(addr) as shared:
+            lock = shared.lock("a", ttl="1h")
+            with pytest.raises(KeyboardInterrupt), lock:
+                monkeypatch.setattr(lock, "_run", interrupt)
+            with shared.lock("a"):
+                pass
+
+    await asyncio.to_thread(program)
+
+
 async def test_a_broken_lock_passes_on_and_its_holder_is_told_long_before_a_renewal(addr):
     async with kit.connect(addr) as shared, kit.connect(addr) as operator:
         lock, tokens = shared.lock("a/b", ttl="10d"), asyncio.Queue()

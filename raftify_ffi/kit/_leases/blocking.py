@@ -22,6 +22,7 @@ from .._common.runner import BlockingHandle, Runner, plain, refuse_async
 from .._connect import Shared
 from .handles import Barrier, Election, Group, Lease, ReadWriteLock, check_callback
 from .held import Acquisitions, Held
+from .keeper import Claimed
 from .state import Holder
 
 T = TypeVar("T")
@@ -101,13 +102,19 @@ class BlockingLease(BlockingHandle[L]):
         that must not block its event loop, the release continues in the background."""
         name = self._make(self._runner.checker)._terms.name
         claimed = self._acquisitions.take(name, held, threading.current_thread())
-        try:
-            with suppress(RaftError):  # if the release fails, the lease expires
-                self._run("release()", lambda lease: lease._release(claimed))
-        finally:
-            claimed.keeper.release_soon(claimed)
+        self._end("release()", claimed)
         if claimed.lost:
             raise claimed.error()
+
+    def _end(self, what: str, claimed: Claimed) -> None:
+        """Releases the claim, in the background if this thread is interrupted or must not block."""
+        is_last = claimed.depth == 1  # otherwise an outer block shares the claim
+        try:
+            with suppress(RaftError):  # if the release fails, the lease expires
+                self._run(what, lambda lease: lease._release(claimed))
+        finally:
+            if is_last:
+                claimed.keeper.release_soon(claimed)
 
     def __enter__(self) -> Held:
         caller, frame = _Caller.current(), sys._getframe(1)
@@ -143,8 +150,7 @@ class BlockingLease(BlockingHandle[L]):
             if kind is None:
                 held._check_process()
             return
-        with suppress(RaftError):  # if the release fails, the lease expires
-            self._run("a lease", lambda lease: lease._release(claimed))
+        self._end("a lease", claimed)
         if kind is None and claimed.lost:
             raise claimed.error()
 
