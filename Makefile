@@ -259,17 +259,19 @@ test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## test r
 	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest tests/compat/test_older_release.py
 
 .PHONY: test-integrations test-integrations-quick
-test-integrations: $(INSTALLED) ## SQLAlchemy's dialect suite and ORM tests, from its source distribution, against a database node
+test-integrations: $(INSTALLED) ## run the integrated frameworks' own test suites, from their source distributions, against our nodes
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations --asyncio
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations celery
 	RAFTIFY_TURN=all $(BIN)/pytest tests/contrib/test_celery_failures.py -n 3
+	$(BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations
 
 test-integrations-quick: $(INSTALLED) ## the slice of test-integrations that `make test` runs
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations --quick $(firstword $(call this_turn,kombu celery kombu celery))
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations test/dialect/test_suite.py test/orm/test_transaction.py \
 		-k 'LastrowidTest or RowCountTest or AutocommitIsolationTest or CleanSavepointTest or RollbackRecoverTest'
+	$(BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations --quick $(sort $(call this_turn,apscheduler django limits apscheduler))
 
 .PHONY: test-raftify-py
 test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client programs against current nodes

@@ -27,6 +27,9 @@ nav:
       - kit/channels.md
   - Integrations:
       - integrations/celery.md
+      - integrations/apscheduler.md
+      - integrations/django.md
+      - integrations/limits.md
   - Operations:
       - operations/deploy.md
       - operations/operating.md

@@ -12,15 +12,19 @@ from pathlib import Path
 PINS = Path(__file__).resolve().parent / "requirements.txt"
 
 
-def sources(name: str, directory: Path) -> Path:
-    """Returns a project's unpacked source distribution. pip checks its hash before it runs any of its code."""
+def sources(name: str, directory: Path, *, isolated: bool = False) -> Path:
+    """Returns a project's unpacked source distribution. pip checks its hash before it runs any of its code.
+
+    With `isolated`, pip installs the project's build backend, which it needs to read the metadata.
+    """
     pins = "".join(line for line in PINS.read_text().splitlines(keepends=True) if line.startswith(f"{name}=="))
     target = directory.resolve() / f"{name}-{hashlib.sha256((pins + sys.version).encode()).hexdigest()[:12]}"
     if not target.exists():
         directory.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=directory) as work:
             (pinned := Path(work, "requirements.txt")).write_text(pins)
-            options = ["--quiet", "--no-deps", "--no-build-isolation", f"--no-binary={name}", "--require-hashes"]
+            options = ["--quiet", "--no-deps", f"--no-binary={name}", "--require-hashes"]
+            options += [] if isolated else ["--no-build-isolation"]
             subprocess.run([sys.executable, "-m", "pip", "download", *options, "-r", pinned, "-d", work], check=True)
             subprocess.run(["tar", "-xf", *Path(work).glob("*.tar.gz"), "-C", work], check=True)
             shutil.move(next(path for path in Path(work).iterdir() if path.is_dir()), target)

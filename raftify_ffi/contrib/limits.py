@@ -1,0 +1,282 @@
+"""Storages for limits, and so for Flask-Limiter and slowapi (docs/integrations/limits.md).
+
+Importing this module registers the schemes `raftify://` and `async+raftify://`. All keys are in one dict, and expire:
+
+- A fixed window is a counter.
+- A sliding window has a counter for each period.
+- A moving window has a running total of its hits, and one key for each hit, named after the total before it. The hits
+  in the window are the difference between the total and the oldest of these keys, so a hit costs the same for any limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from limits import storage
+from limits.aio import storage as aio
+from limits.errors import ConfigurationError
+from limits.storage.base import TimestampedSlidingWindow
+
+from .. import RaftError, Refused, kit
+
+__all__ = ["AsyncRaftifyStorage", "RaftifyStorage"]
+
+T = TypeVar("T")
+
+_MAX_KEY_CHARS: Final = 256
+_FIRST_PAGE_KEYS: Final = 4
+
+
+def _configured(connect: Callable[[], T]) -> T:
+    try:
+        return connect()
+    except RaftError as error:
+        raise ConfigurationError(f"the rate limit storage is misconfigured: {error}") from error
+
+
+def _stored(key: str) -> str:
+    """Hashes long or unprintable keys. They often come from requests, and must not fail or match another's prefix."""
+    if len(key) <= _MAX_KEY_CHARS and key.isprintable():
+        return key
+    return hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()
+
+
+def _total_key(key: str) -> str:
+    """Returns the key of a moving window's total, which is also the prefix of its hits."""
+    return f"{_stored(key)}\t"
+
+
+def _moving_window(page: Sequence[tuple[str, Any, int]], size: int, expiry: int) -> tuple[float, int] | None:
+    """Returns the time of the oldest hit and the number of hits, or None if that takes more than the first `size` keys.
+
+    Keys expire slightly late, so the first hits may have left the window.
+    """
+    now = time.time()
+    for hit_key, hit_time, _ in page[1:]:
+        if hit_time > now - expiry and page[0][0].endswith("\t"):
+            return hit_time, page[0][1] - int(hit_key.rpartition("\t")[2])
+    return None if len(page) == size else (now, 0)
+
+
+def _add_hit(
+    window: kit.Transaction[Any] | kit.BlockingTransaction[Any], key: str, total: int, amount: int, expiry: int
+) -> None:
+    window.set(_total_key(key), total + amount, ttl=expiry)
+    window.set(f"{_total_key(key)}{total:020d}", time.time(), ttl=expiry)
+
+
+class _Periods:
+    """The current and the previous period of a sliding window."""
+
+    def __init__(self, key: str, expiry: int) -> None:
+        now = time.time()
+        self.previous, self.current = self.keys = TimestampedSlidingWindow.sliding_window_keys(
+            _stored(key), expiry, now
+        )
+        self._expiry = expiry
+        self._left = expiry - now % expiry
+
+    def window(self, counts: Mapping[str, int]) -> tuple[int, float, int, float]:
+        previous = counts.get(self.previous, 0)
+        return previous, self._left if previous else 0.0, counts.get(self.current, 0), self._left + self._expiry
+
+    def hits(self, counts: Mapping[str, int]) -> int:
+        return int(counts.get(self.previous, 0) * self._left / self._expiry) + counts.get(self.current, 0)
+
+
+class RaftifyStorage(
+    storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport, TimestampedSlidingWindow
+):
+    """The storage for `raftify://` URLs. It is thread-safe, and keeps working in a forked child.
+
+    Args:
+        uri: The cluster's URL.
+        wrap_exceptions: Whether to raise `limits.errors.StorageError` instead of the `RaftError` that caused it.
+        key_prefix: The name of the dict that holds the counters.
+    """
+
+    STORAGE_SCHEME = ["raftify"]  # noqa: RUF012
+
+    def __init__(self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", **_: object) -> None:
+        super().__init__(uri, wrap_exceptions=wrap_exceptions)
+        # slowapi calls the synchronous storage from its event loop.
+        self._dict = _configured(lambda: kit.connect_blocking(uri, allow_in_event_loop=True).dict(key_prefix))
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        return RaftError
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        return self._dict.increment(_stored(key), amount, ttl=expiry)
+
+    def get(self, key: str) -> int:
+        return int(self._dict.get(_stored(key), 0))
+
+    def get_expiry(self, key: str) -> float:
+        return (self._dict.ttl(_stored(key)) or 0) + time.time()
+
+    def check(self) -> bool:
+        with suppress(RaftError):
+            return self._dict.size() >= 0
+        return False
+
+    def reset(self) -> int:
+        return self._dict.clear()
+
+    def clear(self, key: str) -> None:
+        self._dict.delete(_stored(key))
+        self._dict.clear(_total_key(key))
+
+    def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        size = _FIRST_PAGE_KEYS
+        while not (window := _moving_window(self._dict.scan(_total_key(key), limit=size), size, expiry)):
+            size *= _FIRST_PAGE_KEYS
+        return window
+
+    def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        def fits() -> bool:
+            return self.get_moving_window(key, limit, expiry)[1] + amount <= limit
+
+        def hit(window: kit.BlockingTransaction[Any]) -> bool:
+            total = window.get(_total_key(key), 0)
+            if is_admitted := fits():
+                _add_hit(window, key, total, amount, expiry)
+            return is_admitted
+
+        return fits() and self._dict.transaction(hit)  # a client that is over its limit causes no writes
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        periods = _Periods(key, expiry)
+        return periods.window(self._dict.get_many(periods.keys))
+
+    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        periods = _Periods(key, expiry)
+        counts = self._dict.get_many(periods.keys)
+        if periods.hits(counts) + amount > limit:
+            return False
+        counts[periods.current] = self._dict.increment(periods.current, amount, ttl=2 * expiry)
+        if periods.hits(counts) <= limit:
+            return True
+        with suppress(Refused):  # the window has been cleared
+            self._dict.increment(periods.current, -amount, create=False)
+        return False
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        for period in _Periods(key, expiry).keys:
+            self._dict.delete(period)
+
+
+#: A process id, an event loop and a URL.
+_Place = tuple[int, asyncio.AbstractEventLoop, str]
+#: The connections of the async storages. A forked child keeps its parent's, so that no finalizer touches them.
+_connections: dict[_Place, tuple[kit.Shared, AsyncIterator[None]]] = {}
+
+
+async def _own_connection(place: _Place) -> AsyncIterator[None]:
+    """Closes a connection when its event loop shuts down and finalizes async generators. Storages have no `close`."""
+    try:
+        yield
+    finally:
+        if place[0] == os.getpid():
+            await _connections.pop(place)[0].close()
+
+
+class AsyncRaftifyStorage(
+    aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounterSupport, TimestampedSlidingWindow
+):
+    """The storage for `async+raftify://` URLs. It has the arguments of `RaftifyStorage`, and shares its counters."""
+
+    STORAGE_SCHEME = ["async+raftify"]  # noqa: RUF012
+
+    def __init__(self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", **_: object) -> None:
+        super().__init__(uri, wrap_exceptions=wrap_exceptions)
+        self._url, self._name = uri.removeprefix("async+"), key_prefix
+        _configured(lambda: kit.connect(self._url).dict(key_prefix))
+
+    async def _dict(self) -> kit.Dict[Any]:
+        place = os.getpid(), asyncio.get_running_loop(), self._url
+        if place not in _connections:
+            _connections[place] = kit.connect(self._url), _own_connection(place)
+            await anext(_connections[place][1])
+        return _connections[place][0].dict(self._name)
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        return RaftError
+
+    async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        counters = await self._dict()
+        return await counters.increment(_stored(key), amount, ttl=expiry)
+
+    async def get(self, key: str) -> int:
+        counters = await self._dict()
+        return int(await counters.get(_stored(key), 0))
+
+    async def get_expiry(self, key: str) -> float:
+        counters = await self._dict()
+        return (await counters.ttl(_stored(key)) or 0) + time.time()
+
+    async def check(self) -> bool:
+        counters = await self._dict()
+        with suppress(RaftError):
+            return await counters.size() >= 0
+        return False
+
+    async def reset(self) -> int:
+        counters = await self._dict()
+        return await counters.clear()
+
+    async def clear(self, key: str) -> None:
+        counters = await self._dict()
+        await counters.delete(_stored(key))
+        await counters.clear(_total_key(key))
+
+    async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        counters = await self._dict()
+        size = _FIRST_PAGE_KEYS
+        while not (window := _moving_window(await counters.scan(_total_key(key), limit=size), size, expiry)):
+            size *= _FIRST_PAGE_KEYS
+        return window
+
+    async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        counters = await self._dict()
+
+        async def fits() -> bool:
+            return (await self.get_moving_window(key, limit, expiry))[1] + amount <= limit
+
+        async def hit(window: kit.Transaction[Any]) -> bool:
+            total = await window.get(_total_key(key), 0)
+            if is_admitted := await fits():
+                _add_hit(window, key, total, amount, expiry)
+            return is_admitted
+
+        return await fits() and await counters.transaction(hit)
+
+    async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        counters = await self._dict()
+        periods = _Periods(key, expiry)
+        return periods.window(await counters.get_many(periods.keys))
+
+    async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        counters = await self._dict()
+        periods = _Periods(key, expiry)
+        counts = await counters.get_many(periods.keys)
+        if periods.hits(counts) + amount > limit:
+            return False
+        counts[periods.current] = await counters.increment(periods.current, amount, ttl=2 * expiry)
+        if periods.hits(counts) <= limit:
+            return True
+        with suppress(Refused):
+            await counters.increment(periods.current, -amount, create=False)
+        return False
+
+    async def clear_sliding_window(self, key: str, expiry: int) -> None:
+        counters = await self._dict()
+        for period in _Periods(key, expiry).keys:
+            await counters.delete(period)

@@ -1,0 +1,135 @@
+"""The cache and sessions under real servers and failures. Django's own tests for them run from tests/integrations."""
+
+import asyncio
+import http.client
+import math
+import os
+import signal
+import sys
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
+from processes import Process, free_ports, run_command
+
+from raftify_ffi import kit
+from raftify_ffi.contrib.django import RaftifyCache
+
+pytestmark = [pytest.mark.xdist_group("django"), pytest.mark.hangs_after(600)]
+PROGRAMS = Path(__file__).resolve().parents[1] / "support" / "programs"
+VIEWS = ("sync", "async", "blocking")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _no_clients_left():
+    with no_clients_left():
+        yield
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with kit_nodes(tmp_path_factory.mktemp("node")) as nodes:
+        yield nodes
+
+
+@pytest.fixture
+def url(nodes):
+    return nodes.url(uuid.uuid4().hex)
+
+
+def environment(url, **more):
+    return {**os.environ, "PYTHONPATH": os.pathsep.join([*sys.path, str(PROGRAMS)]), "CACHE_URL": url, **more}
+
+
+@contextmanager
+def site(server, url, directory):
+    """Runs the site, and yields its port."""
+    (port,) = free_ports(1)
+    if server == "gunicorn":
+        command = ["django_site:wsgi", "--preload", "--workers=2", "--timeout=0", f"--bind=127.0.0.1:{port}"]
+        ready, more = "Booting worker", {"PRELOAD": "1", "HOME": str(directory), "XDG_RUNTIME_DIR": str(directory)}
+    else:
+        command, ready, more = ["django_site:asgi", f"--port={port}", "--lifespan=off"], "Uvicorn running", {}
+    with Process([sys.executable, "-m", server, *command], directory, environment(url, **more)) as process:
+        try:
+            process.wait_for_line(ready, PATIENCE_S)
+            yield port
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+class Browser:
+    def __init__(self, port):
+        self.port, self.cookie = port, ""
+
+    def get(self, view):
+        """Returns the numbers of this browser's visits and of all hits, or the status of an error."""
+        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE_S)) as connection:
+            connection.request("GET", f"/{view}", headers={"Cookie": self.cookie})
+            response = connection.getresponse()
+            self.cookie = response.getheader("Set-Cookie", self.cookie).partition(";")[0]
+            return tuple(map(int, response.read().split())) if response.status == 200 else response.status
+
+
+def test_forked_workers_share_sessions_and_counters_through_a_killed_leader(tmp_path):
+    with kit_nodes(tmp_path, 3) as nodes, site("gunicorn", nodes.url(), tmp_path) as port:
+        browsers = [Browser(port) for _ in range(4)]
+        with ThreadPoolExecutor(4) as threads:
+            seen = list(threads.map(lambda browser: [browser.get(view) for view in VIEWS], browsers))
+        assert [[visits for visits, _ in one] for one in seen] == [[1, 2, 3]] * 4
+        assert sorted(hits for one in seen for _, hits in one) == list(range(1, 13))
+        nodes.kill_leader()
+        assert [browser.get("sync") for browser in browsers] == [(4, hits) for hits in range(13, 17)]
+
+
+def test_an_outage_fails_requests_but_logs_nobody_out(tmp_path):
+    with kit_nodes(tmp_path) as nodes, site("uvicorn", nodes.url(timeout=1), tmp_path) as port:
+
+        def visit(view):
+            """Retries, because the deadline is short."""
+            return next(result for _ in range(PATIENCE_S) if (result := browser.get(view)) != 500)[0]
+
+        RaftifyCache(nodes.url(), {}).set("hits", 0, None)
+        browser = Browser(port)
+        before = [visit(view) for view in VIEWS][-1]
+        cookie = browser.cookie
+        nodes.nodes[1].kill()
+        assert [browser.get("sync"), browser.get("async")] == [500, 500]
+        nodes.start(1)
+        assert visit("async") > before >= 3
+        assert browser.cookie == cookie
+
+
+async def test_concurrent_increments_are_atomic_and_keep_the_timeout(url):
+    cache = RaftifyCache(url, {"TIMEOUT": 5000})
+    assert sum(await asyncio.gather(*(asyncio.to_thread(cache.add, "n", 0, 100_000) for _ in range(5)))) == 1
+    assert sorted(await asyncio.gather(*(cache.aincr("n") for _ in range(10)))) == list(range(1, 11))
+    async with kit.connect(url) as shared:
+        assert 5000 < await shared.dict("django.cache").ttl(":1:n") < math.inf
+
+
+async def test_values_keep_their_types(url):
+    cache = RaftifyCache(url, {})
+    values = {"none": None, "true": True, "huge": 1 << 70, "least": -(1 << 63), "bytes": b"1", "float": 1.0}
+    assert await cache.aset_many(values, 10**12) == []
+    assert repr(await cache.aget_many([*values, "absent"])) == repr(values)
+    with pytest.raises(TypeError, match="not a 64-bit integer"):
+        await cache.adecr("true")
+    await cache.adelete_many(values)
+    await cache.adelete_many([])
+    assert await cache.aget_many(values) == {}
+
+
+@pytest.mark.parametrize("location", ["", "redis://127.0.0.1:1", ["raftify://127.0.0.1:1"]], ids=str)
+def test_a_wrong_location_is_improperly_configured(location):
+    with pytest.raises(ImproperlyConfigured, match="raftify://HOST:PORT"):
+        RaftifyCache(location, {})
+
+
+def test_a_wrong_location_stops_the_site_at_startup(tmp_path):
+    done = run_command([sys.executable, "-m", "django_site"], tmp_path, environment("raftify://127.0.0.1"), PATIENCE_S)
+    assert "ImproperlyConfigured: the LOCATION of a RaftifyCache is invalid" in done.stderr

@@ -1,0 +1,163 @@
+"""The storages under Flask-Limiter and slowapi, concurrency and failures. The tests of limits itself run from
+tests/integrations."""
+
+import asyncio
+import os
+import random
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+from kit_nodes import kit_nodes, no_clients_left
+from limits import RateLimitItemPerYear, aio, strategies
+from limits.errors import ConfigurationError, StorageError
+from limits.storage import storage_from_string
+
+import raftify_ffi.contrib.limits
+from raftify_ffi import RaftError
+
+pytestmark = [pytest.mark.xdist_group("limits"), pytest.mark.hangs_after(600)]
+each_strategy = pytest.mark.parametrize("strategy", sorted(strategies.STRATEGIES))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _no_clients_left():
+    with no_clients_left():
+        yield
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with kit_nodes(tmp_path_factory.mktemp("node")) as nodes:
+        yield nodes
+
+
+@pytest.fixture
+def url(nodes):
+    return nodes.url(uuid.uuid4().hex)
+
+
+def limiter_at(url, strategy, **options):
+    known = aio.strategies.STRATEGIES if url.startswith("async+") else strategies.STRATEGIES
+    return known[strategy](storage_from_string(url, **options))
+
+
+def per_decade(amount):
+    """Returns a limit whose window does not end during a test."""
+    return RateLimitItemPerYear(amount, 10)
+
+
+@each_strategy
+def test_threads_and_tasks_together_get_exactly_the_limit(url, strategy):
+    limit, blocking, waiting = per_decade(15), limiter_at(url, strategy), limiter_at(f"async+{url}", strategy)
+
+    async def hit_often():
+        return await asyncio.gather(*(waiting.hit(limit, "ann") for _ in range(12)))
+
+    with ThreadPoolExecutor(4) as threads:
+        hits = [threads.submit(blocking.hit, limit, "ann") for _ in range(12)]
+        assert sum(asyncio.run(hit_often())) + sum(hit.result() for hit in hits) == 15
+    assert asyncio.run(waiting.get_window_stats(limit, "ann")).remaining == 0  # on another event loop
+
+
+@each_strategy
+@pytest.mark.parametrize("seed", range(int(os.environ.get("LIMITS_SEEDS", "1"))))
+def test_both_storages_agree_with_the_memory_storage(url, strategy, seed):
+    model, chance, limit = limiter_at("memory://", strategy), random.Random(seed), per_decade(7)
+    ours = [limiter_at(url, strategy), limiter_at(f"async+{url}", strategy)]
+
+    async def compare():
+        for _ in range(60):
+            who, method = (
+                chance.choice(["a", "a\tb", "x" * 20_000, "\udc80"]),
+                chance.choice(["hit"] * 6 + ["test", "clear"]),
+            )
+            options = {} if method == "clear" else {"cost": chance.choice([1, 1, 2, 3, 8])}
+            result = getattr(chance.choice(ours), method)(limit, who, **options)
+            assert (await result if asyncio.iscoroutine(result) else result) == getattr(model, method)(
+                limit, who, **options
+            )
+            assert ours[0].get_window_stats(limit, who).remaining == model.get_window_stats(limit, who).remaining
+
+    asyncio.run(compare())
+
+
+@pytest.mark.parametrize("scheme", ["", "async+"])
+def test_hits_leave_a_moving_window_on_time_even_if_their_keys_expire_late(url, scheme, monkeypatch):
+    limit, blocking, now = per_decade(30), limiter_at(url, "moving-window"), time.time()
+    assert all(blocking.hit(limit) for _ in range(20))
+    monkeypatch.setattr(raftify_ffi.contrib.limits, "time", SimpleNamespace(time=lambda: now + 2 * limit.get_expiry()))
+    assert blocking.hit(limit, cost=25)
+    stats = limiter_at(scheme + url, "moving-window").get_window_stats(limit)
+    assert (asyncio.run(stats) if scheme else stats) == (now + 2 * limit.get_expiry() + limit.get_expiry(), 5)
+
+
+@each_strategy
+def test_flask_limiter_shares_a_limit_between_applications(url, strategy):
+    from flask import Flask
+    from flask_limiter import Limiter
+
+    def application():
+        app = Flask(__name__)
+        limiter = Limiter(lambda: "ann", app=app, storage_uri=url, strategy=strategy, headers_enabled=True)
+        app.route("/")(limiter.limit("3 per 10 years")(lambda: "hello"))
+        app.limiter = limiter
+
+        def get():
+            with app.test_request_context("/"):
+                return app.full_dispatch_request()
+
+        return get
+
+    responses = [get() for get in [application(), application()] * 2]
+    seen = [(response.status_code, response.headers["X-RateLimit-Remaining"]) for response in responses]
+    assert seen == [(200, "2"), (200, "1"), (200, "0"), (429, "0")]
+
+
+@each_strategy
+async def test_slowapi_limits_an_async_endpoint(url, strategy):
+    from slowapi import Limiter
+    from slowapi.errors import RateLimitExceeded
+    from starlette.requests import Request
+    from starlette.responses import Response
+
+    limiter = Limiter(lambda: "ann", storage_uri=url, strategy=strategy, headers_enabled=True)
+
+    @limiter.limit("2 per 10 years")
+    async def endpoint(request: Request):
+        return Response("hello")
+
+    for remaining in "10":
+        response = await endpoint(Request({"type": "http", "path": "/", "method": "GET"}))
+        assert response.headers["X-RateLimit-Remaining"] == remaining
+    with pytest.raises(RateLimitExceeded):
+        await endpoint(Request({"type": "http", "path": "/", "method": "GET"}))
+
+
+def test_hits_survive_a_killed_leader_and_an_outage_raises_storage_error(tmp_path):
+    limit = per_decade(4)
+    with kit_nodes(tmp_path, 3) as nodes:
+        limiters = [limiter_at(nodes.url(name), name) for name in strategies.STRATEGIES]
+        assert all(limiter.hit(limit, cost=3) for limiter in limiters)
+        nodes.kill_leader()
+        assert [limiter.hit(limit) for limiter in limiters * 2] == [True] * 3 + [False] * 3
+        for node in nodes.nodes.values():
+            node.kill()
+        url = nodes.url(timeout=0.05)
+        for name in strategies.STRATEGIES:
+            with pytest.raises(StorageError):
+                limiter_at(url, name).hit(limit)
+            with pytest.raises(StorageError):
+                asyncio.run(limiter_at(f"async+{url}", name).hit(limit))
+        with pytest.raises(RaftError):
+            limiter_at(url, "fixed-window", wrap_exceptions=False).hit(limit)
+        assert storage_from_string(url).check() is False
+        assert asyncio.run(storage_from_string(f"async+{url}").check()) is False
+
+
+@pytest.mark.parametrize("scheme", ["raftify", "async+raftify"])
+def test_a_wrong_url_is_a_configuration_error(scheme):
+    with pytest.raises(ConfigurationError, match="not the address of one node"):
+        storage_from_string(f"{scheme}://127.0.0.1")

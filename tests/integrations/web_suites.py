@@ -1,0 +1,62 @@
+"""Runs the test suites of APScheduler, Django and limits against a node of `raftify_cli serve`.
+
+    python tests/integrations/web_suites.py DIRECTORY [--quick] [apscheduler | django | limits]...
+
+The suites come from the source distributions that requirements.txt pins, which are unpacked in DIRECTORY. The files
+`*_suite.py` select the tests that apply to every backend, and point them at the node. `--quick` leaves out the tests
+that sleep or depend on the speed of the machine.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "support"))
+
+from kit_nodes import kit_nodes  # noqa: E402
+from sdists import sources  # noqa: E402
+
+PYTEST = ["-m", "pytest", "-q", "-rfE", "--noconftest", "-c", "pytest.ini", "--disable-warnings"]
+PYTEST_INI = "[pytest]\nasyncio_mode = auto\nasyncio_default_fixture_loop_scope = function\n"
+#: By project: the folder to import its tests from, the command, and the arguments for `--quick`.
+SUITES = {
+    "apscheduler": (".", [*PYTEST, HERE / "apscheduler_suite.py"], []),
+    "django": ("tests", [HERE / "django_suite.py"], ["--quick"]),
+    "limits": (
+        ".",
+        [*PYTEST, "-p", "pytest_asyncio.plugin", HERE / "limits_suite.py"],
+        ["-k", "Storages and not expiry"],
+    ),
+}
+
+
+def main(directory: str, *arguments: str) -> int:
+    failed = []
+    with tempfile.TemporaryDirectory() as work, kit_nodes(Path(work)) as nodes:
+        Path(work, "pytest.ini").write_text(PYTEST_INI)
+        for name in [argument for argument in arguments if argument != "--quick"] or SUITES:
+            folder, command, quick = SUITES[name]
+            environment = {
+                **os.environ,
+                "PYTHONPATH": str(sources(name, Path(directory), isolated=name != "django") / folder),
+                "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+                "SUITE_URL": nodes.url(name),
+            }
+            command = [sys.executable, *command, *(quick if "--quick" in arguments else [])]
+            # The strategy tests of limits assert timings, and it marks several of them as flaky.
+            attempts = 3 if name == "limits" and "--quick" not in arguments else 1
+            commands = [command, *[[*command, "--last-failed"]] * (attempts - 1)]
+            if all(subprocess.run(one, cwd=work, env=environment, check=False).returncode for one in commands):
+                failed.append(name)
+    if failed:
+        print(f"failed: {', '.join(failed)}", file=sys.stderr)
+    return int(bool(failed))
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
