@@ -1,4 +1,4 @@
-"""The `celery` workload: a prefork worker with two processes runs empty tasks, and stores their results."""
+"""The `celery` workload: a prefork worker with two processes runs empty tasks."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 from cluster import DATA, HERE, START_TIMEOUT, free_ports
@@ -54,16 +55,16 @@ class Setup:
         self._stack.callback(_kill, process)
         return process
 
-    def _send(self, count: int) -> Callable[[], object]:
+    def _send(self, count: int, ignore_result: bool = False) -> Callable[[], object]:
         """Sends tasks, and returns a function that waits for the last one."""
         for _ in range(count - 1):
-            self._empty.delay()
+            self._empty.apply_async(ignore_result=ignore_result)
         last = self._empty.delay()
         return lambda: last.get(START_TIMEOUT)
 
-    def backlog(self, secs: int) -> float:
+    def backlog(self, secs: int, ignore_result: bool = False) -> float:
         os.killpg(self._worker.pid, signal.SIGSTOP)
-        finish = self._send(count := secs * TASKS_PER_SECOND)
+        finish = self._send(count := secs * TASKS_PER_SECOND, ignore_result)
         start = time.perf_counter()
         os.killpg(self._worker.pid, signal.SIGCONT)
         finish()
@@ -84,8 +85,9 @@ class Setup:
 
 
 FIGURES = {
-    "tasks/s from a backlog": Setup.backlog,
-    "tasks/s while one client sends them": Setup.stream,
+    "tasks/s from a backlog, results ignored": partial(Setup.backlog, ignore_result=True),
+    "tasks/s from a backlog, results stored": Setup.backlog,
+    "tasks/s while one client sends them, results stored": Setup.stream,
     "delay().get(), median ms": Setup.round_trip,
 }
 

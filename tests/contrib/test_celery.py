@@ -160,6 +160,14 @@ def test_bindings_are_shared_between_connections_until_their_queue_is_deleted(
     assert (shared.dict("kombu.bindings").size(), shared.list_queues()) == (0, [])
 
 
+def test_deleting_a_queue_after_a_reply_logs_nothing(url: str, caplog: pytest.LogCaptureFixture) -> None:
+    publish(url, "reply")
+    with connect(url) as connection:
+        receive(connection, 1, no_ack=True)
+        connection.default_channel.after_reply_message_received("mail")
+    assert [record.message for record in caplog.records if record.name == "raftify.celery"] == []
+
+
 def test_a_success_is_final(url: str) -> None:
     backend = app_for(url).backend
     seen = []

@@ -94,6 +94,17 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
             assert ("'unstarted'" in waiting, "'last'" in waiting) == (True, False)
 
 
+@in_turns(2)
+def test_an_idle_worker_reports_an_outage_and_reconnects(tmp_path: Path) -> None:
+    with cluster_of(1, tmp_path) as cluster, app_for(cluster.url()) as app:
+        worker = cluster.worker(cluster.url(timeout=1), "threads")
+        worker.wait_for_line("ready.", PATIENCE_S)
+        cluster.nodes[1].kill()
+        worker.wait_for_line("Connection to broker lost", PATIENCE_S)
+        cluster.start_node(1)
+        assert app.signature("run").delay("after").get(PATIENCE_S) == "after"
+
+
 @in_turns(0, 1)
 def test_beat_continues_after_a_scheduler_and_the_leader_are_killed(tmp_path: Path) -> None:
     with cluster_of(3, tmp_path) as cluster, kit.connect_blocking(url := cluster.url()) as shared:

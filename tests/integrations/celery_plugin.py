@@ -27,6 +27,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     shard, shards = map(int, os.environ["TEST_SHARD"].split("/"))
     items[:] = items[shard::shards]
     for item in items:
+        if "test_trace_log_arguments" in item.nodeid:  # these rely on an earlier test to start the worker
+            item.fixturenames.append("celery_session_worker")
         for pattern, reason in SKIPPED.items():
             if re.search(pattern, item.nodeid):
                 item.add_marker(pytest.mark.skip(reason=reason))

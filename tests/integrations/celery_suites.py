@@ -84,6 +84,7 @@ def main() -> int:
     root = sources(args.suite, args.directory)
     command = [sys.executable, "-m", "pytest", "-q", "-rfE", "--disable-warnings"]
     command += ["-c", os.devnull, "--rootdir", str(root), "-o", "python_classes=test_*", *SUITES[args.suite]]
+    command += ["-o", "faulthandler_timeout=600", "-o", "faulthandler_exit_on_timeout=true"]
     command += [*(["-k", QUICK[args.suite]] if args.quick else []), *extra]
     needs_redis = args.redis or (args.suite == "celery" and not args.quick)
     shards = args.shards if args.suite == "celery" and not args.quick else 1

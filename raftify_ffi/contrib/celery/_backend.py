@@ -86,7 +86,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             raise BackendGetMetaError(f"cannot read from the result backend {self.url}: {error}") from error
 
     def _write(self, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Makes an idempotent call. Nobody else would repeat it, so it is retried during an outage, as on Redis."""
+        """Makes an idempotent call, and retries it during an outage according to `retry_policy`."""
 
         def attempt() -> T:
             try:

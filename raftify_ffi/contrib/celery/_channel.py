@@ -47,10 +47,14 @@ _WAIT_S: Final = 20.0
 #: How many broadcast messages are kept for a slow consumer.
 _MAX_UNREAD_BROADCASTS: Final = 10_000
 _MIN_TTL_S: Final = 0.001
+#: The delivery mode of Celery's monitoring events, and the prefixes of their routing keys.
+_TRANSIENT: Final = 1
+_EVENT_KEYS: Final = ("task.", "worker.")
 #: How long acknowledgements are collected, so that they share one command.
 _ACK_DELAY_S: Final = 0.025
-#: How long a consumer that holds more than half of its prefetch count waits for more room, to take a larger batch.
-_REFILL_DELAY_S: Final = 0.005
+#: The pause before a take that would get few jobs, because the consumer has little room or has just emptied its queues.
+#: It makes batches larger, and keeps the take from delaying the results of the tasks that have just arrived.
+_REFILL_DELAY_S: Final = 0.004
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]
@@ -71,6 +75,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._unacked: dict[str, Job] = {}
         #: Whether the refill delay is running, and whether it has passed since the last take.
         self._delays_refill = self._may_refill = False
+        self._has_emptied_queues = False
         #: The acknowledged jobs that have not been reported, and whether that is scheduled.
         self._acked: deque[Job] = deque()
         self._is_ack_scheduled = False
@@ -142,6 +147,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         if if_empty and self._size(queue):
             return
+        futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)  # later, an acknowledgement would look like a lost lease
         self._transport.subscriptions.pop(queue, None)
         self._transport.routed_queues.discard(queue)
         for key in self._bindings_of(queue):
@@ -161,7 +167,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._run(self._shared.queue(queue).put(dumps(message), priority=priority, attempts=_ATTEMPTS, ttl=ttl))
 
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
-        self._run(self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message)))
+        publish = self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message))
+        if message["properties"].get("delivery_mode") == _TRANSIENT and (routing_key or "").startswith(_EVENT_KEYS):
+            # A worker sends events from its event loop, and would retry a heartbeat there for as long as an outage lasts.
+            self._settle(_send_event(publish))
+        else:
+            self._run(publish)
 
     # ---- consuming ---------------------------------------------------------------------------------------------------
 
@@ -199,7 +210,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if queues := [queue for queue in self._receivers if self._has_jobs(queue)]:
             # worker_disable_prefetch replaces `can_consume`, which must then be asked for every message.
             room = 1 if "can_consume" in vars(self.qos) else self.qos.can_consume_max_estimate() or 1
-            if self._may_refill or 2 * room >= self.qos.prefetch_count:
+            if self._may_refill or (2 * room >= self.qos.prefetch_count and not self._has_emptied_queues):
                 self._taking = take = object()
                 self._may_refill = False
                 self._session.start(self._take(take, queues, min(room, _MAX_JOBS_PER_TAKE)))
@@ -209,7 +220,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     async def _delay_refill(self) -> None:
         def end() -> bool:
-            self._delays_refill, self._may_refill = False, True
+            self._delays_refill, self._may_refill = False, self._taking is None
             return False
 
         await asyncio.sleep(_REFILL_DELAY_S)
@@ -226,6 +237,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         except Exception as error:
             jobs, failure = [], error
             await asyncio.sleep(RETRY_DELAY_S)
+        self._has_emptied_queues = 0 < len(jobs) < count
         self._arrived.extend(jobs)
         transport.inbox.post(partial(self._end_take, take, failure), *[self._deliver_job] * len(jobs))
 
@@ -391,6 +403,13 @@ async def _send_outcome(job: Job, send: Callable[[], Awaitable[bool]]) -> None:
             logger.warning("%s was no longer leased to this consumer, so it may be delivered again", job)
     except RaftError as error:
         logger.warning("%s was not acknowledged, so it will be delivered again: %s", job, error)
+
+
+async def _send_event(publish: Awaitable[None]) -> None:
+    try:
+        await publish
+    except RaftError as error:
+        logger.log(logging.DEBUG if is_outage(error) else logging.WARNING, "an event was not sent: %s", error)
 
 
 async def _take_one(queue: kit.Queue[Any], lease: float) -> Job | None:

@@ -58,7 +58,7 @@ class Chord:
         if count < size + len(added):
             return None
         parts = await self._keys.scan(self._prefix + "part/", limit=None)
-        # A task adds members before it finishes, so this second read includes those of all the parts above.
+        # A task adds members before it finishes, so this second read includes the members that any of these parts added.
         if len(parts) < size + len(await self._keys.scan(self._prefix + "added/", limit=None)):
             return None
         structure = await self._keys.get(self._prefix + "structure")
