@@ -113,6 +113,7 @@ def test_a_requeued_message_is_marked_as_redelivered(url: str) -> None:
         assert [one.delivery_info["redelivered"] for one in (first, second)] == [False, True]
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_forked_child_leaves_its_parents_messages_alone(url: str, shared: kit.BlockingShared) -> None:
     publish(url, "letter")
     with connect(url) as connection:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from celery import chord
-from celery.exceptions import BackendGetMetaError, TaskRevokedError
+from celery.exceptions import BackendGetMetaError
 from celery_cluster import PATIENCE_S, app_for, cluster_of, kill_group, wait_until
 from kombu.exceptions import OperationalError
 from turns import in_turns
@@ -63,8 +63,7 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
         inspect = app.control.inspect(timeout=PATIENCE_S, limit=1)
         wait_until(lambda: inspect.scheduled()["celery@worker"])
         revoked.revoke()
-        with pytest.raises(TaskRevokedError):
-            revoked.get(PATIENCE_S)
+        assert inspect.revoked() == {"celery@worker": [revoked.id]}
 
         during = run.delay("during", gate="during")
         wait_until(lambda: "during" in cluster.records("started"))

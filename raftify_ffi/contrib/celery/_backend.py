@@ -198,7 +198,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         ids = {bytes_to_str(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
         # A watch starts with the current value, so a single task needs no separate read if there is time for that.
         is_watched = len(ids) == 1 and not max_iterations and (timeout is None or timeout >= _MIN_WATCH_S)
-        stored = [None] if is_watched else self._ensure_retryable(self.mget, list(ids))
+        stored = [None] if is_watched else self.mget(map(str.encode, ids))
         found = {key: self.decode_result(value) for key, value in zip(ids, stored) if value is not None}
         ready = {key: meta for key, meta in found.items() if meta["status"] in READY_STATES}
         pending = [] if max_iterations else [key for key in ids if key not in ready]
