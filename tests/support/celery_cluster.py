@@ -15,6 +15,7 @@ from celery import Celery
 from processes import Process, free_ports
 
 from raftify_ffi import connect_blocking, kit
+from raftify_ffi.contrib.celery._session import _sessions
 
 PATIENCE_S = 120.0
 _PROGRAMS = Path(__file__).resolve().parent / "programs"
@@ -93,4 +94,12 @@ class Cluster:
 @contextmanager
 def cluster_of(size: int, directory: Path) -> Iterator[Cluster]:
     with ExitStack() as stack:
-        yield Cluster(stack, directory, size)
+        cluster = Cluster(stack, directory, size)
+        stack.callback(_close_sessions)
+        yield cluster
+
+
+def _close_sessions() -> None:
+    """An application keeps its connections until it exits, but other tests check that the process has none."""
+    while _sessions:
+        _sessions.popitem()[1].close()

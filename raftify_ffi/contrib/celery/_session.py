@@ -82,7 +82,16 @@ class Session:
         #: The background calls that should finish before the process exits.
         self._pending: set[Future[Any]] = set()
         self._loop = asyncio.new_event_loop()
-        threading.Thread(target=self._loop.run_forever, name="raftify-celery", daemon=True).start()
+        self._thread = threading.Thread(target=self._serve, name="raftify-celery", daemon=True)
+        self._thread.start()
+
+    def _serve(self) -> None:
+        self._loop.run_forever()
+        if tasks := asyncio.all_tasks(self._loop):
+            for task in tasks:
+                task.cancel()
+            self._loop.run_until_complete(asyncio.wait(tasks, timeout=FLUSH_TIMEOUT_S))
+        self._loop.close()
 
     def start(self, call: Coroutine[Any, Any, T]) -> Future[T]:
         """Starts a call. Calls start in the order in which one thread submits them."""
@@ -107,6 +116,8 @@ class Session:
         return future
 
     def close(self) -> None:
+        """Waits for the pending calls, then closes the connection and stops the thread."""
+
         async def finish() -> None:
             if pending := [asyncio.wrap_future(future) for future in self._pending.copy()]:
                 await asyncio.wait(pending, timeout=FLUSH_TIMEOUT_S)
@@ -115,6 +126,8 @@ class Session:
         closing = self.start(finish())
         self._is_closed = True
         closing.result()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
 
 
 #: By process id and URL. A forked child keeps its parent's entries, so that no finalizer touches their event loops.
