@@ -57,12 +57,15 @@ class SortedRows:
         return number, bisect_left(columns[len(row) - 1], row[-1], low, high)
 
     def add(self, *row: Any) -> None:
-        """Adds a row that does not exist yet. A value that equals its neighbour's shares that object."""
+        """Adds a row that does not exist yet. A value that equals a neighbour's shares that object."""
         number, at = self._find(row)
         columns = self._chunks[number]
-        neighbour = at - 1 if at else 0
         for column, value in zip(columns, row):
-            column.insert(at, column[neighbour] if column and column[neighbour] == value else value)
+            if at and column[at - 1] == value:
+                value = column[at - 1]
+            elif at < len(column) and column[at] == value:
+                value = column[at]
+            column.insert(at, value)
         self._length += 1
         if len(columns[0]) > _MAX_CHUNK_ROWS:
             half = _MAX_CHUNK_ROWS // 2

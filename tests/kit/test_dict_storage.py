@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import random
+from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
 
@@ -265,3 +266,42 @@ def test_the_index_shares_its_strings_with_the_table() -> None:
         later(dicts, 1)
     rows = [*dicts.items._order, *(row[1:] for row in dicts.items._deadlines)]
     assert len({id(one) for row in (*rows, dicts.items.keys("name")) for one in row}) == 21
+
+
+def test_keys_that_are_added_in_descending_order_share_the_name_of_their_dict() -> None:
+    dicts = Dicts()
+    dicts.write("earlier", {"k": ONE}, {}, {})
+    for key in "fedcba":
+        dicts.write(b"name".decode(), {key: ONE}, {}, {})
+    assert len({id(name) for name, _ in dicts.items._order}) == 2
+
+
+@pytest.mark.parametrize("ttl", [5, "5", "5s", timedelta(seconds=5), 0, -1.0, math.nan], ids=repr)
+def test_a_ttl_from_a_command_of_the_application_expires(ttl: Any) -> None:
+    """The arguments of such a call are not validated."""
+    dicts = Dicts()
+    dicts.write("d", dict.fromkeys(("set", "touched", "other"), ONE), {}, {"set": ttl, "other": 9.0})
+    dicts.touch_key("d", "touched", ttl)
+    dicts.increment_key("d", "incremented", 1, ttl, True)
+    later(dicts, 4)
+    assert dicts.key_count("d") == (4 if ttl in (5, "5", "5s", timedelta(seconds=5)) else 1)
+    later(dicts, 1)
+    assert [*dicts.contents("d").items] == ["other"]
+    later(dicts, 4)
+    assert dicts.names() == []
+
+
+@pytest.mark.parametrize(("data", "ttls"), [("not bytes", {}), (ONE, {"k": "soon"})], ids=["value", "ttl"])
+def test_an_invalid_write_from_a_command_of_the_application_stores_nothing(data: Any, ttls: Any) -> None:
+    dicts = Dicts()
+    with pytest.raises((TypeError, ValueError)):
+        dicts.write("d", {"k": data}, {}, ttls)
+    assert (dicts.names(), dicts.name_page("", None, 9), dicts.items.fresh) == ([], {}, {})
+
+
+def test_a_new_leader_reports_the_time_immediately_so_that_ttls_read_correctly() -> None:
+    dicts = Dicts()
+    dicts.write("d", {"k": ONE}, {}, {"k": 1800.0})
+    later(dicts, 0)
+    machine = SimpleNamespace(state=dicts)
+    assert (_when(machine, (), 0, 0.0, {}), _when(machine, (), 1, 0.0, {})) == (180.0, 0.0)

@@ -30,6 +30,8 @@ from .._common.rows import pair
 #: The header of a record is twice the version. An odd number is followed by the deadline, on the clock of the alarms.
 _HEADER: Final = struct.Struct("<Q")
 _HEADER_WITH_DEADLINE: Final = struct.Struct("<Qd")
+#: The shortest TTL. It keeps deadlines above 0, which stands for no deadline.
+_MIN_TTL_S: Final = 1e-9
 #: Tables up to this length are small.
 _MAX_IMMUTABLE_KEYS: Final = 16
 #: The number of references that a snapshot copies in one step.
@@ -136,14 +138,15 @@ class Items(Replicated):
         return table
 
     def put(self, name: str, key: str, data: bytes, version: int, keeps_ttl: bool = False) -> None:
-        table, deadline = self._writable(name, key), 0.0
+        new = _record(data, version)  # if `data` is not bytes, this raises before anything has changed
+        table = self._writable(name, key)
         if (record := table.get(key)) is None:
             self._order.add(name, key)
         elif keeps_ttl:
-            deadline = _deadline_of(record)
+            new = _record(data, version, _deadline_of(record))
         elif self.fresh or self._deadlines:
             self._forget_ttl(name, key, record)
-        table[key] = _record(data, version, deadline)
+        table[key] = new
 
     def delete(self, name: str, key: str) -> bool:
         """Deletes a key, and returns whether it was stored."""
@@ -164,7 +167,7 @@ class Items(Replicated):
         if self._forget_ttl(name, key, self.tables[name][key]):
             self._set_deadline(name, key, 0.0)
         if seconds is not None:
-            self.fresh[name, key] = self.raft.index, seconds
+            self.fresh[name, key] = self.raft.index, max(_MIN_TTL_S, seconds)  # in this order, it replaces NaN too
             self.raft._alarmed.set()
 
     def _forget_ttl(self, name: str, key: str, record: bytes) -> bool:

@@ -236,8 +236,8 @@ class Dicts(Timed):
         """Replaces or removes the TTL of a key, and returns whether the key exists. Its version stays the same."""
         if self.items.get(name, key) is None:
             return False
+        self.items.set_ttl(name, key, None if ttl is None else self.alarms._seconds(ttl))
         self.alarms.cancel(pair(name, key))
-        self.items.set_ttl(name, key, ttl)
         return True
 
     @added_in(2)
@@ -293,19 +293,20 @@ class Dicts(Timed):
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
             for length in moment._prefix_lengths:
                 changed.update(("newest_with_prefix", name, key[:length]) for key in values)
-        room = self._checkpoint_room
+        room, has_own_ttls = self._checkpoint_room, moment._format >= 2
         for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
+            # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
+            ttl = alarms._seconds(ttls[key]) if has_own_ttls and data is not None and key in ttls else None
             if data is not None:
                 items.put(name, key, data, version, keeps_ttl)
             elif not items.delete(name, key):
                 continue
             if has_alarms:
                 alarms.cancel(pair(name, key))
-            if data is not None and key in ttls:
-                if moment._format >= 2:
-                    items.set_ttl(name, key, ttls[key])
-                else:
-                    alarms.set(pair(name, key), ttls[key])
+            if ttl is not None:
+                items.set_ttl(name, key, ttl)
+            elif data is not None and key in ttls:
+                alarms.set(pair(name, key), ttls[key])
             change = Change(name, key, data, change_version)
             versions[name] = versions.get(name, (self.gone, 0))[0], change_version
             changes[oldest + len(changes)] = change
