@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from contextlib import suppress
 
 from msgspec import msgpack
@@ -80,9 +81,11 @@ class Channels:
         async def next_message() -> int:
             if not is_blocking:
                 return await anext(subscription)
-            while True:  # the event loop's half of `next(timeout)`, whose timeouts must lose nothing
+            reader = subscription._reader
+            while not reader.answered():  # the event loop's half of `next(timeout)`, whose timeouts must lose nothing
                 with suppress(RaftTimeout):
-                    return await subscription._reader.next(self.random.choice([0.05, 3]), client.shared.channel(name))
+                    await reader.wait(time.monotonic(), self.random.choice([0.05, 3]), client.shared.channel(name))
+            return reader.answered().popleft().result()
 
         async def receive() -> None:
             nonlocal low, high
