@@ -166,6 +166,9 @@ pub fn finish(world: &mut World) {
         };
         if done(write) && done(read) {
             served.push(id);
+        } else {
+            // A repair, or the removal of its source, may have been committed only now.
+            world.finish_repairs(limit);
         }
     }
     let members = world.settled().unwrap_or_default();
