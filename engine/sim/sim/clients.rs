@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftify_engine::cluster::ClusterState;
 use raftify_engine::core::Core;
+use raftify_engine::prepare::PrepareMode;
 use raftify_engine::request::{Completion, MemberChange, Reply, Request, Timeout, Token};
 use raftify_engine::{Committed, Error, ErrorCode};
 
@@ -260,6 +261,11 @@ impl World {
         // The client is computed, not drawn, so that other runs stay the same.
         let customer = if first % 10 < self.profile.sessions { 1 + first % 3 } else { 0 };
         let once = customer == 0 && first / 10 % 10 < self.profile.once;
+        // If the session table is smaller than the cluster, members can keep evicting each other's session while the
+        // prepare step holds their commands. Only a deadline ends that. The real table has room for thousands.
+        let config = &self.profile.config;
+        let may_starve = once && config.max_sessions <= 2 && config.prepare != PrepareMode::Never;
+        let timeout = timeout.or(may_starve.then_some(20 * SECOND));
         Some(Act::Propose { node, first, count, padding, timeout, retries, customer, once })
     }
 
