@@ -91,7 +91,7 @@ bench-scale: $(INSTALLED) ## measure speed by node count, command size and comma
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/scale.py $(BENCH)
 
 bench-kit: $(INSTALLED) ## compare the kit's locks, queues, dicts and rows with etcd and Redis
-	@PYTHONPATH=benches BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m kit $(BENCH)
+	@cd benches && BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m kit $(BENCH)
 
 bench-parts: $(INSTALLED) ## benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
 	@cargo build --quiet --release --locked --package raftify-engine --example bench_core --example bench_log
