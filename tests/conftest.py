@@ -166,3 +166,12 @@ def _no_loop_complains(request: pytest.FixtureRequest, caplog: pytest.LogCapture
     gc.collect()
     logger.removeHandler(complaints)
     assert not complaints.unexpected, "\n".join(complaints.unexpected)
+
+
+@pytest.fixture(autouse=True)
+def _own_import_path() -> Iterator[None]:
+    """The CLI adds its working directory to `sys.path`. Tests pass that list on to their subprocesses, which would then
+    import the source tree instead of the installed package."""
+    before = list(sys.path)
+    yield
+    sys.path[:] = before

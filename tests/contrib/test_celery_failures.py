@@ -31,6 +31,7 @@ def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path) -> 
         run = app.signature("run")
         doomed = cluster.worker(url, pool, "doomed", LEASE_S)
         held = run.delay("held", gate="held")
+        doomed.wait_for_line("received", PATIENCE_S)
         wait_until(lambda: cluster.records("started"))
         kill_group(doomed)
         cluster.open_gate("held")
