@@ -230,7 +230,8 @@ async def test_a_name_for_others_and_an_address_to_listen_at(tmp_path: Path) -> 
     raft = Raft.bootstrap(1, addr, HashStore(), config)
     assert (raft.addr, raft.config.listen_addr, config.listen_addr) == (f"localhost:{port}", addr, None)
     running = raft.run()
-    await (await RaftServiceClient.build(addr)).propose(b"a=1", timeout=60)
+    async with await RaftServiceClient.build(addr) as client:
+        await client.propose(b"a=1", timeout=60)
     await raft.close()
     await running
 
