@@ -469,6 +469,11 @@ impl Driver {
             self.threads.log.write(write, (waits && !self.blocking_jobs.shared()).then_some(&blocking_jobs));
         }
         self.post(actions.messages);
+        if self.held_back.is_none() {
+            // The status must already show whatever the application learns next, including from its state machine.
+            self.status_due |= !actions.events.is_empty();
+            self.publish();
+        }
         for request in actions.machine {
             self.ask_machine(request);
         }
@@ -540,6 +545,8 @@ impl Driver {
         if let (Some(events), Err(error)) = (self.held_back.take(), &mut why) {
             let log_dir = directory(&self.options).join(LOG_DIR);
             memory::remember(error, log_dir, self.lock.upgrade(), patience).await;
+            self.status_due = true;
+            self.publish();
             self.tell_all(events);
         }
         // Snapshot files are closed first: by the time the state machine reads or writes again, the

@@ -82,6 +82,10 @@ impl Sink for Mutex<Heard> {
     fn machine(&self, request: MachineRequest) {
         let breaks = lock(self).breaks && matches!(request, MachineRequest::Snapshot { .. });
         assert!(!breaks, "as a test wants it");
+        if let MachineRequest::Apply(batch) = &request {
+            let last = batch.entries.last().map_or(0, |entry| entry.index);
+            lock(self).compare("a command", |status| status.commit_index >= last);
+        }
         let _ = lock(self).machine.as_ref().map(|to| to.send(request));
     }
     fn event(&self, event: Event) {
@@ -266,7 +270,7 @@ fn whoever_is_told_of_something_finds_it_in_the_status() {
         let mut heard = lock(&member.sink);
         heard.compares = None;
         let compared: Vec<_> = heard.compared.iter().copied().collect();
-        assert_eq!(compared, ["a change", "a leader", "a result", "a role"]);
+        assert_eq!(compared, ["a change", "a command", "a leader", "a result", "a role"]);
     }
     for member in &members {
         member.node.close(Duration::from_secs(10));

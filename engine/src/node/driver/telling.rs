@@ -32,9 +32,6 @@ fn describe(Difference { label, index, groups }: &Difference) -> String {
 impl Driver {
     /// Sends all waiting completions, then these events, to the sink.
     pub(super) fn tell_all(&mut self, events: Vec<Event>) {
-        // Publish the status first, so that it already reflects any change that the application is notified of.
-        self.status_due |= !events.is_empty();
-        self.publish();
         let completions = std::mem::take(&mut self.untold);
         self.complete(completions);
         for event in events {
