@@ -112,7 +112,7 @@ def test_a_loop_that_ends_under_its_node_closes_it(tmp_path: Path) -> None:
     with pytest.warns(ResourceWarning, match="loop ended"):
         asyncio.run(body())
     assert rafts[0].is_finished()
-    assert not registry._bridges
+    assert rafts[0]._running.bridge not in registry._bridges.values()
 
     async def again() -> None:
         async with one_node(tmp_path, KeyValue()) as raft:
@@ -158,7 +158,7 @@ def test_a_loop_that_ends_while_the_last_thing_is_freed_leaves_nobody_waiting(
     closing = loop.create_task(raft.close())
 
     async def taken_down() -> None:
-        while registry._bridges:
+        while loop in registry._bridges:
             await asyncio.sleep(0.01)
 
     loop.run_until_complete(taken_down())

@@ -89,8 +89,9 @@ async def test_a_watch_that_is_dropped_ends_its_request(addr):
 async def test_calls_on_an_event_loop_are_opt_in(addr):
     with pytest.raises(InvalidArgument, match="allow_in_event_loop=True"):
         connect_blocking(addr).status()
-    with pytest.raises(RaftTimeout):
-        pickle.loads(pickle.dumps(connect_blocking(*free_addrs(1), allow_in_event_loop=True))).propose(b"", timeout=0)
+    pickled = pickle.dumps(connect_blocking(*free_addrs(1), allow_in_event_loop=True))
+    with pickle.loads(pickled) as client, pytest.raises(RaftTimeout):
+        client.propose(b"", timeout=0)
 
     async def view():
         with kit.connect_blocking(addr, allow_in_event_loop=True) as shared, shared.lock("a"):

@@ -245,10 +245,12 @@ async def test_releases_in_between_had_a_logger_before_the_members(tmp_path: Pat
     tasks.append(second.run())
     await second.join(ticket)
     await Raft.member_bootstrap_ready(first_addr, 2, Log())
-    assert json.loads(await (await compat.RaftServiceClient.build(addr)).get_peers()) == {
+    client = await compat.RaftServiceClient.build(addr)
+    assert json.loads(await client.get_peers()) == {
         "1": {"addr": first_addr, "role": "Voter"},
         "2": {"addr": addr, "role": "Voter"},
     }
+    await client.close()
     peers = await second.get_raft_node().get_peers()
     assert [(node_id, str(peer.get_role())) for node_id, peer in peers.items()] == [(1, "Voter"), (2, "Voter")]
     for one in (second, first):

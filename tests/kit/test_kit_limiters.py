@@ -137,6 +137,8 @@ async def test_closing_the_client_cancels_the_reservations_of_its_waiters(cluste
         async with kit.connect(cluster.addrs[1]) as shared:
             waits = asyncio.gather(*(shared.limiter("api", HOURLY).wait() for _ in range(11)), return_exceptions=True)
             await reserved(other, 10)
+            while sum(queue.size for queue in shared._waiters._queues.values()) < 10:  # the replies have arrived
+                await asyncio.sleep(0.01)
         assert [type(one) for one in await waits].count(Closed) == 10
         assert [one.reserved for one in await other.list_limiters()] == [0]
 

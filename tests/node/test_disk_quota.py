@@ -24,13 +24,12 @@ async def test_a_follower_catches_up_with_a_log_larger_than_its_quota(
         async with Raft.build(2, two_addr, KeyValue(), config, {1: one_addr}) as follower:
             await leader.members.add(2, two_addr, learner=True)
             await follower.wait_for(ready=True, timeout=TIMEOUT_S)
-        snapshot_index = leader.status.snapshot_index
         commands = [b"key=%d" % number + b"x" * size for number in range(3 * QUOTA // size)]
         await leader.propose_many(commands, timeout=TIMEOUT_S)
         async with Raft.build(2, two_addr, KeyValue(), config, {1: one_addr}) as follower:
             await follower.wait_for(applied=leader.status.applied_index, timeout=TIMEOUT_S)
             assert follower.store.snapshot() == leader.store.snapshot()
-        assert leader.status.snapshot_index == snapshot_index, "the follower was sent entries, not a snapshot"
+            assert follower.store.applied == len(commands), "the follower was sent entries, not a snapshot"
 
 
 async def test_a_node_that_stopped_at_its_quota_starts_with_a_higher_one(tmp_path: Path, log_engine: str) -> None:

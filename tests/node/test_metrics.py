@@ -248,7 +248,8 @@ def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) 
                 == ["ok"] * PAGE["save alerts.yml"].count("- alert:")
             ),
         )
-        assert prometheus.ask(r"""raftify_queue_jobs{queue='a "quoted" \\ name',state="waiting"}""") == [1.0]
+        waiting = r"""raftify_queue_jobs{queue='a "quoted" \\ name',state="waiting"}"""
+        assert eventually("a scrape includes the kit's metrics", lambda: prometheus.ask(waiting)) == [1.0]
         (missing,) = re.findall(r"expr: (.*peer_connected.*)", PAGE["save alerts.yml"])
         third.kill()
         eventually("the alert sees that node 3 is unreachable", lambda: prometheus.ask(missing) == [0.0])

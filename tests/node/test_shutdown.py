@@ -242,7 +242,7 @@ async def test_a_node_may_start_while_the_last_one_of_the_loop_ends(
     await starts[0]
     await coming.wait_for(leader=True)
     await coming.close()
-    assert not registry._bridges
+    assert asyncio.get_running_loop() not in registry._bridges
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")

@@ -57,7 +57,8 @@ async def open_browser(tmp_path: Path) -> AsyncIterator[Browser]:
         listening = await asyncio.to_thread(chromium.wait_for_line, "DevTools listening on", TIMEOUT)
         address = listening.split("//")[1].split("/")[0]
         async with aiohttp.ClientSession() as session:
-            async with session.get(f"http://{address}/json/list") as reply:
-                (page,) = [one for one in await reply.json() if one["type"] == "page"]
+            # Chromium listens before it has opened its first page, so ask for a new one.
+            async with session.put(f"http://{address}/json/new") as reply:
+                page = await reply.json()
             async with session.ws_connect(page["webSocketDebuggerUrl"]) as connection:
                 yield Browser(connection)
