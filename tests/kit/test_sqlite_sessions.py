@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
+import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
 from cluster import one_node
 from sqlite_clusters import stores
-from sqlite_store import opened
+from sqlite_store import Alone, opened
 
 from raftify_ffi import Refused
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import transactions
+from raftify_ffi.kit._sqlite import checkpoints, queries, transactions
 from raftify_ffi.kit._sqlite.format import Action, Begin, read_indexed_rows, write_request, write_session_query
 from raftify_ffi.kit._sqlite.sessions import Session, Settings
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0
+ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n)"
 
 
 @asynccontextmanager
@@ -72,8 +75,7 @@ async def test_cancelling_a_query_stops_it_on_the_node(
         for sql in statements:
             await session.execute(sql)
         running = store._opened.writer.watchdog._watches
-        endless = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n) SELECT count(*) FROM n"
-        query = asyncio.create_task(session.execute(endless))
+        query = asyncio.create_task(session.execute(f"{ENDLESS} SELECT count(*) FROM n"))
         while not running:
             await asyncio.sleep(0.01)
         query.cancel()
@@ -103,6 +105,64 @@ async def test_a_failed_first_read_leaves_no_snapshot_open(tmp_path: Path) -> No
         with pytest.raises(Refused, match="no such table"):
             await db.methods.query(write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT_S, True, None, 0))
         assert not db.store._opened.queries._transactions
+
+
+async def write_and_measure(db: Alone, size: int) -> int:
+    """Writes a value, and returns the size of the write-ahead log after the next write."""
+    await db.run(f"INSERT INTO t VALUES (zeroblob({size}))")
+    await asyncio.to_thread(db.store._opened.writer._checkpoints.make)
+    await db.run("INSERT INTO t VALUES (1)")
+    return Path(f"{db.path}-wal").stat().st_size
+
+
+@pytest.mark.parametrize("format", [1, 2])
+async def test_a_full_write_ahead_log_ends_the_reads_that_pin_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: int
+) -> None:
+    monkeypatch.setattr(checkpoints, "_TRUNCATE_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(queries, "_READ_GRACE_S", 0.0)
+    async with opened(tmp_path / "data.db", max_wal_bytes=500_000, idle_timeout=3600) as db:
+
+        async def read(id: bytes, sql: str, read_index: int | None = None) -> tuple[list[tuple[int]], int]:
+            return read_indexed_rows(
+                await db.methods.query(write_session_query(id, sql, (), 3600, True, read_index, 0))
+            )
+
+        db.format = format
+        await db.run("CREATE TABLE t (v)", "INSERT INTO t VALUES (1)")
+        assert await read(b"idle", "SELECT v FROM t") == await read(b"busy", "SELECT v FROM t") == ([(1,)], 2)
+        assert await write_and_measure(db, 200_000) > 200_000
+        assert await read(b"idle", "SELECT v FROM t", 2) == ([(1,)], 2)
+        running = asyncio.create_task(read(b"busy", f"{ENDLESS} SELECT count(*) FROM t, n", 2))
+        while not db.store._opened.writer.watchdog._watches:
+            await asyncio.sleep(0.01)
+        assert await write_and_measure(db, 400_000) < 100_000
+        with pytest.raises(Refused, match=r"query was stopped.*max_wal_bytes=500000"):
+            await running
+        with pytest.raises(Refused, match=r"snapshot is gone.*max_wal_bytes=500000"):
+            await read(b"idle", "SELECT v FROM t", 2)
+        assert await db.ask("SELECT count(*) FROM t") == [(5,)]
+
+
+async def test_writes_continue_while_another_process_pins_a_full_write_ahead_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checkpoints, "_TRUNCATE_TIMEOUT_S", 0.0)
+    async with opened(tmp_path / "data.db", max_wal_bytes=500_000) as db:
+        await db.run("CREATE TABLE t (v)")
+        with closing(sqlite3.connect(db.path)) as other:
+            other.executescript("BEGIN; SELECT * FROM t")
+            assert await write_and_measure(db, 600_000) > 600_000
+            assert not db.store._opened.writer._checkpoints.is_overdue
+        assert await write_and_measure(db, 600_000) < 100_000
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts temporary files")
+async def test_a_query_cannot_fill_the_disk_with_temporary_files(tmp_path: Path) -> None:
+    async with opened(tmp_path / "data.db", max_write_bytes=1 << 20) as db:
+        query = write_session_query(b"id", f"{ENDLESS} SELECT randomblob(99) FROM n ORDER BY 1", (), 60, False, None, 0)
+        with pytest.raises(Refused, match="temporary files exceeded max_write_bytes"):
+            await db.methods.query(query)
 
 
 async def test_a_last_row_id_out_of_range_does_not_stop_the_leader(tmp_path: Path) -> None:

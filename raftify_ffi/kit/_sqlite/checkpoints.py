@@ -5,6 +5,9 @@ SQLite resets the WAL only if a transaction begins after every page has been mov
 load. So once the WAL is large, commands are blocked for one checkpoint. To keep that one short, several others run back
 to back before it. Each moves only the pages written during the previous one, until one is short enough that commands
 can wait for the next.
+
+A reader also prevents the reset. So once the WAL exceeds `max_wal_bytes`, commands are blocked while the node ends its
+own readers and truncates it.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from ..._util.threads import start_daemon
-from .file import connect
+from .file import PAGE_BYTES, connect
 from .syncs import OpenFile
 
 #: The seconds between two checkpoints.
@@ -31,12 +34,15 @@ _HUGE_WAL_PAGES: Final = 65536
 #: The target duration in seconds of a blocking checkpoint, and the maximum number of checkpoints leading up to it.
 _SHORT_CHECKPOINT_S: Final = 0.1
 _MAX_ATTEMPTS: Final = 8
+#: How long commands wait for readers to leave a full WAL, and the pause between attempts to truncate it.
+_TRUNCATE_TIMEOUT_S: Final = 2.0
+_TRUNCATE_RETRY_DELAY_S: Final = 0.01
 
 
 class Checkpoints:
     """The checkpoints of one file."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, max_wal_bytes: int) -> None:
         self._path = path
         self._not_before = time.monotonic() + _INTERVAL_S
         self._running = False
@@ -46,6 +52,9 @@ class Checkpoints:
         #: The number of pages in the write-ahead log at the last checkpoint.
         self._pages = 0
         self._limit = _LARGE_WAL_PAGES
+        self._max_pages = max_wal_bytes // PAGE_BYTES
+        #: The size in pages above which the log is full. It is raised if a reader cannot be ended.
+        self._full_pages = self._max_pages
         self._database = OpenFile(path)
         #: The seconds that the last checkpoint took.
         self._took = 0.0
@@ -73,6 +82,8 @@ class Checkpoints:
     @property
     def is_overdue(self) -> bool:
         """Whether commands must wait for `empty_log`, so that the write-ahead log can be reset."""
+        if self._pages > self._full_pages:
+            return True
         if self._running or self._pages <= self._limit:
             return False
         return self._took < _SHORT_CHECKPOINT_S or self._pages > _HUGE_WAL_PAGES
@@ -93,21 +104,32 @@ class Checkpoints:
                 # A reader either prevents that reset, or, if the log is already empty, prevents the checkpoint.
                 reader.executescript("BEGIN; PRAGMA schema_version")
                 _, self._pages, moved = db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-                # Another process's long read transaction can prevent pages from being moved.
+                self._full_pages = min(self._full_pages, self._pages + self._max_pages)
+                # A long read transaction can prevent pages from being moved.
                 self._limit = _LARGE_WAL_PAGES if moved == self._pages else 2 * self._pages
                 # SQLite syncs the database only when a checkpoint reaches the end of the log. Under load that is the
                 # blocking checkpoint, which would then have to sync every page.
                 self._database.sync()
             self._took = time.monotonic() - begun
 
-    def empty_log(self) -> None:
+    def empty_log(self, truncate: Callable[[], bool], end_old_reads: Callable[[], None]) -> None:
         """Checkpoints all pages while no command is running. The next transaction then resets the write-ahead log,
-        unless another process is reading."""
+        unless someone is reading. A full log is truncated instead."""
         self.make()
-        if self._limit == _LARGE_WAL_PAGES:
-            self._pages = 0
+        with self._in_use:
+            if self._pages > self._full_pages:
+                deadline = time.monotonic() + _TRUNCATE_TIMEOUT_S
+                while not truncate():
+                    if time.monotonic() > deadline:  # another process is reading, or a snapshot is being copied
+                        self._full_pages = self._pages + self._max_pages
+                        return
+                    end_old_reads()
+                    time.sleep(_TRUNCATE_RETRY_DELAY_S)
+                self._pages, self._limit, self._full_pages = 0, _LARGE_WAL_PAGES, self._max_pages
+            elif self._limit == _LARGE_WAL_PAGES:
+                self._pages = 0
 
-    def exclusively(self, work: Callable[[], None]) -> None:
+    def exclusively(self, work: Callable[[], object]) -> None:
         """Runs work while no checkpoint does."""
         with self._in_use:
             work()

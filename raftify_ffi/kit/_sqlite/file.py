@@ -38,7 +38,7 @@ _SETTINGS: Final = (
 )
 BUSY_TIMEOUT_PRAGMA: Final = "PRAGMA busy_timeout = 1000"
 
-_PAGE_BYTES: Final = 4096
+PAGE_BYTES: Final = 4096
 #: SQLite's result codes for a corrupt file, and for an inconsistent virtual table.
 _CORRUPT, _CORRUPT_VTAB = 11, 267
 
@@ -82,7 +82,7 @@ def page_damage(db: sqlite3.Connection) -> str:
 def used_bytes(db: sqlite3.Connection) -> int:
     """Returns the size of the pages that are in use."""
     ((pages,),), ((free,),) = db.execute("PRAGMA page_count"), db.execute("PRAGMA freelist_count")
-    return int(pages - free) * _PAGE_BYTES
+    return int(pages - free) * PAGE_BYTES
 
 
 def create_private(path: Path) -> None:
@@ -213,15 +213,17 @@ class DatabaseFile:
         self.db.execute(f"PRAGMA foreign_keys = {enforced:d}")
         self.begin()
 
-    def truncate_log(self) -> None:
-        """Frees the disk space of the write-ahead log, unless someone is reading. Blocks on disk I/O."""
+    def truncate_log(self) -> bool:
+        """Frees the disk space of the write-ahead log. Returns False if someone is reading. Blocks on disk I/O."""
+        is_busy = False
         if self.db.in_transaction:
             self.db.execute("ROLLBACK")
         self.db.execute("PRAGMA busy_timeout = 0")
-        with contextlib.suppress(sqlite3.Error):
-            self.db.execute("PRAGMA main.wal_checkpoint(TRUNCATE)").fetchall()
+        with contextlib.suppress(sqlite3.Error):  # the next command reports a full or failing disk
+            ((is_busy, _, _),) = self.db.execute("PRAGMA main.wal_checkpoint(TRUNCATE)").fetchall()
         self.db.execute(BUSY_TIMEOUT_PRAGMA)
         self._keep_write_lock()
+        return not is_busy
 
     # ---- transactions ------------------------------------------------------------------------------------------------
 

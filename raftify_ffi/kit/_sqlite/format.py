@@ -437,10 +437,9 @@ def database_locked() -> Refused:
     )
 
 
-def stale_snapshot() -> Refused:
+def stale_snapshot(advice: str = "roll back and retry, or use BEGIN IMMEDIATE") -> Refused:
     return Refused(
-        "database is locked: another connection has written since this transaction first read; roll back and retry, or "
-        "use BEGIN IMMEDIATE",
+        f"database is locked: another connection has written since this transaction first read; {advice}",
         code="sqlite3.OperationalError",
         data={"sqlite_errorcode": 517, "sqlite_errorname": "SQLITE_BUSY_SNAPSHOT"},
         committed=False,

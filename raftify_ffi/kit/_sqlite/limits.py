@@ -37,13 +37,14 @@ MAX_VALUE_BYTES: Final = 1_000_000_000
 
 @dataclass(frozen=True)
 class WriteLimits:
-    """The settings of an `SqliteStore` that limit writes."""
+    """The settings of an `SqliteStore` that limit writes and queries."""
 
     write_timeout: float
     idle_timeout: float
     max_write_memory: int
     max_write_bytes: int
     max_transaction_size: int
+    max_wal_bytes: int
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
@@ -97,12 +98,12 @@ def resident_bytes() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
-def _written_bytes(thread_id: int, wal: Path) -> int:
+def written_bytes(thread_id: int, wal: Path | None = None) -> int:
     """Returns a counter of the bytes that a thread has written. Only Linux counts temporary files, too."""
     with contextlib.suppress(OSError):
         return _proc_number(f"/proc/self/task/{thread_id}/io", 3)
     with contextlib.suppress(OSError):
-        return wal.stat().st_size
+        return 0 if wal is None else wal.stat().st_size
     return 0
 
 
@@ -117,14 +118,14 @@ class Budget:
         self.seconds: float = earlier.seconds if earlier else 0.0
         self.written: int = earlier.written if earlier else 0
         self._start = time.monotonic() - self.seconds
-        self._written_before = _written_bytes(self._thread_id, wal) - self.written
+        self._written_before = written_bytes(self._thread_id, wal) - self.written
         self._memory_before = resident_bytes()
 
     def exceeded(self, written: int = 0) -> str:
         """Describes the limit that is exceeded, if any. `written` is a lower bound for the bytes written."""
         limits, now = self._limits, time.monotonic()
         self.seconds = now - self._start
-        self.written = max(written, _written_bytes(self._thread_id, self._wal) - self._written_before)
+        self.written = max(written, written_bytes(self._thread_id, self._wal) - self._written_before)
         if now > self._deadline:
             return "did not finish before the caller's deadline; pass a larger timeout="
         if self.seconds > limits.write_timeout:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import math
 import sqlite3
+import threading
 import time
 from collections.abc import Awaitable
 from functools import partial
@@ -21,9 +22,10 @@ from msgspec import msgpack
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
+from ..._util.threads import tell
 from .file import BUSY_TIMEOUT_PRAGMA, DatabaseFile, connect
 from .format import CANCEL_PREFIX, ID_BYTES, EncodedRows, SessionQuery, read_query, refusal_of, stale_snapshot
-from .limits import Watchdog, WriteLimits, limit_values, resident_bytes, stopping_functions
+from .limits import Watchdog, WriteLimits, limit_values, resident_bytes, stopping_functions, written_bytes
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import CHANGES, PLACE, QueryRules
 from .syntax import classify, with_numbered_parameters
@@ -33,6 +35,8 @@ from .workers import Workers
 _MAX_RESULT_BYTES: Final = (64 << 20) - 4096
 _MAX_THREADS: Final = 8
 _MAX_READ_TRANSACTIONS: Final = 128
+#: How long a read may take even if it keeps a full write-ahead log from being truncated.
+_READ_GRACE_S: Final = 0.5
 _MAX_KNOWN_QUERIES: Final = 4096
 _MAX_KNOWN_SQL_LENGTH: Final = 16_384
 
@@ -52,8 +56,9 @@ class Reader(NamedTuple):
 
     db: sqlite3.Connection
     rules: QueryRules
-    #: In a read transaction, the log index of the state that it sees.
+    #: In a read transaction, the log index of the state that it sees, and the `time.monotonic()` of its first read.
     read_index: int | None = None
+    began: float = math.inf
 
 
 def _rows(db: sqlite3.Connection, sql: str, parameters: Any, read_index: int | None = None) -> bytes:
@@ -82,6 +87,9 @@ class Queries:
         self._transactions: dict[bytes, tuple[Reader, asyncio.TimerHandle]] = {}
         #: Replaced when the schema changes.
         self._known: dict[str, KnownQuery] = {}
+        #: Reads that began before this `time.monotonic()` must end.
+        self._oldest_read = -math.inf
+        self._loop = asyncio.get_running_loop()
         self._closing = False
 
     def tables_of(self, sql: str) -> frozenset[str] | None:
@@ -150,13 +158,25 @@ class Queries:
             raise
 
     def _run(self, reader: Reader, query: SessionQuery, deadline: float) -> bytes:
-        most_memory = resident_bytes() + self._limits.max_write_memory + 2 * _MAX_RESULT_BYTES
+        limits, thread_id, began = self._limits, threading.get_native_id(), min(reader.began, time.monotonic())
+        most_memory = resident_bytes() + limits.max_write_memory + 2 * _MAX_RESULT_BYTES
+        most_written = 0  # set by the first check, which short queries never reach
 
         def check() -> str:
+            nonlocal most_written
             if query.id and query.id in self._watchdog.cancelled:
                 return "the query was cancelled"
             if self._closing or time.monotonic() > deadline:
                 return "the query was not answered before its deadline"
+            if began < self._oldest_read:
+                return (
+                    "the query was stopped, because the write-ahead log has exceeded "
+                    f"max_wal_bytes={limits.max_wal_bytes}; retry with a shorter read, or raise that setting of SqliteStore"
+                )
+            written = written_bytes(thread_id)
+            most_written = most_written or written + limits.max_write_bytes
+            if written > most_written:
+                return f"the query's temporary files exceeded max_write_bytes={limits.max_write_bytes}; ask for less"
             return "the query needs too much memory; ask for less" if resident_bytes() > most_memory else ""
 
         with self._watchdog.watching(reader.db, check) as watch, stopping_functions(watch):
@@ -211,11 +231,16 @@ class Queries:
             db.execute("BEGIN")
             ((applied,),) = db.execute(f"SELECT ifnull(max(applied), 0) FROM {PLACE}").fetchall()
             if read_index is not None and self._file.changed_at > read_index:
-                raise stale_snapshot()
+                raise stale_snapshot(
+                    "its snapshot is gone, so roll back and retry. A node drops a snapshot after "
+                    f"idle_timeout={self._limits.idle_timeout:g} seconds, or once its write-ahead log exceeds "
+                    f"max_wal_bytes={self._limits.max_wal_bytes}"
+                )
         except BaseException:
             db.close()
             raise
-        return Reader(db, QueryRules(db), max(applied, query.known_index) if read_index is None else read_index)
+        read_index = max(applied, query.known_index) if read_index is None else read_index
+        return Reader(db, QueryRules(db), read_index, time.monotonic())
 
     def _take_transaction(self, id: bytes) -> Reader | None:
         if id not in self._transactions:
@@ -228,9 +253,15 @@ class Queries:
         if (reader := self._take_transaction(id)) is not None:
             reader.db.close()
 
-    def end_transactions(self) -> None:
-        for id in list(self._transactions):
-            self._end_transaction(id)
+    def end_transactions(self, began_before: float = math.inf) -> None:
+        for id, (reader, _) in list(self._transactions.items()):
+            if reader.began < began_before:
+                self._end_transaction(id)
+
+    def end_old_reads(self) -> None:
+        """Ends all but the latest queries and read transactions. Thread-safe."""
+        self._oldest_read = time.monotonic() - _READ_GRACE_S
+        tell(self._loop, self.end_transactions, self._oldest_read)
 
 
 def _inspect(db: sqlite3.Connection, sql: str, parameters: Any) -> KnownQuery:

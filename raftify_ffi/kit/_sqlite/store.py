@@ -56,6 +56,8 @@ class SqliteStore:
         max_write_bytes: How many bytes one transaction may write to disk.
         max_transaction_size: How many bytes of SQL and parameters an interactive transaction may have. Keep it below
             `max_proposal_size`.
+        max_wal_bytes: How large the write-ahead log may grow before the node ends the read transactions and queries
+            that keep it from being reset.
 
     Example:
         ```python
@@ -76,6 +78,7 @@ class SqliteStore:
         max_write_memory: int = 256 << 20,
         max_write_bytes: int = 1 << 30,
         max_transaction_size: int = 15 << 20,
+        max_wal_bytes: int = 1 << 30,
     ) -> None:
         self._limits = WriteLimits(
             checked("write_timeout", "seconds", write_timeout),
@@ -83,6 +86,7 @@ class SqliteStore:
             max_write_memory,
             max_write_bytes,
             max_transaction_size,
+            max_wal_bytes,
         )
         sqlite = sqlite3.sqlite_version
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
@@ -209,9 +213,10 @@ class OpenDatabase:
     def __init__(self, file: DatabaseFile, limits: WriteLimits, watches: Watches) -> None:
         self.file = file
         self.digests = SqlDigests(file.path)
-        self.writer = Writer(file, self._committed)
+        self.writer = Writer(file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads())
         self.leader = Leader(self.writer, limits)
-        self.queries = watches.queries = Queries(file, limits, self.writer.watchdog, self.writer.workers)
+        self.queries: Queries = Queries(file, limits, self.writer.watchdog, self.writer.workers)
+        watches.queries = self.queries
         self._watches = watches
         #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
         self._is_filled = asyncio.Event()

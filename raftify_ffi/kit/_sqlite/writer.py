@@ -51,8 +51,15 @@ class ResultDiffers(Exception):
 class Writer:
     """Owns the write connection. Its users take turns, because the applier calls the store one method at a time."""
 
-    def __init__(self, file: DatabaseFile, on_commit: Callable[[set[str] | None], None]) -> None:
-        """`on_commit` is called on the event loop with the written tables, or None if anything may have changed."""
+    def __init__(
+        self,
+        file: DatabaseFile,
+        max_wal_bytes: int,
+        on_commit: Callable[[set[str] | None], None],
+        end_old_reads: Callable[[], None],
+    ) -> None:
+        """`on_commit` is called on the event loop with the written tables, or None if anything may have changed.
+        `end_old_reads` is called on a thread while readers keep a full write-ahead log from being truncated."""
         self.file = file
         self.watchdog = Watchdog()
         self.workers = Workers()
@@ -64,7 +71,8 @@ class Writer:
         self._unmeasured_bytes = 0
         self._measure_at = 0.0
         self._on_commit = on_commit
-        self._checkpoints = Checkpoints(file.path)
+        self._end_old_reads = end_old_reads
+        self._checkpoints = Checkpoints(file.path, max_wal_bytes)
         #: Held while a thread uses the connection.
         self._in_use = threading.Lock()
         self._format1: Format1 | None = None
@@ -116,9 +124,7 @@ class Writer:
 
     def begin(self, foreign_keys: bool) -> Statements:
         """Prepares the connection for writes. The open transaction must have no changes."""
-        if self._checkpoints.is_overdue:
-            self._checkpoints.empty_log()
-            self.file.roll_back()
+        self._empty_log_if_overdue()
         if self._statements is None or self._statements.changed_schema:
             self._reconnect()
             self._statements = Statements(self.file)
@@ -135,6 +141,11 @@ class Writer:
         """The statements of the transaction that `begin` has opened."""
         assert self._statements is not None
         return self._statements
+
+    def _empty_log_if_overdue(self) -> None:
+        if self._checkpoints.is_overdue:
+            self._checkpoints.empty_log(self.file.truncate_log, self._end_old_reads)
+            self.file.roll_back()
 
     def release_disk_space(self) -> None:
         """Shrinks the write-ahead log after a large write was rolled back."""
@@ -297,9 +308,7 @@ class Writer:
         if self._format1 is None:
             self._reconnect()
             self._format1 = Format1(self.file)
-        if self._checkpoints.is_overdue:
-            self._checkpoints.empty_log()
-            self.file.roll_back()
+        self._empty_log_if_overdue()
         with self._interruptible():
             for command, applied in commands:
                 outcomes.append(self._format1.apply(command, applied))
