@@ -20,7 +20,7 @@ class Size(click.types.IntParamType):
 
     name = "size"
 
-    def __init__(self, keyword: str) -> None:
+    def __init__(self, keyword: str | None = None) -> None:
         self._keyword = keyword
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
@@ -32,7 +32,8 @@ class Size(click.types.IntParamType):
             size = int(Decimal(number) * (1024 if binary else 1000) ** ("kmgt".index(prefix) + 1 if prefix else 0))
             if 0 < size < 1 << 63:
                 return size
-        self.fail(f"{value!r} is not a valid size; use a size such as 500MB or 2GiB, or {self._keyword}", param, ctx)
+        other = f", or {self._keyword}" if self._keyword else ""
+        self.fail(f"{value!r} is not a valid size; use a size such as 500MB or 2GiB{other}", param, ctx)
 
 
 @click.group()

@@ -20,6 +20,25 @@ from ._import import parse_peers
 from ._quota import Size
 
 _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
+_SQL_DURATIONS: Final = ("write_timeout", "idle_timeout")
+_SQL_SIZES: Final = ("max_write_memory", "max_write_bytes", "max_transaction_size", "max_wal_bytes")
+
+
+def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:
+    """Returns the keyword arguments for `SqliteStore`, which validates them."""
+    settings: dict[str, Any] = {}
+    for text in given:
+        name, _, value = text.partition("=")
+        if name in _SQL_DURATIONS:
+            settings[name] = value
+        elif name in _SQL_SIZES:
+            settings[name] = Size().convert(value, param, ctx)
+        elif name == "versions":
+            settings[name] = [version.strip() for version in value.split(",")]
+        else:
+            names = ", ".join((*_SQL_DURATIONS, *_SQL_SIZES))
+            raise click.BadParameter(f"{name!r} is not a setting; use NAME=VALUE with {names} or versions")
+    return settings
 
 
 @click.command("serve", short_help="Run a node of a coordination service, or of an SQL database.")
@@ -52,6 +71,14 @@ _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
 )
 @click.option("--sql", is_flag=True, help="Serve an SQLite database instead of the kit. Use it on every node.")
 @click.option(
+    "--sql-setting",
+    "sql_settings",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=_parse_sql_settings,
+    help="A setting of SqliteStore, such as write_timeout=5m or max_write_bytes=4GiB. Repeat it for each one.",
+)
+@click.option(
     "--http",
     metavar="HOST:PORT",
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
@@ -63,6 +90,7 @@ def _serve(
     file: str | None,
     state_quota: int | None,
     sql: bool,
+    sql_settings: dict[str, Any],
     http: str | None,
 ) -> None:
     """Run a node of a coordination service for locks, elections, queues and the rest of the kit:
@@ -80,6 +108,8 @@ def _serve(
     """
     from .. import Config, kit, run
 
+    if sql_settings and not sql:
+        raise click.UsageError("--sql-setting needs --sql")
     if http is not None:
         checked_address(http, "--http")
     try:
@@ -100,7 +130,7 @@ def _serve(
         members = _local_members(nodes or config.initial_peers or {}, node_id)
         directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
         config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
-    store: Any = kit.SqliteStore(database) if sql else kit.SharedState()
+    store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
     run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 
 

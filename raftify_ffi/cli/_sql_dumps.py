@@ -278,7 +278,7 @@ def _row_chunks(rows: Iterable[tuple[Any, ...]]) -> Iterator[list[tuple[Any, ...
 
 
 def print_dump(session: BlockingSession) -> None:
-    """Prints a consistent dump. It is spooled to a file, so that a slow reader does not hold the write lock."""
+    """Prints a consistent dump. It is spooled to a file, so that a slow reader does not keep its snapshot open."""
     query, is_own = _query_of(session), not session.session.in_transaction
     with tempfile.TemporaryFile("w+", encoding="utf-8", newline="\n") as spool:
         try:

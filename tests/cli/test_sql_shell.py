@@ -183,6 +183,29 @@ def test_serve_rejects_the_directory_of_the_other_kind_of_node(
     assert "was not created with --sql" in capsys.readouterr().err
 
 
+def test_serve_passes_settings_to_the_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    stores: list[kit.SqliteStore] = []
+    monkeypatch.setattr("raftify_ffi.run", lambda store, **_: stores.append(store))
+
+    def serve(*settings: str) -> int:
+        return _app.execute(["serve", "--sql", f"--log-dir={tmp_path}", *(f"--sql-setting={one}" for one in settings)])
+
+    versions = ["3.31.0", sqlite3.sqlite_version]
+    assert serve("write_timeout=5m", "idle_timeout=30", "max_wal_bytes=2GiB", f"versions={','.join(versions)}") == 0
+    limits = stores[0]._limits
+    assert (limits.write_timeout, limits.idle_timeout, limits.max_wal_bytes) == (300, 30, 2 << 30)
+    assert list(stores[0]._versions.values()) == versions
+    for wrong, message in [
+        ("timeout=1", "use NAME=VALUE"),
+        ("write_timeout=soon", "duration"),
+        ("max_wal_bytes", "size"),
+    ]:
+        assert serve(wrong) == ExitCode.USAGE
+        assert message in capsys.readouterr().err
+
+
 def test_serve_starts_on_a_restored_backup(sql: Sql, addr: str, tmp_path: Path) -> None:
     assert sql("CREATE TABLE t AS SELECT 7 AS v")[0] == 0
     backup, (new,) = str(tmp_path / "backup"), free_addrs(1)

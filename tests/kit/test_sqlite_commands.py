@@ -208,7 +208,7 @@ REFUSED = [
     ("DELETE FROM _raftify", "belongs to the library"),
     ("CREATE TRIGGER x AFTER INSERT ON _raftify BEGIN SELECT 1; END", "belongs to the library"),
     ("CREATE VIRTUAL TABLE x USING dbstat(main)", "dbstat"),
-    ("VACUUM", "VACUUM from within a transaction"),
+    ("VACUUM", "VACUUM is not supported"),
     ("CREATE INDEX x ON t (date(v))", "non-deterministic"),
     ("SELECT 1; SELECT 2", "one statement"),
     ("INSERT INTO t (v) VALUES (?)", "bindings"),

@@ -210,7 +210,7 @@ def _value(value: Any, name: object) -> Value:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return memoryview(value).tobytes()
     raise InvalidArgument(
-        f"parameter {name} is a {type(value).__name__}; it must be None, int, float, str or bytes. Use str(…) "
+        f"parameter {name} has type {type(value).__name__}; it must be None, int, float, str or bytes. Use str(…) "
         "for a date, a Decimal or a UUID, and json.dumps(…) for a list or a dict"
     )
 

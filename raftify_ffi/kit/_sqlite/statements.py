@@ -47,6 +47,10 @@ _ONE_ROW: Final = re.compile(
 _REPLACE: Final = re.compile(r"\breplace\b", re.IGNORECASE | re.ASCII)
 _UPDATE: Final = re.compile(r"\bupdate\b", re.IGNORECASE | re.ASCII)
 _ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
+_NO_VACUUM: Final = (
+    "VACUUM is not supported, because every write runs in a transaction; SQLite reuses the space of deleted rows, and "
+    "raftify_cli snapshot save makes a backup"
+)
 
 #: The column names, rows, rowcount and lastrowid of a statement.
 Answer = tuple[list[str], list[Any], int, int | None]
@@ -193,6 +197,8 @@ class Statements:
             raise Refused(NO_OWN_TABLE, code="sqlite3.NotSupportedError")  # a whole-table copy skips the authorizer
         if classify(text).verb == "EXPLAIN" and not _is_query_plan(text):
             raise Refused("EXPLAIN differs between nodes; run it with query()", code="sqlite3.NotSupportedError")
+        if classify(text).verb == "VACUUM":
+            raise Refused(_NO_VACUUM, code="sqlite3.NotSupportedError")
         # SQLite reports effects only when it prepares a statement, so this one must not come from `sqlite3`'s cache.
         self._serial += 1
         known = self._known[text] = Known(text, f"{self._serial:b}".translate(_BITS_AS_WHITESPACE) + "\t")
