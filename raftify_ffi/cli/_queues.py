@@ -157,7 +157,8 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
 
     async def look(shared: Shared) -> dict[str, dict[str, int]]:
         from ..kit._common.upgrade import OLDER_RELEASE
-        from ..kit._queues.state import Counts, Queues
+        from ..kit._queues.messages import Counts
+        from ..kit._queues.state import Queues
 
         names = [] if name is None else [name]
         if name is None:

@@ -40,7 +40,8 @@ from ._on import on
 from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
 from ._queues.handles import JobInfo, Queue, QueueGroup
 from ._queues.jobs import Job
-from ._queues.state import Queues, QueueStats
+from ._queues.messages import QueueStats
+from ._queues.state import Queues
 from ._queues.timer_handles import TimerInfo, Timers
 from ._sets import BlockingSet, Set, Sets
 from ._shared import SharedState

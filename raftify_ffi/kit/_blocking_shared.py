@@ -31,7 +31,7 @@ from ._limiters.handles import BlockingLimiter
 from ._limiters.state import LimiterInfo
 from ._queues.blocking import BlockingQueue, BlockingQueueGroup, BlockingTimers
 from ._queues.consumer import list_of
-from ._queues.state import QueueStats
+from ._queues.messages import QueueStats
 from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import BlockingSet
 

@@ -37,7 +37,7 @@ from ._limiters.state import LimiterInfo, Limits
 from ._limiters.waiters import Waiters
 from ._queues.calls import QueueCalls
 from ._queues.handles import Queue, QueueGroup, list_queues
-from ._queues.state import QueueStats
+from ._queues.messages import QueueStats
 from ._queues.timer_handles import Timers
 from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import Set

@@ -10,7 +10,7 @@ import pytest
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
-from raftify_ffi.kit._queues.state import New, Taker
+from raftify_ffi.kit._queues.messages import New, Taker
 
 
 @dataclass

@@ -16,9 +16,9 @@ from raftify_ffi._util import sorted_rows
 from raftify_ffi.kit import Queues
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._queues import job_store, pages
+from raftify_ffi.kit._queues.messages import STATES, Held, New, Taker
 from raftify_ffi.kit._queues.pages import Pages
 from raftify_ffi.kit._queues.sorted_names import SortedNames
-from raftify_ffi.kit._queues.state import STATES, Held, New, Taker
 
 #: `QUEUE_SEEDS=500 pytest …` tries more.
 SEEDS = int(os.environ.get("QUEUE_SEEDS", "6"))

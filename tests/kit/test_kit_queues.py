@@ -8,7 +8,8 @@ from kit_clock import later
 
 from raftify_ffi import Refused
 from raftify_ffi.kit._common.rows import Rows
-from raftify_ffi.kit._queues.state import Counts, New, Queues, Taken, Taker
+from raftify_ffi.kit._queues.messages import Counts, New, Taken, Taker
+from raftify_ffi.kit._queues.state import Queues
 
 
 class Texts(Rows[str, int, str]):

@@ -18,7 +18,8 @@ from raftify_ffi.kit._dicts import state as dicts
 from raftify_ffi.kit._dicts.state import Dicts
 from raftify_ffi.kit._leases.state import ANY
 from raftify_ffi.kit._limiters.state import Limits
-from raftify_ffi.kit._queues.state import STATES, New, Queues, Taker
+from raftify_ffi.kit._queues.messages import STATES, New, Taker
+from raftify_ffi.kit._queues.state import Queues
 from raftify_ffi.kit._sets import Sets
 
 NAMES = ["a", "b"]

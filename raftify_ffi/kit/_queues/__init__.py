@@ -1,6 +1,6 @@
 """Job queues and timers."""
 
-from .state import Counts
+from .messages import Counts
 
 # Pickles of earlier releases look for these classes here.
 __all__ = ["Counts"]

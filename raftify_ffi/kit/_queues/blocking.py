@@ -17,7 +17,8 @@ from .._common.typed import V
 from .consumer import DEFAULT_LEASE_S, Consumer, Event, has_ended, list_of, warn
 from .handles import JobInfo, Letter, Queue, QueueGroup
 from .jobs import Job, is_interruption
-from .state import Counts, JobState, Queues
+from .messages import Counts, JobState
+from .state import Queues
 from .timer_handles import TimerInfo, Timers
 from .timers import MAX_PAGE_ITEMS
 

@@ -15,7 +15,8 @@ from .._common.releases import Releases
 from .._common.retry import log_failure
 from .._common.upgrade import after_upgrade
 from .._common.wait_queue import come_near
-from .state import Delivery, Held, New, Queues, Taken, Taker, slot_of
+from .messages import Delivery, Held, New, Taken, Taker, slot_of
+from .state import Queues
 
 #: How long a waiting worker keeps its place without a call. It calls again after half of that.
 WAIT_S: Final = 20.0

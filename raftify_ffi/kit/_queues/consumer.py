@@ -26,7 +26,7 @@ from .._common.typed import V, ValueCodec
 from .._common.values import result_of
 from .calls import WAIT_S, QueueCalls, Request
 from .jobs import Job, is_cancellation, lease_of, printable
-from .state import MAX_JOBS_PER_COMMAND, Delivery, Taker
+from .messages import MAX_JOBS_PER_COMMAND, Delivery, Taker
 
 T = TypeVar("T")
 

@@ -17,17 +17,8 @@ from .._common.values import text_of, time_of, value_of
 from .calls import QueueCalls
 from .consumer import Consumer, list_of
 from .listing import by_name, page_size, wanted
-from .state import (
-    MAX_JOBS_PER_COMMAND,
-    MAX_QUEUES_PER_WORKER,
-    STATES,
-    Counts,
-    JobState,
-    Listed,
-    New,
-    Queues,
-    QueueStats,
-)
+from .messages import MAX_JOBS_PER_COMMAND, MAX_QUEUES_PER_WORKER, STATES, Counts, JobState, Listed, New, QueueStats
+from .state import Queues
 from .timers import MAX_PAGE_ITEMS
 
 

@@ -1,4 +1,4 @@
-"""The layer of `Queues` that stores jobs and keeps their deadlines. `state.py` decides what happens to them.
+"""The layer of `Queues` that stores jobs and keeps their deadlines. `dispatcher.py` decides what happens to them.
 
 Library format 1 keeps jobs in `LinkedJobs`, and format 2 in a `JobTable`. Converting a large backlog in one step would
 block every node. So after an upgrade a job is in either of them, and an alarm moves the old ones in batches.

@@ -23,7 +23,8 @@ from .._common.retry import TRANSIENT, log_failure
 from .._common.typed import V, ValueCodec
 from .._common.values import text_of, time_of
 from .calls import QueueCalls, Request
-from .state import Delivery, Held, Queues, Taker
+from .messages import Delivery, Held, Taker
+from .state import Queues
 
 #: The range of the deadline for reporting the outcome of a job.
 _MIN_REPORT_DEADLINE_S: Final = 5.0

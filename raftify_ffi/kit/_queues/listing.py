@@ -12,7 +12,7 @@ from .._common.namespace import Namespace
 from .._common.part import Place
 from .._common.upgrade import after_upgrade
 from .._common.values import text_of
-from .state import QueueStats
+from .messages import QueueStats
 from .timers import MAX_PAGE_ITEMS, Pending
 
 N = TypeVar("N", QueueStats, Pending)

@@ -1,10 +1,7 @@
-"""The state machine for job queues.
+"""The state machine for job queues: its commands and queries. `dispatcher.py` and `job_store.py` are its lower layers.
 
 A job waits for a worker, for its delay to pass, or, as a dead letter, for an operator. A worker that takes a job gets a
 lease on it. If the worker neither finishes the job nor renews the lease in time, the next worker gets the job.
-
-Idle workers are stored in the state too, in FIFO order. A new job is assigned to the first of them, which must take it
-before its own wait expires. So a dead worker delays a job by no more than that time.
 """
 
 from __future__ import annotations
@@ -12,157 +9,56 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain, islice
-from typing import Annotated, ClassVar, Final, Literal, NamedTuple
+from typing import Annotated, ClassVar, Final
 
 from msgspec import Meta
 
 from ... import Refused, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import Added, added_in
+from ..._replicated.formats import added_in
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds
-from .._common.wait_queue import head_moved, head_of
-from .deadlines import DUE, EXPIRES, Deadline
-from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, JobStore, job_alarm
+from .deadlines import EXPIRES
+from .dispatcher import Dispatcher
+from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, job_alarm
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
 from .linked_jobs import LinkedJobs
+from .messages import (
+    MAX_JOBS_PER_COMMAND,
+    MAX_QUEUES_PER_WORKER,
+    STATES,
+    BatchSize,
+    Counts,
+    Dead,
+    Delay,
+    Delivery,
+    Held,
+    JobState,
+    Listed,
+    New,
+    QueueStats,
+    Taken,
+    Taker,
+    Totals,
+    Worker,
+    slot_of,
+)
 from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 
-#: The maximum number of jobs that one command takes or deletes. The application is blocked while it runs.
-MAX_JOBS_PER_COMMAND: Final = 1000
-#: The maximum number of queues from which a worker takes jobs.
-MAX_QUEUES_PER_WORKER: Final = 1000
 #: A batch or a page ends with the job at which its payloads reach this size.
 _MAX_REPLY_BYTES: Final = 1 << 20
 #: The prefixes of alarm names for workers that wait with `take` and with `take_from_queues`.
 _WORKER_ALARM_PREFIX: Final = "worker "
 _LISTENER_ALARM_PREFIX: Final = "listener "
-
-JobState = Literal["waiting", "delayed", "taken", "dead"]
-STATES: Final[dict[JobState, int]] = {"waiting": WAITING, "delayed": DELAYED, "taken": TAKEN, "dead": DEAD}
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
-BatchSize = Annotated[int, Meta(ge=1, le=MAX_JOBS_PER_COMMAND)]
-Delay = Annotated[float, Meta(ge=0, le=1e9)]
-Level = Annotated[int, Meta(ge=0, le=62)]
-#: A worker's name. Workers use a new one for each job.
-Worker = Annotated[str, Meta(min_length=1)]
 
 
-class Taken(NamedTuple):
-    """A job as it is returned to its worker."""
-
-    number: int
-    data: bytes
-    token: int
-    #: How many times it has been taken, including this time.
-    taken: int
-
-
-class New(NamedTuple):
-    """A job to enqueue: the arguments of `put`."""
-
-    data: bytes
-    priority: int = 0
-    delay: Delay = 0.0
-    attempts: Attempts = 5
-
-
-class Delivery(NamedTuple):
-    """A job from `take_from_queues`."""
-
-    queue: str
-    #: The worker name under which the job is held (`slot_of`).
-    worker: str
-    job: Taken
-
-
-class Taker(NamedTuple):
-    """A worker's request for a job: the arguments of `take`."""
-
-    worker: Worker
-    lease: Seconds
-    wait: Delay = 0.0
-
-
-class Held(NamedTuple):
-    """A job that a worker has."""
-
-    number: int
-    token: int
-
-
-class Dead(NamedTuple):
-    """A dead letter: a job that is no longer given to workers."""
-
-    number: int
-    data: bytes
-    taken: int
-    reason: str
-
-
-class Listed(NamedTuple):
-    """A job in a listing."""
-
-    number: int
-    data: bytes
-    state: JobState
-    priority: int
-    taken: int
-    attempts: int
-    reason: str
-
-
-class QueueStats(NamedTuple):
-    """A queue in a listing, with the numbers of `Counts`."""
-
-    name: str
-    waiting: int
-    delayed: int
-    taken: int
-    dead: int
-    workers: int
-    #: When the oldest waiting job became ready, in seconds since 1970. None if no job is waiting, or the cluster is
-    #: still in library format 1.
-    oldest_at: float | None
-
-
-class Totals(NamedTuple):
-    """The numbers of queues, of timers that will fire again, and of jobs in all queues."""
-
-    queues: int
-    timers: int
-    waiting: int
-    delayed: int
-    taken: int
-    dead: int
-
-
-class Counts(NamedTuple):
-    """The numbers of jobs in a queue, and the number of workers, busy or idle."""
-
-    waiting: int
-    delayed: int
-    taken: int
-    dead: int
-    workers: int
-
-    @property
-    def idle(self) -> int:
-        """The number of workers that are waiting for a job."""
-        return max(0, self.workers - self.taken)
-
-
-class Queues(JobStore):
+class Queues(Dispatcher):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
 
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head", "is_listening"))
-
-    #: The queues in which each waiting slot of `take_from_queues` waits.
-    _listening_slots: Annotated[dict[str, tuple[str, ...]], Added(2, dict)]
-    #: The last command in which workers have met expired jobs, and how many of them it has deleted.
-    _skipped_jobs: Annotated[tuple[int, int], Added(2, lambda: (0, 0))]
 
     # ---- for producers -----------------------------------------------------------------------------------------------
 
@@ -355,31 +251,6 @@ class Queues(JobStore):
         self._retry(queue, job, reason, delay)
         return True
 
-    @query
-    def is_called(self, queue: str, worker: str) -> bool:
-        """Returns whether a job has been assigned to a waiting worker."""
-        return self.busy.has(queue, worker)
-
-    @query
-    def is_listening(self, slot: str) -> bool:
-        """Returns whether the first slot of a `take_from_queues` call is still waiting for a job."""
-        return slot in self._listening_slots
-
-    @query
-    def turn(self, queue: str, worker: str) -> tuple[int, int] | None:
-        """Returns the positions of this worker and of the first one in the wait queue. Returns None if the worker is no
-        longer waiting, because it was assigned a job or its wait expired."""
-        place = self.idle.get(queue, worker)
-        return None if place is None else (place, self.head(queue, 0))
-
-    @query
-    def head(self, queue: str, level: Level) -> int:
-        """Returns the position of the first waiting worker, rounded down to a multiple of 2 ** level. Workers far back
-        in the wait queue watch this."""
-        first = self.idle.first(queue)
-        place = (1 << 62) if first is None else self.idle.get(queue, first) or 0
-        return place >> level << level
-
     # ---- for operators -----------------------------------------------------------------------------------------------
 
     @command(frees_space=True)
@@ -502,7 +373,7 @@ class Queues(JobStore):
         delayed = table.records.count + len(table.taken) + len(self.jobs.items) - waiting - taken - dead
         return Totals(len(self._queue_names), len(self._timer_names), waiting, delayed, taken, dead)
 
-    # ---- state transitions of jobs -----------------------------------------------------------------------------------
+    # ---- alarms ------------------------------------------------------------------------------------------------------
 
     def on_alarm(self, name: str) -> None:
         if name.startswith(JOB_ALARM_PREFIX):
@@ -520,109 +391,6 @@ class Queues(JobStore):
             self._leave_slot(name.removeprefix(_LISTENER_ALARM_PREFIX))
         else:
             super().on_alarm(name)
-
-    def _on_deadline(self, deadline: Deadline) -> None:
-        """A job that expires while it has a worker is left to that worker. `_wait` deletes it if it returns."""
-        queue = deadline.queue
-        if (job := self._job_in(queue, deadline.number, DELAYED, WAITING)) is not None:
-            self._extract_job(queue, job)
-            if deadline.purpose == DUE:
-                self._wait(queue, job)
-            else:
-                self._forget_job(queue, job)
-
-    def _wait(self, queue: str, job: Record, delay: float = 0.0, *, first: bool = False) -> None:
-        """Makes a new or extracted job wait for its delay to pass, or for a worker."""
-        if self.jobs.ends:
-            self._begin_migration()
-        if job.expires and self._has_expired(job):
-            self._forget_job(queue, job)
-            return
-        if delay:
-            self._insert_job(queue, job, DELAYED, delay=delay)
-            return
-        if not (first and job.ready_at):
-            job.ready_at = int(self.raft.now * 1000)
-        if (worker := self.idle.first(queue)) is None:
-            self._insert_job(queue, job, WAITING, first=first)
-            return
-        if queue in self._listening_slots.get(worker, ()):
-            self._busy_slots[worker] = queue
-        self._leave_idle(queue, worker)
-        job.worker = worker
-        self._insert_job(queue, job, TAKEN)
-
-    def _next(self, queue: str) -> Record | None:
-        """Returns the next waiting job, after deleting expired ones. A command deletes only a limited number of those.
-        It then returns None although the queue is not empty, and the worker must ask again."""
-        while (job := self._head_job(queue)) is not None and job.expires and self._has_expired(job):
-            index, skipped = self._skipped_jobs
-            if index == self.raft.index and skipped >= JOBS_PER_ALARM:
-                return None
-            self._skipped_jobs = self.raft.index, skipped + 1 if index == self.raft.index else 1
-            self._delete_job(queue, job)
-        return job
-
-    def _job_of_worker(self, queue: str, worker: str) -> Record | None:
-        """Returns the job that a worker has, unless it has expired before the worker could fetch it."""
-        number = self.busy.get(queue, worker)
-        job = None if number is None else self._job_in(queue, number, TAKEN)
-        if job is not None and not job.token and self._has_expired(job):
-            self._delete_job(queue, job)
-            return None
-        return job
-
-    def _lease_job(self, queue: str, job: Record, worker: str, lease: float) -> Taken:
-        """Gives a worker a waiting job, or the job that it has."""
-        if not job.token:
-            if job.state == WAITING or self.raft._format >= 2:
-                self._extract_job(queue, job)
-            job.taken, job.worker, job.token = job.taken + 1, worker, self.raft.index
-            self._insert_job(queue, job, TAKEN)
-        self.alarms.set(job_alarm(queue, job.number), lease)
-        return Taken(job.number, job.data, job.token, job.taken)
-
-    def _retry(self, queue: str, job: Record, reason: str, delay: float = 0.0, *, first: bool = False) -> None:
-        self._extract_job(queue, job)
-        job.worker, job.token, job.reason = "", 0, reason
-        if job.taken < job.attempts:
-            self._wait(queue, job, delay, first=first)
-        else:
-            self._keep_forever(job)
-            self._insert_job(queue, job, DEAD)
-
-    def _delete_job(self, queue: str, job: Record) -> None:
-        self._extract_job(queue, job)
-        self._forget_job(queue, job)
-
-    def _held_job(self, queue: str, number: int, token: int) -> Record | None:
-        """Returns the job if `token` is the fencing token of its current worker."""
-        job = self._job_in(queue, number, TAKEN)
-        return job if job is not None and token != 0 and job.token == token else None
-
-    # ---- waiting workers ---------------------------------------------------------------------------------------------
-
-    def _join_idle(self, queue: str, worker: str) -> None:
-        self._use_queue(queue)
-        if not self.idle.has(queue, worker):
-            head = head_of(self, queue)
-            self.last_place += 1
-            self.idle.put(queue, worker, self.last_place)
-            head_moved(self, queue, head)
-
-    def _leave_idle(self, queue: str, worker: str) -> None:
-        """Removes a worker from the wait queue, if it is there. A slot leaves all its queues."""
-        if queue in self._listening_slots.get(worker, ()):
-            self._stop_listening(worker)
-            return
-        head = head_of(self, queue)
-        self.idle.pop(queue, worker)
-        head_moved(self, queue, head)
-
-    def _stop_listening(self, slot: str) -> None:
-        for queue in self._listening_slots.pop(slot, ()):
-            self.raft._changes("is_listening", slot)
-            self._leave_idle(queue, slot)
 
     # ---- queues ------------------------------------------------------------------------------------------------------
 
@@ -647,11 +415,6 @@ class Queues(JobStore):
             ),
             code="no_queue",
         )
-
-
-def slot_of(worker: str, index: int) -> str:
-    """Returns the worker name under which `take_from_queues` holds one job of a batch."""
-    return f"{worker}/{index}"
 
 
 def _listed(job: Record) -> Listed:

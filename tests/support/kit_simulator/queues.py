@@ -11,7 +11,7 @@ from msgspec import msgpack
 
 from raftify_ffi import RaftError, kit
 from raftify_ffi.kit._queues.job_table import DEAD, Record
-from raftify_ffi.kit._queues.state import STATES
+from raftify_ffi.kit._queues.messages import STATES
 
 from .cluster import EPOCH, Entry
 from .holders import Holder, Holders
