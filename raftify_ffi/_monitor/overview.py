@@ -22,17 +22,6 @@ MAX_NAMED_ROWS: Final = 100
 _MAX_NAME_CHARS: Final = 120
 
 
-class QueueRow(NamedTuple):
-    name: str
-    waiting: int
-    delayed: int
-    taken: int
-    dead: int
-    workers: int
-    #: The Unix time since which the oldest waiting job has waited. None if there is none, or in library format 1.
-    oldest_at: float | None
-
-
 class LockRow(NamedTuple):
     name: str
     kind: str
@@ -55,7 +44,7 @@ class Section:
     #: How many there are, and sums over all of them.
     count: int = 0
     totals: Counter[str] = field(default_factory=Counter)
-    #: A bounded number of them.
+    #: A bounded number of them: `kit.QueueStats`, `LockRow` or `TimerRow`.
     rows: list[Any] = field(default_factory=list)
 
 

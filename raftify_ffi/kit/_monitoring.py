@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from .._monitor.overview import JOB_STATES, MAX_NAMED_ROWS, READERS, LockRow, Overview, QueueRow, TimerRow
+from .._monitor.overview import JOB_STATES, MAX_NAMED_ROWS, READERS, LockRow, Overview, TimerRow
 from ._leases.state import Leases
 from ._queues.state import Queues
 from ._queues.timer_handles import schedule_of
@@ -26,10 +26,7 @@ def _read_queues(part: Queues, overview: Overview, prefix: str) -> Iterator[None
     ]
     after = None
     while len(queues.rows) < _MAX_QUEUES and (page := part.queue_page(after, _PAGE_QUEUES)):
-        queues.rows += [
-            QueueRow(prefix + one.name, one.waiting, one.delayed, one.taken, one.dead, one.workers, one.oldest_at)
-            for one in page
-        ]
+        queues.rows += [one._replace(name=prefix + one.name) for one in page]
         if len(page) < _PAGE_QUEUES:
             return
         after = page[-1].name

@@ -25,7 +25,7 @@ from skips import need
 
 from raftify_ffi import Config, Raft, Replicated, kit, run
 from raftify_ffi._monitor import kit_metrics, port, web
-from raftify_ffi._monitor.overview import QueueRow, Section
+from raftify_ffi._monitor.overview import Section
 from raftify_ffi.kit import _monitoring
 from raftify_ffi.testing import RaftClusters
 
@@ -184,7 +184,7 @@ async def test_embedded_queues_are_found_and_their_series_are_bounded(
 
 def test_labels_stay_short_printable_and_distinct_and_an_unknown_age_is_omitted() -> None:
     names = ["", "a\n", "a\\n", "\x1b[2J", "x" * 5000, "x" * 5001]
-    rows = [QueueRow(name, 1, 0, 0, 0, 0, 90.0) for name in names] + [QueueRow("old", 1, 0, 0, 0, 0, None)]
+    rows = [kit.QueueStats(name, 1, 0, 0, 0, 0, 90.0) for name in names] + [kit.QueueStats("old", 1, 0, 0, 0, 0, None)]
     text = kit_metrics.kit_metrics(1, {"queues": Section(len(rows), rows=rows)}, 100.0)
     assert all(line.isprintable() and len(line) < 220 for line in text.split("\n"))
     assert [value for name, value in samples(text).items() if "age" in name] == [10.0] * len(names)
