@@ -21,8 +21,8 @@ def _limiter() -> None:
 @_options.any_node
 @_paging.options
 def _list(addr: str, **page: Any) -> None:
-    """List the rate limiters that are in use, with the permits that are available now and those that waiters have
-    reserved. A limiter that has its full burst is not listed."""
+    """List the rate limiters that are in use, with their available and reserved permits. A limiter that has its full
+    burst is not listed."""
     _paging.print_page(addr, lambda shared: shared.list_limiters, _COLUMNS, **page)
 
 

@@ -91,7 +91,7 @@ def _remove(addr: str, name: str, value: Any, output: str) -> None:
 @_options.any_node
 @click.argument("name", metavar="SET")
 def _delete(addr: str, name: str, output: str) -> None:
-    """Delete SET. Its members are removed in batches, so those that are added meanwhile may remain."""
+    """Delete SET. Members are removed in batches, so a member that is added meanwhile may remain."""
 
     async def delete(shared: Shared) -> int:
         from ..kit import Sets

@@ -223,7 +223,7 @@ class Shared:
     def queue(self, name: str, type: object = None) -> Queue[Any]:
         """Returns a job queue: `await queue.put("a letter")`, then `job = await queue.take()`.
 
-        With a `type`, such as a dataclass, the handle checks the values that you put and decodes those that you take.
+        With a `type`, such as a dataclass, the handle checks values in `put`, and decodes them in `job.value`.
         """
         return Queue(self._queues, self._names, name, value_codec("queue()", type), self._limit)
 
@@ -266,7 +266,7 @@ class Shared:
     def dict(self, name: str, type: object = None) -> Dict[Any]:
         """Returns a dict: `await shared.dict("config").set("colour", "blue")`.
 
-        With a `type`, such as a dataclass, the handle checks the values that you write and decodes those that you read.
+        With a `type`, such as a dataclass, the handle checks values on each write, and decodes them on each read.
         """
         return Dict(self._dicts, self._names.stored(name), self._limit, value_codec("dict()", type))
 

@@ -45,7 +45,7 @@ class Limiter:
     async def reset(self) -> bool:
         """Makes the full burst available again, and returns whether the limit was in use.
 
-        All reservations are dropped, including those of processes that have died. Waiters queue up again.
+        All reservations are dropped, even if their processes have died. Waiters queue up again.
         """
         return await after_upgrade("resetting a rate limiter", self._place.call(Limits.reset_limit, self.name))
 

@@ -47,7 +47,7 @@ class LimiterInfo:
     #: The rate and burst of the latest call. These and the permits are None if that call predates library format 2.
     rate: float | None
     burst: int | None
-    #: The permits that could be taken now, and those that waiters have reserved.
+    #: How many permits could be taken now, and how many are reserved by waiters.
     available: int | None
     reserved: int | None
     #: The seconds until the full burst is available again.
