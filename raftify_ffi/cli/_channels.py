@@ -10,7 +10,6 @@ import click
 
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
-from ._exit import CliError
 
 if TYPE_CHECKING:
     from ..kit import Shared
@@ -28,7 +27,7 @@ def _channel() -> None:
 @_paging.options
 def _list(addr: str, **page: Any) -> None:
     """List the channels that have messages in the cluster's buffer. The cluster does not track subscribers."""
-    _paging.print_page(addr, lambda shared: shared.list_channels, _COLUMNS, **page)
+    _paging.list_records(addr, lambda shared: shared.list_channels, _COLUMNS, **page)
 
 
 @_channel.command("show", short_help="Show the number and size of a channel's recent messages.")
@@ -37,13 +36,8 @@ def _list(addr: str, **page: Any) -> None:
 @_options.output_option
 def _show(addr: str, name: str, output: str | None) -> None:
     """Show the number and size of the messages of CHANNEL in the cluster's buffer. The exit code is 1 if it has none."""
-    found = _service.ask(addr, lambda shared: shared.list_channels(name, limit=1))
-    if not found or found[0].name != name:
-        raise CliError(f"the channel {name} has no buffered messages")
-    if _render.wants_json(output):
-        _render.print_json(vars(found[0]))
-    else:
-        _paging.print_rows(found, _COLUMNS, output)
+    absent = f"the channel {name} has no buffered messages"
+    _paging.show_record(addr, lambda shared: shared.list_channels, _COLUMNS, name, output, if_absent=absent)
 
 
 @_channel.command("publish", short_help="Send a message to a channel's subscribers.", **_options.OPTIONS_FIRST)

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Any
 
 import click
 
-from . import _options, _render, _service
-
-if TYPE_CHECKING:
-    from ..kit import Shared
+from . import _options, _paging, _render, _service
 
 
 @click.group("counter")
@@ -19,17 +16,12 @@ def _counter() -> None:
 
 @_counter.command("list", short_help="List the counters with their values.")
 @_options.any_node
-@click.option("--prefix", default="", metavar="TEXT", help="Only list names that start with this text.")
-@_options.output_option
-def _list(addr: str, prefix: str, output: str | None) -> None:
+@_paging.options
+def _list(addr: str, **page: Any) -> None:
     """List the counters with their values. A counter whose value is 0 is not stored, and is not listed."""
+    from ..kit import Counters
 
-    async def read(shared: Shared) -> dict[str, int]:
-        from ..kit import Counters
-
-        return await _service.numbers_by_name(shared, "counters", Counters.counter_page, prefix)
-
-    _render.print_mapping(_service.ask(addr, read), ("counter", "value"), output)
+    _paging.list_numbers(addr, "counters", Counters.counter_page, ("counter", "value"), **page)
 
 
 @_counter.command("show")

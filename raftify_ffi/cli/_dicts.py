@@ -4,21 +4,16 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from .._errors import Refused
-from . import _calls, _options, _render, _service, _values
+from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
 
 if TYPE_CHECKING:
     from ..kit import Shared
-
-T = TypeVar("T")
-
-_DEFAULT_PAGE_ROWS: Final = 1000
 
 
 @click.command("get", short_help="Show one key of a shared dict, or the entire dict.", **_options.OPTIONS_FIRST)
@@ -89,51 +84,12 @@ async def _all_names(shared: Shared) -> list[str]:
     from ..kit._common.upgrade import OLDER_RELEASE
 
     try:
-        return list(await _sizes(shared, "", None, None))
+        return [name for name, _ in await _paging.read_numbers(shared, "dicts", Dicts.name_page)]
     except Refused as error:
         if error.code != OLDER_RELEASE:
             raise
     names = await shared._part("dicts").call(Dicts.names)
     return [shared._names.local(name) for name in names if shared._names.has(name)]
-
-
-async def _sizes(shared: Shared, prefix: str, after: str | None, limit: int | None) -> dict[str, int]:
-    """Returns the names of the dicts in order, with their numbers of keys."""
-    from ..kit import Dicts
-    from ..kit._common.upgrade import after_upgrade
-
-    found: dict[str, int] = {}
-    names, part = shared._names, shared._part("dicts")
-    after = names.stored(after)
-    while size := _DEFAULT_PAGE_ROWS if limit is None else min(limit - len(found), _DEFAULT_PAGE_ROWS):
-        page = await after_upgrade("dict list", part.call(Dicts.name_page, names.stored(prefix), after, size))
-        found |= {names.local(name): count for name, count in page.items()}
-        if len(page) < size:
-            break
-        after = max(page)
-    return found
-
-
-def _page_options(things: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    return _options.combined(
-        click.option("--prefix", default="", metavar="TEXT", help=f"Only list {things} that start with this text."),
-        click.option("--after", metavar="TEXT", help=f"Only list {things} after this one, to get the next page."),
-        click.option(
-            "--limit",
-            type=click.IntRange(min=0),
-            metavar="N",
-            default=_DEFAULT_PAGE_ROWS,
-            show_default=True,
-            help="The size of the page; 0 lists everything.",
-        ),
-    )
-
-
-def _page_of(rows: list[T], limit: int) -> list[T]:
-    """Takes up to `limit + 1` rows, and tells the user if the page is not the last."""
-    if limit and len(rows) > limit:
-        click.echo(f"showing the first {limit:,}; pass the last one as --after, or use --limit 0", err=True)
-    return rows[: limit or None]
 
 
 @click.group("dict")
@@ -143,36 +99,36 @@ def _dict() -> None:
 
 @_dict.command("list", short_help="List the dicts with their numbers of keys.")
 @_options.any_node
-@_page_options("names")
-@_options.output_option
-def _list(addr: str, prefix: str, after: str | None, limit: int, output: str | None) -> None:
+@_paging.options
+def _list(addr: str, **page: Any) -> None:
     """List the dicts in order, with their numbers of keys. An empty dict is not stored, and is not listed."""
-    sizes = _service.ask(addr, lambda shared: _sizes(shared, prefix, after, limit + 1 if limit else None))
-    _render.print_mapping(dict(_page_of(list(sizes.items()), limit)), ("dict", "keys"), output)
+    from ..kit import Dicts
+
+    _paging.list_numbers(addr, "dicts", Dicts.name_page, ("dict", "keys"), **page)
 
 
 @_dict.command("keys", short_help="List the keys of a dict with their versions.")
 @_options.any_node
 @click.argument("name", metavar="DICT")
-@_page_options("keys")
 @click.option("--values", "with_values", is_flag=True, help="Show the values too.")
-@_options.output_option
+@_paging.options
 def _keys(
     addr: str, name: str, prefix: str, after: str | None, limit: int, with_values: bool, output: str | None
 ) -> None:
     """List the keys of DICT in order, with their versions:
 
-    raftify_cli dict keys sessions --prefix user: --limit 20
+        raftify_cli dict keys sessions --prefix user: --limit 20
+
+    The options --prefix and --after refer to keys.
     """
-    most = limit + 1 if limit else None
-    found = _page_of(_service.ask(addr, lambda shared: shared.dict(name).scan(prefix, after=after, limit=most)), limit)
-    columns = ("key", "version", "value")[: 2 + with_values]
-    rows = [(one.key, one.version, _calls.plain(one.value))[: len(columns)] for one in found]
-    if _render.wants_json(output):
-        _render.print_json([dict(zip(columns, row)) for row in rows])
-    else:
-        cells = [(*row[:2], *(json.dumps(value, ensure_ascii=False) for value in row[2:])) for row in rows]
-        _render.console().print(_render.table(None, columns, cells))
+    with _paging.page(
+        addr, limit, lambda shared, most: shared.dict(name).scan(prefix, after=after, limit=most)
+    ) as keys:
+        rows: list[dict[str, Any]] = [{"key": one.key, "version": one.version} for one in keys]
+        for row, one in zip(rows, keys if with_values else ()):
+            value = _calls.plain(one.value)
+            row["value"] = value if _render.wants_json(output) else json.dumps(value, ensure_ascii=False)
+        _paging.print_rows(rows, ("key", "version", "value")[: 2 + with_values], output)
 
 
 @_dict.command("show", short_help="Show the value, version and TTL of a key.", **_options.OPTIONS_FIRST)

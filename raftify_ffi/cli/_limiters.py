@@ -7,7 +7,6 @@ from typing import Any, Final
 import click
 
 from . import _options, _paging, _render, _service
-from ._exit import CliError
 
 _COLUMNS: Final = ("limiter", "rate (1/s)", "burst", "available", "reserved", "full in (s)")
 
@@ -23,7 +22,7 @@ def _limiter() -> None:
 def _list(addr: str, **page: Any) -> None:
     """List the rate limiters that are in use, with their available and reserved permits. A limiter that has its full
     burst is not listed."""
-    _paging.print_page(addr, lambda shared: shared.list_limiters, _COLUMNS, **page)
+    _paging.list_records(addr, lambda shared: shared.list_limiters, _COLUMNS, **page)
 
 
 @_limiter.command("show", short_help="Show the rate, burst and permits of a limiter.")
@@ -32,13 +31,8 @@ def _list(addr: str, **page: Any) -> None:
 @_options.output_option
 def _show(addr: str, name: str, output: str | None) -> None:
     """Show the rate, burst and permits of LIMITER. The exit code is 1 if it is not in use."""
-    found = _service.ask(addr, lambda shared: shared.list_limiters(name, limit=1))
-    if not found or found[0].name != name:
-        raise CliError(f"the rate limiter {name} is not in use, so its full burst is available")
-    if _render.wants_json(output):
-        _render.print_json(vars(found[0]))
-    else:
-        _paging.print_rows(found, _COLUMNS, output)
+    absent = f"the rate limiter {name} is not in use, so its full burst is available"
+    _paging.show_record(addr, lambda shared: shared.list_limiters, _COLUMNS, name, output, if_absent=absent)
 
 
 @_limiter.command("reset", short_help="Make a limiter's full burst available again.")

@@ -173,21 +173,27 @@ def _list(addr: str, **page: Any) -> None:
     The prefix may be a kind, the start of a name, or both.
     """
     columns = ("name", "holders", "waiters", "token", "expires in (s)")
-    _paging.print_page(addr, lambda shared: shared.list_locks, columns, **page)
+    _paging.list_records(addr, lambda shared: shared.list_locks, columns, **page)
 
 
 @_lease.command("show", short_help="Show the holders and waiters of one lease.")
 @_options.any_node
 @click.argument("name")
 @click.option("--offset", type=click.IntRange(0, 2**62), default=0, help="Skip this many rows.")
-@_paging.limit_option
+@click.option(
+    "--limit",
+    type=click.IntRange(1, _paging.MAX_ROWS),
+    default=_paging.DEFAULT_ROWS,
+    show_default=True,
+    help="Show at most this many rows.",
+)
 @_options.output_option
 def _show(addr: str, name: str, offset: int, limit: int, output: str | None) -> None:
     """Show the holders of NAME, and then its waiters in FIFO order. A waiter's token is 0."""
     rows = _service.ask(addr, lambda shared: shared._leases().claimant_page(name, offset, limit + 1))
     if not rows and not offset:
         raise _not_held(name, "no holders or waiters")
-    _paging.print_rows(rows[:limit], ("name", "who", "token", "expires in (s)"), output)
+    _paging.print_records(rows[:limit], ("name", "who", "token", "expires in (s)"), output)
     if len(rows) > limit:
         _render.line(f"there are more; continue with --offset {offset + limit}", err=True)
 

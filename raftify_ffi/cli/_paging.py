@@ -1,24 +1,37 @@
-"""The options and the output of commands that list things by name, a page at a time."""
+"""The options and the output of commands that list things a page at a time."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import asdict, astuple
-from typing import TYPE_CHECKING, Any, Final
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from . import _options, _render, _service
+from ._exit import CliError
 
 if TYPE_CHECKING:
     from ..kit import Shared
 
+T = TypeVar("T")
+
 #: The most rows that one query asks for.
 MAX_ROWS: Final = 10_000
+DEFAULT_ROWS: Final = 1000
+
+#: Returns a method such as `Shared.list_locks`.
+Lister = Callable[["Shared"], Callable[..., Awaitable[Sequence[Any]]]]
 
 limit_option = click.option(
-    "--limit", type=click.IntRange(1, MAX_ROWS), default=1000, show_default=True, help="Show at most this many rows."
+    "--limit",
+    type=click.IntRange(min=0),
+    metavar="N",
+    default=DEFAULT_ROWS,
+    show_default=True,
+    help="Show at most this many rows; 0 shows all.",
 )
 options = _options.combined(
     click.option("--prefix", default="", metavar="TEXT", help="Only list names that start with this text."),
@@ -28,36 +41,105 @@ options = _options.combined(
 )
 
 
-def print_rows(rows: Sequence[Any], columns: Sequence[str], output: str | None) -> None:
-    """Prints dataclasses, whose fields are in the order of the columns."""
-    if _render.wants_json(output):
-        _render.print_json([asdict(row) for row in rows])
-        return
-    cells = [[f"{one:.6g}" if isinstance(one, float) else one for one in astuple(row)] for row in rows]
-    _render.console().print(_render.table(None, columns, cells))
-
-
-def print_page(
+@contextmanager
+def page(
     addr: str,
-    lister: Callable[[Shared], Callable[..., Awaitable[Sequence[Any]]]],
-    columns: Sequence[str],
+    limit: int,
+    read: Callable[[Shared, int], Awaitable[list[T]]],
+    cursor: Callable[[Any], object] = lambda row: row[0],
+) -> Iterator[list[T]]:
+    """Yields the rows to print, and then says on stderr how to get the next page. `read` takes the number of rows that
+    it should return."""
+    rows = _service.ask(addr, lambda shared: read(shared, limit + 1 if limit else sys.maxsize))
+    yield rows[: limit or None]
+    if 0 < limit < len(rows):
+        _render.line(f"there are more; continue with --after {shlex.quote(str(cursor(rows[limit - 1])))}", err=True)
+
+
+def print_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str], output: str | None) -> None:
+    """Prints the rows as JSON, or these fields of them as a table."""
+    if _render.wants_json(output):
+        _render.print_json(rows)
+    else:
+        _render.console().print(_render.table(None, columns, [[row[name] for name in columns] for row in rows]))
+
+
+def print_records(records: Sequence[Any], headings: Sequence[str], output: str | None) -> None:
+    """Prints dataclasses, whose fields are in the order of the headings."""
+    rows = [vars(record) for record in records]
+    if not _render.wants_json(output):
+        cells = ([f"{one:.6g}" if isinstance(one, float) else one for one in row.values()] for row in rows)
+        rows = [dict(zip(headings, row)) for row in cells]
+    print_rows(rows, headings, output)
+
+
+def list_records(
+    addr: str,
+    lister: Lister,
+    headings: Sequence[str],
     *,
     prefix: str,
     after: str | None,
     limit: int,
     output: str | None,
 ) -> None:
-    """Prints a page of a method such as `Shared.list_locks`. If there are more rows, it says so on stderr."""
+    """Prints a page of a method such as `Shared.list_locks`."""
 
-    async def read(shared: Shared) -> list[Any]:
+    async def read(shared: Shared, most: int) -> list[Any]:
         rows: list[Any] = []
-        while len(rows) <= limit and (
-            page := await lister(shared)(prefix, after=rows[-1].name if rows else after, limit=limit + 1 - len(rows))
+        while (size := min(most - len(rows), MAX_ROWS)) and (
+            found := await lister(shared)(prefix, after=rows[-1].name if rows else after, limit=size)
         ):
-            rows += page
+            rows += found
         return rows
 
-    rows = _service.ask(addr, read)
-    print_rows(rows[:limit], columns, output)
-    if len(rows) > limit:
-        _render.line(f"there are more; continue with --after {shlex.quote(rows[limit - 1].name)}", err=True)
+    with page(addr, limit, read, lambda record: record.name) as records:
+        print_records(records, headings, output)
+
+
+def show_record(
+    addr: str, lister: Lister, headings: Sequence[str], name: str, output: str | None, *, if_absent: str
+) -> None:
+    """Prints the row of such a listing that has this name."""
+    found = _service.ask(addr, lambda shared: lister(shared)(name, limit=1))
+    if not found or found[0].name != name:
+        raise CliError(if_absent)
+    if _render.wants_json(output):
+        _render.print_json(vars(found[0]))
+    else:
+        print_records(found, headings, output)
+
+
+async def read_numbers(
+    shared: Shared, part: str, query: Any, prefix: str = "", after: str | None = None, most: int = sys.maxsize
+) -> list[tuple[str, int]]:
+    """Collects the pages of a query such as `Dicts.name_page`, which maps names to numbers."""
+    from ..kit._common.upgrade import after_upgrade
+
+    names, place = shared._names, shared._part(part)
+    rows: list[tuple[str, int]] = []
+    while size := min(most - len(rows), MAX_ROWS):
+        call = place.call(query, names.stored(prefix), names.stored(rows[-1][0] if rows else after), size)
+        if not (found := await after_upgrade(f"listing {part}", call)):
+            break
+        rows += sorted((names.local(name), number) for name, number in found.items())
+    return rows
+
+
+def list_numbers(
+    addr: str,
+    part: str,
+    query: Any,
+    headings: tuple[str, str],
+    *,
+    prefix: str,
+    after: str | None,
+    limit: int,
+    output: str | None,
+) -> None:
+    """Prints a page of such a query."""
+    with page(addr, limit, lambda shared, most: read_numbers(shared, part, query, prefix, after, most)) as rows:
+        if _render.wants_json(output):
+            _render.print_json(dict(rows))
+        else:
+            _render.console().print(_render.table(None, headings, rows))

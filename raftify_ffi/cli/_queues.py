@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shlex
 import signal
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -32,25 +31,6 @@ _after_number_option = click.option(
     metavar="NUMBER",
     help="Start after the job with this number.",
 )
-
-T = TypeVar("T", bound=tuple[Any, ...])
-
-
-def _page(addr: str, limit: int, read: Callable[[Shared, int], Awaitable[list[T]]]) -> list[T]:
-    """Returns up to `limit` items, whose first field is the cursor. Says on stderr how to get the next page."""
-    found = _service.ask(addr, lambda shared: read(shared, limit + 1))
-    if len(found) > limit:
-        del found[limit:]
-        cursor = shlex.quote(str(found[-1][0]))
-        _render.line(f"there are more; continue with --after {cursor}", err=True)
-    return found
-
-
-def _print_rows(rows: list[dict[str, Any]], columns: Sequence[str], output: str | None) -> None:
-    if _render.wants_json(output):
-        _render.print_json(rows)
-    else:
-        _render.console().print(_render.table(None, columns, [[row[name] for name in columns] for row in rows]))
 
 
 @click.group("queue")
@@ -187,14 +167,12 @@ def _list(addr: str, prefix: str, after: str | None, limit: int, output: str | N
     """List the queues by name, with their numbers of jobs and workers. `age` is how many seconds the oldest waiting
     job has waited.
     """
-    rows = [
-        one._asdict()
-        for one in _page(addr, limit, lambda shared, most: shared.list_queues(prefix, after=after, limit=most))
-    ]
-    for row in rows:
-        oldest_at = row.pop("oldest_at")
-        row["age"] = None if oldest_at is None else round(max(0.0, time.time() - oldest_at), 1)
-    _print_rows(rows, ("name", "waiting", "delayed", "taken", "dead", "workers", "age"), output)
+    with _paging.page(addr, limit, lambda shared, most: shared.list_queues(prefix, after=after, limit=most)) as queues:
+        rows = [one._asdict() for one in queues]
+        for row in rows:
+            oldest_at = row.pop("oldest_at")
+            row["age"] = None if oldest_at is None else round(max(0.0, time.time() - oldest_at), 1)
+        _paging.print_rows(rows, ("name", "waiting", "delayed", "taken", "dead", "workers", "age"), output)
 
 
 @_queue.command("jobs", short_help="List the waiting, delayed, taken or dead jobs of a queue.")
@@ -206,9 +184,11 @@ def _list(addr: str, prefix: str, after: str | None, limit: int, output: str | N
 @_options.output_option
 def _jobs(addr: str, name: str, state: Any, after: int, limit: int, output: str | None) -> None:
     """List the jobs of QUEUE that are in one state, by number."""
-    found = _page(addr, limit, lambda shared, most: shared.queue(name).jobs(state, after=after, limit=most))
-    rows = [_calls.plain(job._asdict()) for job in found]
-    _print_rows(rows, ("number", "priority", "attempts", "value", "reason"), output)
+    with _paging.page(
+        addr, limit, lambda shared, most: shared.queue(name).jobs(state, after=after, limit=most)
+    ) as jobs:
+        rows = [_calls.plain(job._asdict()) for job in jobs]
+        _paging.print_rows(rows, ("number", "priority", "attempts", "value", "reason"), output)
 
 
 @_queue.command("job", short_help="Show one job.")
@@ -236,8 +216,10 @@ def _no_job(name: str, number: int) -> CliError:
 @_paging.limit_option
 def _dead(addr: str, name: str, after: int, limit: int) -> None:
     """Show the dead letters of QUEUE as JSON: the jobs whose last attempt failed, with the reason."""
-    found = _page(addr, limit, lambda shared, most: shared.queue(name).dead_letters(after=after, limit=most))
-    _render.print_json([_calls.plain(letter._asdict()) for letter in found])
+    with _paging.page(
+        addr, limit, lambda shared, most: shared.queue(name).dead_letters(after=after, limit=most)
+    ) as dead:
+        _render.print_json([_calls.plain(letter._asdict()) for letter in dead])
 
 
 @_queue.command("revive", short_help="Requeue a dead letter.")
@@ -313,9 +295,9 @@ def _fields_of(timer: TimerInfo) -> dict[str, Any]:
 @_paging.options
 def _list_timers(addr: str, prefix: str, after: str | None, limit: int, output: str | None) -> None:
     """List the timers that will fire again, by name. `next` is in UTC, and is empty for a periodic timer."""
-    found = _page(addr, limit, lambda shared, most: shared.timers.page(prefix, after=after, limit=most))
-    rows = [{name: field for name, field in _fields_of(timer).items() if name != "value"} for timer in found]
-    _print_rows(rows, ("name", "queue", "schedule", "tz", "next"), output)
+    with _paging.page(addr, limit, lambda shared, most: shared.timers.page(prefix, after=after, limit=most)) as timers:
+        rows = [{name: field for name, field in _fields_of(timer).items() if name != "value"} for timer in timers]
+        _paging.print_rows(rows, ("name", "queue", "schedule", "tz", "next"), output)
 
 
 @_timer.command("show", short_help="Show one timer, with the value of its jobs.")

@@ -68,14 +68,6 @@ def print_json(value: object) -> None:
     click.echo(escape_json(json.dumps(value, indent=2, ensure_ascii=False)))
 
 
-def print_mapping(values: Mapping[str, object], columns: tuple[str, str], output: str | None) -> None:
-    """Prints names with their values, as JSON or as a table."""
-    if wants_json(output):
-        print_json(values)
-    else:
-        console().print(table(None, columns, list(values.items())))
-
-
 class _Console(Console):
     def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
         """Escapes control characters in text that has not passed through `printable`."""

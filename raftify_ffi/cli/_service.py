@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from .._model.url import is_url
 from . import _cluster
@@ -39,13 +39,3 @@ def ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
 
     with _cluster.on_service():
         return _cluster.run(run())
-
-
-async def numbers_by_name(shared: Shared, part: str, query: Any, prefix: str) -> dict[str, int]:
-    """Collects all pages of a query that takes a prefix and the last name of the previous page."""
-    found: dict[str, int] = {}
-    after = None
-    while page := await shared._part(part).call(query, shared._names.stored(prefix), after):
-        found |= {shared._names.local(name): number for name, number in page.items()}
-        after = max(page)
-    return found

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from . import _calls, _options, _render, _service, _values
+from . import _calls, _options, _paging, _render, _service, _values
 
 if TYPE_CHECKING:
     from ..kit import Shared
@@ -33,17 +33,12 @@ async def _pages(shared: Shared, name: str) -> AsyncIterator[list[bytes]]:
 
 @_sets.command("list")
 @_options.any_node
-@click.option("--prefix", default="", metavar="TEXT", help="Only list names that start with this text.")
-@_options.output_option
-def _list(addr: str, prefix: str, output: str | None) -> None:
+@_paging.options
+def _list(addr: str, **page: Any) -> None:
     """List the sets with their sizes."""
+    from ..kit import Sets
 
-    async def read(shared: Shared) -> dict[str, int]:
-        from ..kit import Sets
-
-        return await _service.numbers_by_name(shared, "sets", Sets.set_page, prefix)
-
-    _render.print_mapping(_service.ask(addr, read), ("set", "members"), output)
+    _paging.list_numbers(addr, "sets", Sets.set_page, ("set", "members"), **page)
 
 
 @_sets.command("show")

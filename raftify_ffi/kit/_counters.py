@@ -10,7 +10,7 @@ from .._model.watch import Watch
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.part import Place
 from ._common.runner import BlockingHandle
-from ._common.sorted_page import sorted_page
+from ._common.sorted_page import PageSize, sorted_page
 from ._common.values import text_of
 
 
@@ -53,9 +53,9 @@ class Counters(Replicated):
         return self.numbers.get(name, 0)
 
     @query
-    def counter_page(self, prefix: str = "", after: str | None = None) -> dict[str, int]:
+    def counter_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the values of the next counters in order of name, or nothing after the last one."""
-        return {name: self.numbers[name] for name in sorted_page(self.numbers, prefix, after)}
+        return {name: self.numbers[name] for name in sorted_page(self.numbers, prefix, after, limit)}
 
 
 class Counter:

@@ -11,7 +11,7 @@ from ._common.lengths import MAX_KEY_CHARS, check_length
 from ._common.part import Place, Values
 from ._common.rows import Rows
 from ._common.runner import BlockingHandle
-from ._common.sorted_page import sorted_page
+from ._common.sorted_page import PageSize, sorted_page
 from ._common.values import text_of, value_of, written
 
 #: The longest key in UTF-8, with its MessagePack header.
@@ -75,9 +75,9 @@ class Sets(Replicated):
         return list(self.members.keys(name))
 
     @query
-    def set_page(self, prefix: str = "", after: str | None = None) -> dict[str, int]:
+    def set_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the sizes of the next sets in order of name, or nothing after the last one."""
-        return {name: self.members.count(name) for name in sorted_page(self.members.ends, prefix, after)}
+        return {name: self.members.count(name) for name in sorted_page(self.members.ends, prefix, after, limit)}
 
     @query
     def member_page(self, name: str, after: bytes | None = None) -> list[bytes]:

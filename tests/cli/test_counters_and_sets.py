@@ -30,7 +30,7 @@ async def test_counters_and_sets_are_listed_inspected_and_deleted_across_pages(
 ) -> None:
     cluster = await raft_cluster(kit.SharedState, nodes=1)
     monkeypatch.setenv("RAFTIFY_ENDPOINTS", cluster.addrs[1])
-    monkeypatch.setattr(sorted_page, "_MAX_ITEMS", 2)
+    monkeypatch.setattr(sorted_page, "_MAX_LENGTH", 4)
     async with kit.on(cluster[1].raft) as shared:
         for name in ("b", "ab", "aa", "shop:c"):
             await shared.counter(name).set(len(name))
@@ -43,6 +43,8 @@ async def test_counters_and_sets_are_listed_inspected_and_deleted_across_pages(
         ("counter set aa 7", 2),
         ("counter show aa", 7),
         ("counter list", {"aa": 7, "ab": 2, "b": -3, "shop:c": 6}),
+        ("counter list --after aa --limit 2", {"ab": 2, "b": -3}),
+        ("counter list --after b --limit 0", {"shop:c": 6}),
         ("counter delete -o json aa", {"counter": "aa", "deleted": True, "value": 7}),
         ("counter delete -o json aa", {"counter": "aa", "deleted": False, "value": 0}),
         ("counter list --prefix a", {"ab": 2}),
@@ -52,6 +54,7 @@ async def test_counters_and_sets_are_listed_inspected_and_deleted_across_pages(
         ("sets remove -o json b b", {"set": "b", "removed": True}),
         ("sets show b", [{"base64": "/w=="}, 9, 10, 11, "10"]),
         ("sets list", {"aa": 1, "ab": 1, "b": 5, "shop:c": 1}),
+        ("sets list --after aa --limit 1", {"ab": 1}),
         ("sets delete -o json b", {"set": "b", "removed": 5}),
         (f"sets show {shop} c", ["shop:c"]),
         (f"--endpoints {shop} sets delete -o json c", {"set": "c", "removed": 1}),

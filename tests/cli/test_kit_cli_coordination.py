@@ -33,7 +33,7 @@ async def test_leases_are_listed_in_pages_inspected_and_broken(url, cli):
             rows, hint = await cli("lease list --limit 2")
             assert [row["name"] for row in rows] == ["group/web", "lock/a"]
             assert hint == "there are more; continue with --after lock/a\n"
-        for option in ("--after lock/a", "--prefix sea", "--prefix semaphore/"):
+        for option in ("--after lock/a", "--prefix sea --limit 0", "--prefix semaphore/"):
             rows, hint = await cli(f"lease list {option}")
             assert ([(row["name"], row["holders"]) for row in rows], hint) == ([("semaphore/seats", 2)], "")
         assert "--offset 1" in (await cli("lease show semaphore/seats --limit 1"))[1]
