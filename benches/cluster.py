@@ -3,6 +3,7 @@ the protocol of README.md and nothing of what is measured."""
 
 from __future__ import annotations
 
+import atexit
 import functools
 import json
 import os
@@ -48,8 +49,9 @@ DRIVERS: dict[str, tuple[str, list[str]]] = {
     "raftify-py": ("peers/raftify-py", make("peers", "raftify-py")),
 }
 PEERS = [name for name, (folder, _) in DRIVERS.items() if folder.startswith("peers/")]
-#: The directories of the nodes. They are removed when a run ends.
-DATA = Path(os.environ.get("BENCH_DATA") or OUT) / "data"
+#: The directories of the nodes. Each run has its own, so that several can run concurrently.
+DATA = Path(os.environ.get("BENCH_DATA") or OUT) / f"data-{os.getpid()}"
+atexit.register(shutil.rmtree, DATA, ignore_errors=True)
 START_TIMEOUT = 60.0
 #: The ports that the caller keeps free for the nodes. If there are none, free ports are looked for.
 PORTS = [int(port) for port in os.environ.get("BENCH_PORTS", "").split()]

@@ -63,7 +63,20 @@ def test_each_library_is_measured_and_ends_with_the_same_state_on_all_nodes(driv
         for name in [*drivers, *(["python, a client"] if "python" in drivers else [])]:
             assert float(rows[name][0].split()[0]) > 0, cell
     assert "the nodes of each hold the same state" in done.stdout
-    assert not (tmp_path / "data").exists()
+    assert not any(tmp_path.iterdir())
+
+
+def test_a_run_leaves_the_data_of_a_concurrent_run_alone(tmp_path: Path) -> None:
+    inner = "import cluster; cluster.Cluster(cluster.HERE, 0).__exit__()"
+    outer = f"""
+import cluster, subprocess, sys
+cluster.DATA.mkdir()
+subprocess.run([sys.executable, "-c", {inner!r}], check=True)
+assert cluster.DATA.exists()
+"""
+    done = run(["-c", outer], tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert not any(tmp_path.iterdir())
 
 
 def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
@@ -72,7 +85,7 @@ def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
     rows = [json.loads(line) for line in done.stdout.splitlines()]
     assert len({(row["side"], row["in_flight"]) for row in rows}) == len(rows) == 4 + 4 + 4 + 3 + 4 + 4 + 2
     assert all(row["thread_us"] > 0 and row["a_second"] > 0 for row in rows), rows
-    assert not (tmp_path / "data" / "bridge").exists()
+    assert not any(tmp_path.iterdir())
 
 
 def test_what_programs_share_is_measured(tmp_path: Path) -> None:
@@ -80,7 +93,7 @@ def test_what_programs_share_is_measured(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith("| raftify_ffi")]
     assert len(rows) == 2 and all(float(row[2]) > 0 for row in rows), done.stdout
-    assert not (tmp_path / "data").exists()
+    assert not any(tmp_path.iterdir())
 
 
 @in_turns(1)
