@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import enum
+from collections import defaultdict
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -69,6 +71,23 @@ def test_a_value_is_read_back_with_its_type(annotation: Any, value: Any) -> None
     assert untyped.encode("key", untyped.decode("key", data)) == data
 
 
+@pytest.mark.parametrize(
+    ("annotation", "value", "read"),
+    [
+        (dict[int, float], defaultdict(int, {1: 2}), {1: 2.0}),
+        (Sequence[Point], (Point(1, 2),), [Point(1, 2)]),
+        (Set[int], frozenset([1]), {1}),
+        (bytes, bytearray(b"a"), b"a"),
+    ],
+    ids=range(4),
+)
+def test_a_value_that_type_checkers_accept_is_read_back_with_the_declared_class(
+    annotation: Any, value: Any, read: Any
+) -> None:
+    codec = value_codec("dict()", annotation)
+    assert repr(codec.decode("key", codec.encode("key", value))) == repr(read)
+
+
 WRONG = [
     (User, {"name": "ann"}),
     (User, User(7)),  # type: ignore[arg-type]
@@ -80,6 +99,24 @@ WRONG = [
     (str, b"a"),
     (float, float("nan")),
     (list[int], [object()]),
+    (User, Admin("ann")),
+    (User, User("ann", ["a"])),  # type: ignore[arg-type]
+    (User, User("ann", scores={"1": 0.5})),  # type: ignore[dict-item]
+    (list[User], [{"name": "ann"}]),
+    (Letter, Letter(User("bob"), "admin")),  # type: ignore[arg-type]
+    (Point, (1, 2)),
+    (Row, {"data": b"", "other": 1}),
+    (datetime, "2024-02-29T00:00:00Z"),
+    (Decimal, "1.5"),
+    (Decimal, 1),
+    (str, UUID(int=7)),
+    (str, Role.ADMIN),
+    (set[UUID], {str(UUID(int=7))}),
+    (set[Decimal], {1}),
+    (list[int], {1}),
+    (dict[str, int], {1: 1}),
+    (dict[str, Any], {"a": User("ann")}),
+    (dict[str, Any], {"a": Decimal(1)}),
 ]
 
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import functools
 import reprlib
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
 from ..._errors import InvalidArgument
-from ..._replicated.codec.compare import field_names, loss
+from ..._replicated.codec.compare import field_names, identical, loss
 from .errors import WrongType
 from .values import value_of, written
 
@@ -26,6 +28,14 @@ else:
     V = TypeVar("V")
 
 _BINARY_TYPES: Final = (bytes, bytearray)
+#: By the class that a value is read back as: the classes that it may be written as. Type checkers accept these for
+#: `float`, `bytes`, `Sequence` and `AbstractSet`.
+_ACCEPTED_CLASSES: Final[dict[type, tuple[type, ...]]] = {
+    float: (float, int),
+    bytes: _BINARY_TYPES,
+    list: (list, tuple),
+    set: (set, frozenset),
+}
 _CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 
 
@@ -52,10 +62,10 @@ class _TypedCodec(ValueCodec[V]):
             plain = msgspec.to_builtins(value, builtin_types=_BINARY_TYPES, str_keys=True)
             data = written(where, bytes(plain) if type(plain) is bytearray else plain)
             decoded = self._convert(data)
-            if field_names(type(decoded)) is not None and type(decoded) is not type(value):
-                raise TypeError(f"its class is {type(value).__name__}")
-            if lost := loss(value, decoded):
-                raise TypeError(f"it contains {lost}")
+            if not identical(value, decoded):
+                _check_classes(value, decoded)
+                if lost := loss(value, decoded):
+                    raise TypeError(f"it contains {lost}")
         except InvalidArgument:
             raise
         except _CONVERSION_ERRORS as error:
@@ -77,6 +87,33 @@ class _TypedCodec(ValueCodec[V]):
 
 
 _UNTYPED: Final = ValueCodec[Any]()
+
+
+def _check_classes(value: Any, decoded: Any) -> None:
+    """Raises `TypeError` if decoding has converted any part of the value, such as a string to a date."""
+    cls = type(decoded)
+    if not issubclass(type(value), _ACCEPTED_CLASSES.get(cls, cls)):
+        raise TypeError(f"the {type(value).__name__} {reprlib.repr(value)} would be read back as {cls.__name__}")
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if (names := field_names(cls)) is not None:
+        pairs = ((getattr(value, name, None), getattr(decoded, name, None)) for name in names)
+    elif cls is dict:
+        pairs = chain(_with_equals(value, decoded), ((item, decoded[key]) for key, item in value.items()))
+    elif cls is set or cls is frozenset:
+        pairs = _with_equals(value, decoded)
+    elif isinstance(decoded, (list, tuple)):
+        pairs = zip(value, decoded)
+    for pair in pairs:
+        _check_classes(*pair)
+
+
+def _with_equals(members: Iterable[Any], decoded: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
+    """Pairs each key of a dict or member of a set with its decoded copy."""
+    copies = {one: one for one in decoded}
+    for one in members:
+        if one not in copies:
+            raise TypeError(f"the {type(one).__name__} {reprlib.repr(one)} would not be read back")
+        yield one, copies[one]
 
 
 def _name_of(annotation: Any) -> str:
