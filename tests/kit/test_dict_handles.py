@@ -8,8 +8,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from raftify_ffi import InvalidArgument, Refused, kit
+from raftify_ffi import InvalidArgument, Refused, Replicated, command, kit
 from raftify_ffi.kit import Dicts, SharedState
+from raftify_ffi.kit._common.values import Seconds
 from raftify_ffi.kit._dicts import feed
 from raftify_ffi.testing import RaftClusters
 
@@ -40,6 +41,71 @@ async def test_increments_and_ttls(raft_cluster: RaftClusters) -> None:
         await hits.touch("a", "10ms")
         while await anext(values) is not None:
             pass
+
+
+class Guarded(Dicts):
+    """Rejects writes to frozen keys, and records all others."""
+
+    frozen: set[str]
+    seen: list[tuple[list[str], list[str]]]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.frozen, self.seen = set(), []
+
+    @command
+    def freeze(self, key: str) -> None:
+        self.frozen.add(key)
+
+    @command
+    def write(
+        self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, Seconds]
+    ) -> int:
+        if self.frozen & values.keys():
+            raise Refused("the key is frozen")
+        self.seen.append(([*values], [*ttls]))
+        return super().write(name, {**values}, versions, {**ttls})
+
+
+class GuardedState(Replicated):
+    dicts: Guarded
+
+    def __init__(self) -> None:
+        self.dicts = Guarded()
+
+
+async def test_every_change_passes_through_the_write_of_a_subclass(raft_cluster: RaftClusters) -> None:
+    raft = (await raft_cluster(GuardedState, nodes=1))[1].raft
+    async with kit.on(raft) as shared:
+        hits = shared.dict("hits")
+        assert [await hits.increment("a", ttl="1h"), await hits.increment("a", ttl="1d")] == [1, 2]
+        entry = await hits.entry("a")
+        assert await hits.ttl("a") <= 3600 and await hits.touch("a", None)
+        assert raft.store.dicts.seen == [(["a"], ["a"]), (["a"], []), (["a"], [])]
+        await raft.at("dicts").call(Guarded.freeze, "a")
+        for call in (hits.increment("a"), hits.touch("a", 1), hits.clear(), hits.delete("a"), hits.set("a", 0)):
+            with pytest.raises(Refused, match="frozen"):
+                await call
+        assert (await hits.entry("a"), await hits.ttl("a")) == (entry, math.inf)
+
+
+async def test_a_rejected_write_does_not_repeat_the_others_of_its_batch(raft_cluster: RaftClusters) -> None:
+    raft = (await raft_cluster(GuardedState, nodes=1))[1].raft
+    async with kit.on(raft) as shared:
+        hits = shared.dict("hits")
+        await hits.set("old", 1)
+        await raft.at("dicts").call(Guarded.freeze, "frozen")
+        # The first call is sent on its own, and the others form a batch.
+        calls = (
+            hits.set("a", 1),
+            hits.set("b", 1, ttl="1h"),
+            hits.delete("old"),
+            hits.delete("frozen"),
+            hits.set("c", 1),
+        )
+        _, _, existed, error, _ = await asyncio.gather(*calls, return_exceptions=True)
+        assert existed is True and isinstance(error, Refused) and await hits.contents() == dict.fromkeys("abc", 1)
+        assert sorted(raft.store.dicts.seen) == [(["a"], []), (["b"], ["b"]), (["c"], []), (["old"], []), (["old"], [])]
 
 
 async def test_delete_reports_whether_the_key_existed(raft_cluster: RaftClusters) -> None:

@@ -23,8 +23,8 @@ _MAX_BATCH_BYTES: Final = 1 << 18
 #: A batch is held back while this many times as many requests are in flight, for at most `_MAX_BATCH_DELAY_S` seconds.
 _IN_FLIGHT_RATIO: Final = 8
 _MAX_BATCH_DELAY_S: Final = 0.01
-#: Returned to every caller of a batch that failed because of one of its requests.
-_RETRY_ALONE: Final[Any] = object()
+#: The reply to a request that was not applied, and must be sent again on its own to learn its outcome.
+RETRY_ALONE: Final[Any] = object()
 
 
 class _Call(Generic[Q, A]):
@@ -155,7 +155,7 @@ class Together(Generic[Q, A]):
                 if not call.waiting:
                     call.task.cancel()
             raise
-        return await self._alone(question) if answer is _RETRY_ALONE else answer
+        return await self._alone(question) if answer is RETRY_ALONE else answer
 
     async def _alone(self, question: Q) -> A:
         self._traffic.questions += 1
@@ -196,7 +196,7 @@ class Together(Generic[Q, A]):
                 if isinstance(error, RaftError) and _is_for_all(error):
                     future.set_exception(plain_copy(error))
                 else:
-                    future.set_result(_RETRY_ALONE)
+                    future.set_result(RETRY_ALONE)
         else:
             for (_, future), answer in zip(left, answers):
                 if not future.done():

@@ -8,11 +8,11 @@ from typing import Any, Final, NamedTuple
 from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
-from .._common.batcher import ByName
+from .._common.batcher import RETRY_ALONE, ByName
 from .._common.part import Place, bounded
 from .._common.upgrade import OLDER_RELEASE, after_upgrade
 from .items import Item
-from .state import Dicts
+from .state import REJECTED, Dicts
 
 #: The maximum number of keys in one query. Commands wait while a node answers it.
 _MAX_KEYS_PER_QUERY: Final = 1000
@@ -66,7 +66,8 @@ class DictCalls:
         values = {key: data for write in writes for key, data in write.values.items()}
         ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
         # A cluster in library format 1 rejects this command. The writes are then sent one by one.
-        return await place.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)
+        versions = await place.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)
+        return [RETRY_ALONE if version == REJECTED else version for version in versions]
 
 
 async def _delete(place: Place, name: str, key: str) -> int:

@@ -19,13 +19,13 @@ import time
 from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import accumulate, islice, repeat
-from typing import Annotated, ClassVar, Final, NamedTuple
+from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import Added, added_in
+from ..._replicated.formats import Added, Derived, added_in
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds, value_of
@@ -44,6 +44,8 @@ _MAX_CLEARED_KEYS: Final = 1000
 #: The integers that MessagePack can store.
 _INTEGERS: Final = range(-(1 << 63), 1 << 64)
 _QUOTED_CHARS: Final = 100
+#: The result of `write_each` for a write that a subclass has rejected.
+REJECTED: Final = -1
 
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_KEYS)]
 
@@ -90,8 +92,19 @@ class KeyPage(NamedTuple):
     version: int
 
 
+class _Edit(NamedTuple):
+    """A write that changes only the value or only the TTL of an existing key."""
+
+    name: str
+    key: str
+    changes: Literal["value", "ttl"]
+
+
 class Dicts(Timed):
-    """The state machine behind `Dict`. Empty dicts are not stored."""
+    """The state machine behind `Dict`. Empty dicts are not stored.
+
+    Every change that a client makes passes through `write`, so a subclass can override it to validate or record them.
+    """
 
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("data", "all_data", "newest", "newest_with_prefix"))
@@ -117,6 +130,8 @@ class Dicts(Timed):
     #: The version of the last checkpoint, and how many bytes of history remain until the next one.
     _checkpoint_version: Annotated[int, Added(2, int)]
     _checkpoint_room: Annotated[int, Added(2, int)]
+    #: The edit that is passing through `write`, whose parameters cannot express it. None between commands.
+    _running_edit: Annotated[_Edit | None, Derived(lambda: None)]
 
     def __init__(self) -> None:
         super().__init__()
@@ -182,7 +197,8 @@ class Dicts(Timed):
         ttls: dict[str, Seconds],
     ) -> list[int]:
         """Makes several unconditional writes, and returns their versions. `sizes` splits `values` among them. The
-        result is 0 for a write that only deletes one key, if that key does not exist.
+        result is 0 for a write that only deletes one key, if that key does not exist. It is `REJECTED` for one of
+        several writes if `write` raises `Refused`, because the earlier ones cannot be undone.
         """
         if sum(sizes) != len(values):
             raise Refused(
@@ -194,15 +210,24 @@ class Dicts(Timed):
         is_absent = [data is None and self.items.get(name, key) is None for key, data in values.items()]
         versions = self._write_each(name, values, sizes, ttls)
         return [
-            0 if size == 1 and is_absent[end - 1] else one for one, size, end in zip(versions, sizes, accumulate(sizes))
+            0 if size == 1 and is_absent[end - 1] and one != REJECTED else one
+            for one, size, end in zip(versions, sizes, accumulate(sizes))
         ]
 
     def _write_each(
         self, name: str, values: dict[str, bytes | None], sizes: list[int], ttls: dict[str, Seconds]
     ) -> list[int]:
         if set(sizes) != {1} or type(self) is not Dicts:  # a subclass may override `write`
-            write, left = self.write, iter(values.items())
-            return [write(name, dict(islice(left, size)), {}, ttls) for size in sizes]
+            results, left = [], iter(values.items())
+            for size in sizes:
+                own = dict(islice(left, size))
+                try:
+                    results.append(self.write(name, own, {}, {key: ttls[key] for key in own if key in ttls}))
+                except Refused:
+                    if len(sizes) == 1:
+                        raise
+                    results.append(REJECTED)
+            return results
         # Writes of one key take consecutive odd versions, so they can be stored in one pass.
         first = self._next_version(1)
         versions = range(first, first + 2 * len(sizes), 2)
@@ -223,22 +248,26 @@ class Dicts(Timed):
             raise Refused(f"{where} does not hold an integer; set it to one, or delete it", code="not_an_integer")
         if (total := before + amount) not in _INTEGERS:
             raise Refused(f"{where} would exceed 64 bits; set it to a smaller number", code="overflow")
-        values: dict[str, bytes | None] = {key: msgpack.encode(total)}
-        ttls = {} if item is not None or ttl is None else {key: ttl}
-        self._check_lengths(name, values, ttls)
-        versions = (self._next_version(1),)
-        self._store(name, values, ttls, versions, versions, keeps_ttl=item is not None)
+        if item is None:
+            self.write(name, {key: msgpack.encode(total)}, {}, {} if ttl is None else {key: ttl})
+        else:
+            self._write_edit(_Edit(name, key, "value"), msgpack.encode(total), None)
         return total
 
     @added_in(2)
     @command(frees_space=True)
     def touch_key(self, name: str, key: str, ttl: Seconds | None) -> bool:
         """Replaces or removes the TTL of a key, and returns whether the key exists. Its version stays the same."""
-        if self.items.get(name, key) is None:
-            return False
-        self.items.set_ttl(name, key, None if ttl is None else self.alarms._seconds(ttl))
-        self.alarms.cancel(pair(name, key))
-        return True
+        if (item := self.items.get(name, key)) is not None:
+            self._write_edit(_Edit(name, key, "ttl"), item.data, ttl)
+        return item is not None
+
+    def _write_edit(self, edit: _Edit, data: bytes, ttl: Seconds | None) -> None:
+        outer, self.__dict__["_running_edit"] = self._running_edit, edit
+        try:
+            self.write(edit.name, {edit.key: data}, {}, {} if ttl is None else {edit.key: ttl})
+        finally:
+            self.__dict__["_running_edit"] = outer
 
     @added_in(2)
     @command(frees_space=True)
@@ -268,14 +297,25 @@ class Dicts(Timed):
 
     def _write(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> int:
         if self.raft._format >= 2:
+            edit, keeps_ttl = self._running_edit, None
+            if edit and edit.name == name and values.get(edit.key) is not None and self.items.has(name, edit.key):
+                if edit.changes == "ttl":
+                    self._set_key_ttl(name, edit.key, ttls.get(edit.key))
+                    values = {key: data for key, data in values.items() if key != edit.key}
+                elif edit.key not in ttls:
+                    keeps_ttl = edit.key
             if None in values.values():
                 values = {key: data for key, data in values.items() if data is not None or self.items.has(name, key)}
             version = self._next_version(len(values))
-            self._store(name, values, ttls, repeat(version), range(version - len(values) + 1, version + 1))
+            self._store(name, values, ttls, repeat(version), range(version - len(values) + 1, version + 1), keeps_ttl)
         else:
             version = self.raft.index
             self._store(name, values, ttls, repeat(version), repeat(version))
         return version
+
+    def _set_key_ttl(self, name: str, key: str, ttl: Seconds | None) -> None:
+        self.items.set_ttl(name, key, None if ttl is None else self.alarms._seconds(ttl))
+        self.alarms.cancel(pair(name, key))
 
     def _store(
         self,
@@ -284,11 +324,12 @@ class Dicts(Timed):
         ttls: dict[str, Seconds],
         key_versions: Iterable[int],
         change_versions: Iterable[int],
-        keeps_ttl: bool = False,
+        keeps_ttl: str | None = None,
     ) -> None:
+        """Stores values and records their changes. `keeps_ttl` is a key whose TTL stays as it is."""
         items, alarms, moment = self.items, self.alarms, self.raft
         changes, oldest, size, versions = self.changes, self.oldest, self.size, self.versions
-        has_alarms = not keeps_ttl and bool(alarms.fresh or alarms.times)
+        has_alarms = bool(alarms.fresh or alarms.times)
         if (changed := moment._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
             for length in moment._prefix_lengths:
@@ -298,10 +339,10 @@ class Dicts(Timed):
             # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
             ttl = alarms._seconds(ttls[key]) if has_own_ttls and data is not None and key in ttls else None
             if data is not None:
-                items.put(name, key, data, version, keeps_ttl)
+                items.put(name, key, data, version, key == keeps_ttl)
             elif not items.delete(name, key):
                 continue
-            if has_alarms:
+            if has_alarms and key != keeps_ttl:
                 alarms.cancel(pair(name, key))
             if ttl is not None:
                 items.set_ttl(name, key, ttl)
