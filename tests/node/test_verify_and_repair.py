@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster import STABLE_LEADER
 
 from raftify_ffi import (
     Applied,
@@ -107,7 +108,7 @@ async def test_a_difference_is_reported_everywhere_and_repaired_from_a_follower_
 
 
 async def test_verify_checks_an_idle_cluster_afresh_and_lists_who_was_left_out(tmp_path: Path) -> None:
-    async with Cluster(Whole, tmp_path, verify_interval=0) as cluster:
+    async with Cluster(Whole, tmp_path, verify_interval=0, raft_config=STABLE_LEADER) as cluster:
         await cluster.propose(b"a=1")
         leader, (first, second) = cluster.leader, cluster.followers
         seen: list[CheckProgress] = []
@@ -123,7 +124,9 @@ async def test_verify_checks_an_idle_cluster_afresh_and_lists_who_was_left_out(t
 
 @pytest.mark.parametrize("compacted", [False, True])
 async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_path: Path, compacted: bool) -> None:
-    async with Cluster(Plain, tmp_path, trailing_entries=0 if compacted else 1000) as cluster:
+    async with Cluster(
+        Plain, tmp_path, trailing_entries=0 if compacted else 1000, raft_config=STABLE_LEADER
+    ) as cluster:
         await cluster.propose(b"a=old")
         await cluster.settle()
         away, source = cluster.followers

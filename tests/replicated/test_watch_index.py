@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from cluster import STABLE_LEADER
 
 from raftify_ffi import ApplyError, Replicated, command, kit, query
 from raftify_ffi._apply.queries import Queries
@@ -119,7 +120,7 @@ async def test_a_lock_passes_on_without_a_question_to_all_who_wait(
 
 
 async def test_a_class_around_a_part_may_change_every_answer(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(Shop, nodes=3)
+    cluster = await raft_cluster(Shop, nodes=3, raft_config=STABLE_LEADER)
     raft = cluster.followers[0].raft
     part, whole = raft.at("visits").watch(Counters.value, "ann"), raft.watch(Shop.seen, "ann")
     assert (await anext(part), await anext(whole)) == (0, (False, 0))

@@ -9,10 +9,14 @@ from typing import Any
 
 from processes import free_ports
 
-from raftify_ffi import Raft
+from raftify_ffi import Raft, RaftConfig
 from raftify_ffi.testing import quick_config
 
-__all__ = ["free_addrs", "leader_of", "nodes_in_one_loop", "one_node", "quick_config"]
+__all__ = ["STABLE_LEADER", "free_addrs", "leader_of", "nodes_in_one_loop", "one_node", "quick_config"]
+
+#: The `raft_config` for a test cluster whose leader must not change. With the default, a stall of 0.3 s is enough to
+#: start an election. With this one it takes 6 s.
+STABLE_LEADER = RaftConfig(election_tick=200, heartbeat_tick=2)
 
 
 def free_addrs(count: int) -> list[str]:
