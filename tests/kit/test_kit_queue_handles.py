@@ -150,3 +150,15 @@ async def test_wrong_arguments_are_rejected_with_their_name(shared):
             await call()
     with pytest.raises(Refused, match="no queue named"):
         await mail.jobs()
+
+
+async def test_a_handler_that_is_not_a_function_uses_up_no_attempts(cluster, shared):
+    def program():
+        with kit.connect_blocking(f"raftify://{cluster.addrs[1]}/shop") as blocking:
+            blocking.queue("mail").work(None)
+
+    await shared.queue("mail").put("ann")
+    for work in (shared.queue("mail").work(None), asyncio.to_thread(program)):
+        with pytest.raises(InvalidArgument, match="must be a function, not None"):
+            await work
+    assert [job.attempts for job in await shared.queue("mail").jobs()] == [0]

@@ -14,7 +14,7 @@ from ..._ffi.durations import Duration
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.typed import V
-from .consumer import DEFAULT_LEASE_S, Consumer, Event, has_ended, list_of, warn
+from .consumer import DEFAULT_LEASE_S, Consumer, Event, check_handler, has_ended, list_of, warn
 from .handles import JobInfo, Letter, Queue, QueueGroup
 from .jobs import Job, is_interruption
 from .messages import Counts, JobState
@@ -127,6 +127,7 @@ class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
 
         For concurrency, run this in several threads.
         """
+        check_handler(do)
         refuse_async("work()", do)
         while not has_ended(until):
             taken = self._begin("work()", lambda queue: queue._next(lease, until), _release)

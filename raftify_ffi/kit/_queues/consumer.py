@@ -123,6 +123,7 @@ class Consumer(Generic[V]):
             until: An `asyncio.Event` or `threading.Event`. Once it is set, the worker finishes its current job and
                 returns.
         """
+        check_handler(do)
         while not has_ended(until) and (job := await self._next(lease, until)) is not None:
             try:
                 async with job:
@@ -233,6 +234,14 @@ def list_of(where: str, items: Iterable[T], kind: type[Any]) -> list[T]:
     if found is None or not all(isinstance(item, kind) for item in found):
         raise InvalidArgument(f"{where}: expected a list of {kind.__name__}, not {repr(found or items)[:200]}")
     return found
+
+
+def check_handler(do: object) -> None:
+    """Raises `InvalidArgument` for a handler that would fail every job."""
+    if not callable(do):
+        raise InvalidArgument(
+            f"work(): the handler must be a function, not {repr(do)[:200]}; pass it without calling it"
+        )
 
 
 def has_ended(until: Event | None) -> bool:
