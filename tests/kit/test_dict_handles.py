@@ -173,7 +173,7 @@ async def test_a_typed_dict_checks_and_decodes_its_values(raft_cluster: RaftClus
         assert await users.contents() == await users.get_many(["ann"]) == await anext(users.watch()) == {"ann": ann}
         assert (await users.entry("ann"), await users.scan()) == ((ann, version), [("ann", ann, version)])
         for wrong in (users.set("bob", "bob"), users.update({"bob": User(7)}), users.increment("bob")):
-            with pytest.raises(InvalidArgument, match="is not a valid User"):
+            with pytest.raises(InvalidArgument, match="a valid User"):
                 await wrong
         await shared.dict("users").set("bob", 7)
         with pytest.raises(kit.WrongType, match="key 'bob' in the dict 'users'"):

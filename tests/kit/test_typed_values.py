@@ -8,8 +8,9 @@ from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Any, NamedTuple, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -124,6 +125,21 @@ WRONG = [
 def test_a_value_of_another_type_is_rejected(annotation: Any, value: Any) -> None:
     with pytest.raises(InvalidArgument, match=r"^key: "):
         value_codec("dict()", annotation).encode("key", value)
+
+
+def test_a_time_in_a_repeated_hour_is_accepted_as_a_member_and_as_a_key() -> None:
+    moment = datetime(2024, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    for annotation, value in ((set[datetime], {moment}), (dict[datetime, int], {moment: 1})):
+        codec = value_codec("dict()", annotation)
+        assert [one.timestamp() for one in codec.decode("key", codec.encode("key", value))] == [moment.timestamp()]
+
+
+def test_only_a_type_that_allows_every_integer_can_be_incremented() -> None:
+    for annotation in (None, int, float, int | str | None):
+        value_codec("dict()", annotation).check_integers("increment()")
+    for annotation in (User, bool, Decimal, Literal[1, 2], Annotated[int, msgspec.Meta(ge=0)]):
+        with pytest.raises(InvalidArgument, match="not every integer is a valid"):
+            value_codec("dict()", annotation).check_integers("increment()")
 
 
 def test_a_stored_value_of_another_type_names_the_cause() -> None:

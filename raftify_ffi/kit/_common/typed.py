@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import reprlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -36,11 +36,17 @@ _ACCEPTED_CLASSES: Final[dict[type, tuple[type, ...]]] = {
     list: (list, tuple),
     set: (set, frozenset),
 }
+#: A type that has these values has no bounds, step or list of allowed values.
+_SAMPLE_INTEGERS: Final = (-(1 << 63), 1, (1 << 64) - 1)
 _CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 
 
 class ValueCodec(Generic[V]):
     """Encodes and decodes values without a declared type. `where` names the value in errors."""
+
+    def check_integers(self, where: str) -> None:
+        """Raises `InvalidArgument` unless every integer is a valid value. The cluster does not know the type, so it
+        cannot check a value that it computes."""
 
     def encode(self, where: str, value: V) -> bytes:
         """Raises `InvalidArgument` for a value that would not be read back as it is."""
@@ -56,6 +62,16 @@ class _TypedCodec(ValueCodec[V]):
         msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
         self._annotation = annotation
         self._name = _name_of(annotation)
+
+    def check_integers(self, where: str) -> None:
+        try:
+            for number in _SAMPLE_INTEGERS:
+                if type(msgspec.convert(number, self._annotation)) not in (int, float):
+                    raise TypeError
+        except _CONVERSION_ERRORS:
+            raise InvalidArgument(
+                f"{where}: not every integer is a valid {self._name}; use a transaction, or a dict of type int"
+            ) from None
 
     def encode(self, where: str, value: V) -> bytes:
         try:
@@ -97,23 +113,16 @@ def _check_classes(value: Any, decoded: Any) -> None:
     pairs: Iterable[tuple[Any, Any]] = ()
     if (names := field_names(cls)) is not None:
         pairs = ((getattr(value, name, None), getattr(decoded, name, None)) for name in names)
-    elif cls is dict:
-        pairs = chain(_with_equals(value, decoded), ((item, decoded[key]) for key, item in value.items()))
+    elif cls is dict and len(value) == len(decoded):
+        pairs = chain(zip(value, decoded), zip(value.values(), decoded.values()))
     elif cls is set or cls is frozenset:
-        pairs = _with_equals(value, decoded)
+        # A member can differ from its copy without a conversion, as a time in a repeated hour does.
+        copies, classes = {one: one for one in decoded}, set(map(type, decoded))
+        pairs = ((one, copies.get(one, one if type(one) in classes else next(iter(decoded)))) for one in value)
     elif isinstance(decoded, (list, tuple)):
         pairs = zip(value, decoded)
     for pair in pairs:
         _check_classes(*pair)
-
-
-def _with_equals(members: Iterable[Any], decoded: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
-    """Pairs each key of a dict or member of a set with its decoded copy."""
-    copies = {one: one for one in decoded}
-    for one in members:
-        if one not in copies:
-            raise TypeError(f"the {type(one).__name__} {reprlib.repr(one)} would not be read back")
-        yield one, copies[one]
 
 
 def _name_of(annotation: Any) -> str:

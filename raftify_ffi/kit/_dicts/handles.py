@@ -165,7 +165,7 @@ class Dict(Generic[V]):
             Refused: With the `code` `missing` if the key does not exist and `create` is false, `not_an_integer` if it
                 has another value, and `overflow` if the sum exceeds 64 bits.
         """
-        self._codec.encode("increment()", 1)  # type: ignore[arg-type]  # rejects a dict whose type excludes integers
+        self._codec.check_integers("increment()")
         seconds = None if ttl is None else time_of("ttl", ttl)
         call = self._place.call(Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create)
         return await after_upgrade("increment()", call)
