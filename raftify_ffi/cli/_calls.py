@@ -334,6 +334,7 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
         return _checked(method, parameter, kind, text)
     if inspect.BytesType in parts:
         return _checked(method, parameter, kind, os.fsencode(text))
+    text = text.removeprefix("\ufeff").strip()  # a file may have a byte order mark and a final newline
     try:
         return json.decode(text, type=kind)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
@@ -341,7 +342,9 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
             return msgspec.convert(text, kind)
         except msgspec.ValidationError:
             reason = f": {error}" if text[:1] in ("[", "{") else ""
-            raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {text!r}{reason}") from None
+            raise _wrong(
+                method, f"{parameter.name} must be {parameter.type}, not {_render.short(repr(text))}{reason}"
+            ) from None
 
 
 def _parts(kind: Any) -> list[inspect.Type]:

@@ -53,7 +53,14 @@ def page(
     rows = _service.ask(addr, lambda shared: read(shared, limit + 1 if limit else sys.maxsize))
     yield rows[: limit or None]
     if 0 < limit < len(rows):
-        _render.line(f"there are more; continue with --after {shlex.quote(str(cursor(rows[limit - 1])))}", err=True)
+        _render.line(f"there are more; continue with --after {_quoted(str(cursor(rows[limit - 1])))}", err=True)
+
+
+def _quoted(text: str) -> str:
+    """Returns a word that a shell reads as this text, even if it has characters that the output would escape."""
+    if _render.printable(text) == text:
+        return shlex.quote(text)
+    return "$'" + "".join(chr(byte) if bytes([byte]).isalnum() else f"\\x{byte:02x}" for byte in text.encode()) + "'"
 
 
 def print_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str], output: str | None) -> None:

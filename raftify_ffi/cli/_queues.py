@@ -41,6 +41,7 @@ def _queue() -> None:
 @_queue.command("put", short_help="Put a job into a queue.", **_options.OPTIONS_FIRST)
 @click.option("--priority", type=int, default=0, show_default=True, help="Jobs with a higher priority run first.")
 @click.option("--delay", metavar="TIME", default="0", help="Delay before a worker can take the job: 90, 15m, 1h.")
+@click.option("--ttl", metavar="TIME", help="Delete the job if no worker has taken it within this time.")
 @click.option(
     "--attempts",
     type=click.IntRange(min=1),
@@ -52,7 +53,7 @@ def _queue() -> None:
 @_options.any_node
 @click.argument("name", metavar="QUEUE")
 @_values.value_parameters
-def _put(addr: str, name: str, value: Any, priority: int, delay: str, attempts: int) -> None:
+def _put(addr: str, name: str, value: Any, priority: int, delay: str, ttl: str | None, attempts: int) -> None:
     """Put a job into QUEUE, and show its number:
 
         raftify_cli queue put mail "a letter"
@@ -61,7 +62,7 @@ def _put(addr: str, name: str, value: Any, priority: int, delay: str, attempts: 
     """
 
     def put(shared: Shared) -> Awaitable[int]:
-        return shared.queue(name).put(value, priority=priority, delay=delay, attempts=attempts)
+        return shared.queue(name).put(value, priority=priority, delay=delay, attempts=attempts, ttl=ttl)
 
     click.echo(_service.ask(addr, put))
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import click
 
-from . import _arguments, _options
+from . import _arguments, _options, _render
 from ._exit import CliError, ExitCode
 
 #: Stops an endless input. The cluster's own limit, `max_proposal_size`, is usually lower.
@@ -44,7 +44,7 @@ def _value(text: str | None, file: str | None, is_json: bool) -> Any:
     if text is not None and file is not None:
         raise click.UsageError("pass either VALUE or --file, not both")
     if text is not None:
-        return _parse_json(text, text) if is_json else text
+        return _parse_json(text, _render.short(text)) if is_json else text
     if file is not None:
         data = read(file)
     elif sys.stdin is None or sys.stdin.isatty() or not (data := read("-")):

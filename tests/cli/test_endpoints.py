@@ -161,7 +161,7 @@ async def test_values_come_from_arguments_files_and_stdin(
     assert await run("set --file - d empty", b"") == ExitCode.OK
     assert await run("queue put --json mail", b"[1]") == ExitCode.OK
     capsys.readouterr()
-    assert await run('call --at ["counters"] --file - add visits', b"7\n") == ExitCode.OK
+    assert await run('call --at ["counters"] --file - add visits', b"\xef\xbb\xbf7\r\n") == ExitCode.OK
     assert json.loads(capsys.readouterr().out) == 7
 
     monkeypatch.setattr(_values, "_MAX_INPUT_MIB", 1)

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import subprocess
 
 import pytest
 
@@ -67,3 +68,26 @@ async def test_channels_are_published_to_listened_to_and_deleted(url, cli):
             await shared.channel("news").publish("\x1b[2J")
             await asyncio.wait([listening], timeout=0.05)
         assert await listening == ('"\\u001b[2J"\n', "subscribed to news\n")
+
+
+async def test_the_hint_for_the_next_page_can_be_pasted_into_a_shell(url, cli):
+    name = "a'\n\x1b1\\ é\u202e"
+    async with kit.connect(url) as shared:
+        for one in (name, "b"):
+            await shared.counter(one).add()
+    word = (await cli("counter list --limit 1"))[1].partition("--after ")[2]
+    assert await asyncio.to_thread(subprocess.check_output, ["bash", "-c", f"printf %s {word}"]) == name.encode()
+
+
+async def test_a_job_from_the_command_line_can_expire(url, cli):
+    await cli("queue put --ttl 10ms mail old")
+    await cli("queue put --ttl 1h mail new")
+    async with kit.connect(url) as shared:
+        while len(jobs := await shared.queue("mail").jobs()) > 1:
+            await asyncio.sleep(0.01)
+    assert [job.value for job in jobs] == ["new"]
+
+
+async def test_invalid_json_is_quoted_briefly(cli):
+    error = (await cli(f"set --json config key {'x' * 10_000}", 2))[1]
+    assert "invalid JSON" in error and len(error) < 300
