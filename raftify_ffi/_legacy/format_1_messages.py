@@ -21,7 +21,7 @@ FORMAT_1_TEMPLATES: Final = {
     "owner {owner!r} already holds or is waiting for {name!r}; use a separate owner for each lease": (
         "{owner!r} has a claim of {name!r}; each claim has an owner of its own"
     ),
-    "the rate limiter {name!r} can never admit {count} at once, because its burst is {burst}": (
+    "the rate limiter {name!r} can never admit {count} in one call, because its burst is {burst}": (
         "the limit {name!r} never lets {count} pass at once, but {burst}"
     ),
     "no queue named {name!r}; a queue is created by its first job, worker or timer. Existing queues: {existing}": (

@@ -111,7 +111,7 @@ def test_a_limit_lets_its_burst_pass_and_then_its_rate() -> None:
     assert limits.take("mail", 3.0, 7, 7) > 2.3
     limits.raft.now = now + 100.0
     assert limits.take("mail", 3.0, 7, 7) == 0.0
-    with pytest.raises(Refused, match="can never admit 8 at once"):
+    with pytest.raises(Refused, match="can never admit 8 in one call"):
         limits.take("mail", 3.0, 7, 8)
     for number in range(5000):
         limits.raft.now += 3.0

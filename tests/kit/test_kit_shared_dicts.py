@@ -162,5 +162,5 @@ async def test_counters_sets_and_limits_count_for_all_programs(raft_cluster: Raf
         await shared.limiter("quick", 1000, 1).wait()
         with pytest.raises(InvalidArgument, match=r"a set member must be a string, an integer or bytes, not 1\.5"):
             await seen.add(1.5)  # type: ignore[arg-type]
-        with pytest.raises(Refused, match="can never admit 3 at once"):
+        with pytest.raises(Refused, match="can never admit 3 in one call"):
             await limiter.wait(3)

@@ -23,7 +23,7 @@ _MAX_BATCH_BYTES: Final = 1 << 18
 #: A batch is held back while this many times as many requests are in flight, for at most `_MAX_BATCH_DELAY_S` seconds.
 _IN_FLIGHT_RATIO: Final = 8
 _MAX_BATCH_DELAY_S: Final = 0.01
-#: The reply to a request that was not applied, and must be sent again on its own to learn its outcome.
+#: The reply to a request that was not applied. It is retried on its own, so that its caller gets its own error.
 RETRY_ALONE: Final[Any] = object()
 
 

@@ -140,7 +140,7 @@ class Limits(Replicated):
         if len(name) > MAX_NAME_CHARS and name not in self.free:
             check_length(self, "rate limiter name", name)
         if count > burst:
-            text = "the rate limiter {name!r} can never admit {count} at once, because its burst is {burst}"
+            text = "the rate limiter {name!r} can never admit {count} in one call, because its burst is {burst}"
             raise Refused(message_in(self.raft._format, text, name=name[:100], count=count, burst=burst), code="never")
 
     def _now_ns(self) -> int:
