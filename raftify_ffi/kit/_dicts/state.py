@@ -296,21 +296,23 @@ class Dicts(Timed):
         return 0 < self._first_version <= of_key and of_key - (of_key & -of_key) < version < of_key
 
     def _write(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> int:
+        edit, keeps_ttl = self._running_edit, None
+        if edit and edit.name == name and values.get(edit.key) is not None and (item := self.items.get(name, edit.key)):
+            if edit.changes == "ttl":
+                self._set_key_ttl(name, edit.key, ttls.get(edit.key))
+                values = {key: data for key, data in values.items() if key != edit.key}
+                if not values:
+                    return item.version  # no watched query needs to run again
+            elif edit.key not in ttls:
+                keeps_ttl = edit.key
         if self.raft._format >= 2:
-            edit, keeps_ttl = self._running_edit, None
-            if edit and edit.name == name and values.get(edit.key) is not None and self.items.has(name, edit.key):
-                if edit.changes == "ttl":
-                    self._set_key_ttl(name, edit.key, ttls.get(edit.key))
-                    values = {key: data for key, data in values.items() if key != edit.key}
-                elif edit.key not in ttls:
-                    keeps_ttl = edit.key
             if None in values.values():
                 values = {key: data for key, data in values.items() if data is not None or self.items.has(name, key)}
             version = self._next_version(len(values))
             self._store(name, values, ttls, repeat(version), range(version - len(values) + 1, version + 1), keeps_ttl)
         else:
             version = self.raft.index
-            self._store(name, values, ttls, repeat(version), repeat(version))
+            self._store(name, values, ttls, repeat(version), repeat(version), keeps_ttl)
         return version
 
     def _set_key_ttl(self, name: str, key: str, ttl: Seconds | None) -> None:
