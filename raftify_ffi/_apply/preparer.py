@@ -52,7 +52,7 @@ class Preparer:
             version = request.version or 1
             batch = PrepareBatch(proposals, time_us / 1e6, version, format, bool(full), waiting, self._wake)
             result = self._methods.prepare(batch)
-            verdicts = await result if inspect.isawaitable(result) else result
+            verdicts = result if isinstance(result, (list, Sequence)) else await result  # `list` is the fast check
         return b"".join([_pack(verdict, command) for verdict, (command, _) in zip(verdicts, proposals, strict=True)])
 
     async def discard(self) -> None:

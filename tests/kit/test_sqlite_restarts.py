@@ -16,8 +16,10 @@ from cluster import STABLE_LEADER
 from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
+from raftify_ffi import Refused
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import joined, write_command, write_statement
+from raftify_ffi.kit._sqlite.format import joined, read_answers, with_header, write_command, write_statement
+from raftify_ffi.kit._sqlite.statements import Statements
 from raftify_ffi.testing import RaftClusters
 
 LAST = 2**63 - 1
@@ -207,6 +209,55 @@ async def test_a_restart_does_not_change_the_next_outcome(tmp_path: Path, trace:
         outcomes = await restarted.apply(*before)
         await restarted.restart()
         assert await steady.apply(*before, last) == outcomes + await restarted.apply(last)
+
+
+async def test_the_shortcut_for_single_writes_agrees_with_a_first_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    schema = command(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE)",
+        "CREATE TABLE child (id REFERENCES t ON DELETE CASCADE)",
+        "CREATE TABLE keyed (k PRIMARY KEY) WITHOUT ROWID",
+        "CREATE TRIGGER copy AFTER INSERT ON child BEGIN REPLACE INTO keyed VALUES (new.id); END",
+    )
+    # Each statement with the rowcount and lastrowid of its fifth run, which has the parameter 4.
+    writes = {
+        "INSERT INTO t VALUES (?, NULL)": (1, 4),
+        "INSERT OR IGNORE INTO t VALUES (:id, 1)": (0, None),
+        "INSERT INTO t VALUES (?, 0) ON CONFLICT (id) DO UPDATE SET v = id": (1, None),
+        "INSERT INTO child VALUES (?), (0)": (2, 10),
+        "REPLACE INTO keyed VALUES (?)": (1, None),
+        "UPDATE t SET v = NULL WHERE id <= ?": (5, None),
+        "DELETE FROM t WHERE id = ?": (1, None),
+        "REPLACE INTO t (id) VALUES (? - 4)": (1, 0),
+    }
+    taken, run_single_write = set(), Statements.run_single_write
+
+    def spy(self: Statements, statements: list[list[Any]]) -> bytes | None:
+        if (result := run_single_write(self, statements)) is not None:
+            taken.add(statements[1][0])
+        return result
+
+    monkeypatch.setattr(Statements, "run_single_write", spy)
+    for module in ("leader", "writer"):
+        monkeypatch.setattr(f"raftify_ffi.kit._sqlite.{module}.LOOP_TIME_LIMIT_S", 3600)
+    async with opened(tmp_path / "leader.db") as db:
+        results = await db.propose(schema)
+        for sql, expected in writes.items():
+            for number in range(5):
+                results += await db.propose(with_header(write_statement(sql, [number]), 1))
+            _, rows = read_answers(results[-1])
+            assert (rows.rowcount, rows.lastrowid) == expected, sql
+        assert taken == {sql for sql in writes if "DO UPDATE" not in sql}
+        (last,) = await db.propose(with_header(write_statement("INSERT INTO t VALUES (?, NULL)", [LAST]), 1))
+        assert isinstance(last, Refused) and "last row id" in str(last)
+        for is_cold in (False, True):
+            async with opened(tmp_path / f"{is_cold}.db") as follower:
+                for entry, result in zip(db.log, results, strict=True):
+                    assert await follower.replay(entry) == [result]
+                    if is_cold:
+                        follower.store._opened.writer.statements.forget()
+                assert follower.rows() == db.rows()
 
 
 async def test_what_format_1_left_in_the_connection_is_gone_in_format_2(tmp_path: Path) -> None:

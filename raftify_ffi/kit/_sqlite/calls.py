@@ -90,7 +90,7 @@ class SqlCalls:
                 one.timeout = remaining(limit, begun)
             raise
         self._after_failure = max(self._after_failure // 2, _MIN_UNBATCHED)
-        rows = read_answers(answer)[1:]
+        rows = read_answers(answer, 1)
         if len(rows) == len(commands):
             return list(zip(rows))
         left = iter(rows)
@@ -99,7 +99,7 @@ class SqlCalls:
     async def _run_alone(self, cluster: Cluster, command: bytes, count: int, timeout: Timeout) -> list[Rows]:
         begun = time.monotonic()
         try:
-            return read_answers(await self._propose(cluster, with_header(command, count), timeout))[1:]
+            return read_answers(await self._propose(cluster, with_header(command, count), timeout), 1)
         except Refused as error:
             if error.code != NOT_PREPARED:
                 if isinstance(error.data, dict) and "statement" in error.data:

@@ -273,9 +273,10 @@ class DatabaseFile:
         self._keep_write_lock()
 
     def _keep_write_lock(self) -> None:
-        # If this fails, the next command reports the error.
-        with contextlib.suppress(sqlite3.Error, WrongDirectory):
+        try:
             self.begin()
+        except (sqlite3.Error, WrongDirectory):
+            pass  # the next command reports the error
 
     @contextlib.contextmanager
     def released(self) -> Iterator[None]:

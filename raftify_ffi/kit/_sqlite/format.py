@@ -259,6 +259,7 @@ def write_command(statements: Iterable[tuple[Any, Iterable[Any]]]) -> bytes:
 #: `SHARED`, encoded with its single, empty parameter row.
 _SHARED_BYTES: Final = msgpack.encode([SHARED, []])
 _HEADER_BYTES: Final = msgpack.encode([HEADER])
+_PAIR_WITH_HEADER: Final = b"\x92" + _HEADER_BYTES
 
 
 def joined(commands: Sequence[tuple[bytes, int]], first: bytes = _SHARED_BYTES) -> bytes:
@@ -271,7 +272,7 @@ def joined(commands: Sequence[tuple[bytes, int]], first: bytes = _SHARED_BYTES) 
 
 def with_header(command: bytes, count: int) -> bytes:
     """Prepends `HEADER` to a command of `count` statements."""
-    return joined([(command, count)], _HEADER_BYTES)
+    return _PAIR_WITH_HEADER + command[1:] if count == 1 else joined([(command, count)], _HEADER_BYTES)
 
 
 def write_request(id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None) -> bytes:
@@ -290,8 +291,9 @@ def write_session_query(
     )
 
 
-def read_answers(answer: bytes) -> list[Rows]:
-    answers = msgpack.decode(answer)
+def read_answers(answer: bytes, start: int = 0) -> list[Rows]:
+    """Decodes the result of each statement, from the one at position `start` on."""
+    answers = msgpack.decode(answer)[start:]
     if answers and len(answers[0]) == 3:
         return [Rows(rows and map(tuple, rows), columns, count) for columns, rows, count in answers]
     return [Rows(rows and map(tuple, rows), columns, count, row_id) for columns, rows, count, row_id in answers]

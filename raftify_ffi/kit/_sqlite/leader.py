@@ -121,22 +121,24 @@ class Leader:
     # ---- batches -----------------------------------------------------------------------------------------------------
 
     def _prepare_on_loop(self, batch: PrepareBatch) -> list[Verdict] | None:
-        if sum(len(proposal.command) for proposal in batch.proposals) > MAX_LOOP_BATCH_BYTES:
+        commands, _ = zip(*batch.proposals)
+        if sum(map(len, commands)) > MAX_LOOP_BATCH_BYTES:
             return None
         try:
-            decoded = [read_command(proposal.command) for proposal in batch.proposals]
+            decoded = list(map(read_command, commands))
         except Refused:
             return None
         deadline = time.monotonic() + LOOP_TIME_LIMIT_S
 
         def run(statements: Statements) -> list[Verdict] | None:
             verdicts: list[Verdict] = []
-            for proposal, command in zip(batch.proposals, decoded):
+            self._writer.limit_values(self._limits.max_value_bytes)
+            for data, command in zip(commands, decoded):
                 if time.monotonic() > deadline:
                     batch.wake()
                     return verdicts + [WAIT] * (len(decoded) - len(verdicts)) if verdicts else None
-                call = Call(proposal.command, batch.time, _seeds.getrandbits(63))
-                result = self._run(statements, command, call)
+                call = Call(data, batch.time, 0)  # a quick statement draws no random numbers
+                result = statements.run_single_write(command) or self._run(statements, command, call)
                 if statements.may_be_random:
                     return None
                 verdicts.append(self._accept(self._entry(statements, [call]), result))

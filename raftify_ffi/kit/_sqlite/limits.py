@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -58,7 +59,7 @@ class WriteLimits:
         """How many seconds a transaction keeps a contended write lock without any sign of life from its client."""
         return max(self.idle_timeout / 3, 3 * HEARTBEAT_INTERVAL_S)
 
-    @property
+    @cached_property
     def max_value_bytes(self) -> int:
         """The limit for one value or row. SQLite cannot be interrupted while it builds one, and makes a few copies."""
         return min(max(self.max_write_memory // 4, 1 << 20), MAX_VALUE_BYTES)

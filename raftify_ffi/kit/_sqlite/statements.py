@@ -47,6 +47,7 @@ _ONE_ROW: Final = re.compile(
 _REPLACE: Final = re.compile(r"\breplace\b", re.IGNORECASE | re.ASCII)
 _UPDATE: Final = re.compile(r"\bupdate\b", re.IGNORECASE | re.ASCII)
 _ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
+_TEXT_OF: Final = itemgetter(0)
 _NO_VACUUM: Final = (
     "VACUUM is not supported, because every write runs in a transaction; SQLite reuses the space of deleted rows, and "
     "raftify_cli snapshot save makes a backup"
@@ -126,7 +127,7 @@ class Statements:
 
     def are_quick(self, statements: list[list[Any]]) -> bool:
         """Returns whether these statements may run on the event loop."""
-        for text in set(map(itemgetter(0), statements)):
+        for text in set(map(_TEXT_OF, statements)):
             known = self._known.get(text)
             if known is None:
                 if text != HEADER and not (self._may_share and text in (SHARED, OLD_SHARED)):
@@ -152,7 +153,7 @@ class Statements:
         answers: list[Answer] = []
         changes = self._db.total_changes
         try:
-            for text, same in groupby(statements, itemgetter(0)):
+            for text, same in groupby(statements, _TEXT_OF):
                 self.position = len(answers)
                 if not answers and (text == HEADER or (is_shared and self._may_share)):
                     answers += [_NO_ANSWER for _ in same]
@@ -171,6 +172,31 @@ class Statements:
         if logged:
             self._add_to_check(0 if self._virtual else self._db.total_changes - changes)
             self.check = zlib.crc32(result, self.check)
+        return result
+
+    def run_single_write(self, statements: list[list[Any]]) -> bytes | None:
+        """A shortcut for `begin_write` and `run`, with the same result and checksum. It takes the most common command:
+        one write that returns no rows. For any other, it does nothing and returns None.
+
+        The statements must be quick, so they call no function that needs a time, a seed or a reset connection. After
+        an error, the transaction must be rolled back.
+        """
+        if len(statements) != 2 or statements[0][0] != HEADER or len(statements[1]) != 2:
+            return None
+        text, parameters = statements[1]
+        known = self._known.get(text)
+        if known is None or not known.is_counted or (known.updates and known.effects.inserts_into):
+            return None
+        db, before = self._db, self._db.total_changes
+        self.check, self.may_be_random, self._file.is_reset = 0, False, False
+        self.written |= known.effects.tables
+        cursor = db.execute(known.sql if type(parameters) is dict or not parameters else known.for_sequence, parameters)
+        count, changes = cursor.rowcount, db.total_changes - before
+        row_id = cursor.lastrowid if count and self._inserts_row_id(known) else None
+        if changes != 1 or row_id in (None, MAX_ROW_ID):
+            self._check_row_ids(known, changes)
+        result = msgpack.encode((_NO_ANSWER, ((), (), count, row_id)))
+        self.check = zlib.crc32(b"%d%b" % (changes, result), self.check)
         return result
 
     def _add_to_check(self, number: int) -> None:

@@ -42,6 +42,8 @@ class Watches:
         if written is None or self.queries is None:
             self._tokens, self._count = {}, 0
             return None
+        if not self._tokens:
+            return b""
         tokens: list[int] = []
         for sql in list(self._tokens):
             tables = self.queries.tables_of(sql)

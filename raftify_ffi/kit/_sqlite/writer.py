@@ -18,6 +18,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any, Final, TypeVar
 
 from ..._apply.faults import LocalFault, is_of_this_node
@@ -42,6 +43,8 @@ Outcomes = Callable[[bytes], bytes]
 #: Larger batches go to a thread.
 MAX_LOOP_BATCH_BYTES: Final = 256 << 10
 _MEASURE_INTERVAL_S: Final = 0.5
+_DATA_OF: Final = itemgetter(0)
+_RESULT_OF: Final = itemgetter(1)
 
 
 class ResultDiffers(Exception):
@@ -232,16 +235,16 @@ class Writer:
         return self._apply_later(commands)
 
     def _is_prepared(self, commands: Sequence[Command]) -> bool:
-        return [entry for entry, _ in self.prepared] == [entry for entry, _ in commands]
+        return list(map(_DATA_OF, self.prepared)) == list(map(_DATA_OF, commands))
 
     def _apply_on_loop(self, commands: Sequence[Command], outcomes: list[Outcome]) -> bool:
-        size = sum(len(data) for data, _ in commands)
+        size = sum(map(len, map(_DATA_OF, commands)))
         if size > MAX_LOOP_BATCH_BYTES:
             return False
         if self.is_dirty:
             if not (self._is_small and self._is_prepared(commands)):
                 return False
-            outcomes += [result for _, result in self.prepared]
+            outcomes += map(_RESULT_OF, self.prepared)
         else:
             if commands[0][1].format < 2:
                 return False
@@ -277,7 +280,7 @@ class Writer:
         outcomes: list[Outcome] = []
         try:
             if self._is_prepared(commands):
-                results = [result for _, result in self.prepared]
+                results = list(map(_RESULT_OF, self.prepared))
                 self._commit(commands[-1][1])
                 outcomes += results
             else:
@@ -326,8 +329,10 @@ class Writer:
             outcomes += found
 
     def replay(self, statements: Statements, entry: Entry, decoded: list[list[Any]] | None = None) -> Outcome:
-        """Runs an entry in the open transaction, and returns its outcome."""
+        """Runs an entry in the open transaction, and returns its outcome. `decoded` is its command, if that is quick."""
         self.limit_values(entry.max_value_bytes)
+        if decoded and (result := statements.run_single_write(decoded)):
+            return result if statements.check == entry.check else _result_differs()
         statements.begin_write(is_interactive=entry.is_interactive, last_row_id=entry.last_row_id)
         result, differs = b"", False
         for call in entry.calls:
@@ -338,7 +343,7 @@ class Writer:
                 if not call.fails or is_of_this_node(error) or not self.file.db.in_transaction:
                     raise
         if differs or statements.check != entry.check:
-            return ResultDiffers("this write had another result on the leader; the nodes' rows or SQLite builds differ")
+            return _result_differs()
         return NO_RESULTS if entry.is_interactive else result
 
     def _report(self, outcomes: list[Outcome]) -> Outcomes:
@@ -369,6 +374,10 @@ def _transactions(commands: Sequence[Command]) -> Iterator[list[tuple[Entry, App
             run.append((entry, applied))
     if run:
         yield run
+
+
+def _result_differs() -> ResultDiffers:
+    return ResultDiffers("this write had another result on the leader; the nodes' rows or SQLite builds differ")
 
 
 def _not_prepared() -> Refused:
