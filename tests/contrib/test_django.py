@@ -5,6 +5,7 @@ import http.client
 import math
 import os
 import signal
+import socket
 import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
 from processes import Process, free_ports, run_command
 
-from raftify_ffi import kit
+from raftify_ffi import RaftError, kit
 from raftify_ffi.contrib.django import RaftifyCache
 
 pytestmark = [pytest.mark.xdist_group("django"), pytest.mark.hangs_after(600)]
@@ -84,6 +85,8 @@ def test_forked_workers_share_sessions_and_counters_through_a_killed_leader(tmp_
         assert sorted(hits for one in seen for _, hits in one) == list(range(1, 13))
         nodes.kill_leader()
         assert [browser.get("sync") for browser in browsers] == [(4, hits) for hits in range(13, 17)]
+        # A request that saves its session does not undo a concurrent logout.
+        assert [browsers[0].get("logout"), browsers[0].get("sync")] == [400, (1, 17)]
 
 
 def test_an_outage_fails_requests_but_logs_nobody_out(tmp_path):
@@ -128,6 +131,28 @@ async def test_values_keep_their_types(url):
 def test_a_wrong_location_is_improperly_configured(location):
     with pytest.raises(ImproperlyConfigured, match="raftify://HOST:PORT"):
         RaftifyCache(location, {})
+
+
+async def test_a_location_where_nothing_answers_is_logged_and_calls_raise_connection_error(caplog):
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        addr = f"127.0.0.1:{reserved.getsockname()[1]}"
+        cache = RaftifyCache(f"raftify://{addr}?timeout=20ms", {})
+        assert "No cluster answers at the LOCATION of a RaftifyCache" in caplog.text
+        assert addr in caplog.text
+        calls = {"set": ["a", 1], "add": ["a", 1], "set_many": [{"a": 1}], "clear": []}
+        calls |= {name: ["a"] for name in ("get", "get_many", "has_key", "touch", "incr", "delete", "delete_many")}
+        for name, arguments in calls.items():
+            with pytest.raises(ConnectionError) as raised:
+                await getattr(cache, f"a{name}")(*arguments)
+            assert isinstance(raised.value, RaftError)
+            assert raised.value.committed is raised.value.__cause__.committed
+
+
+def test_a_missing_certificate_is_improperly_configured(url, tmp_path):
+    files = "".join(f"&tls_{name}={tmp_path / name}" for name in ("cert", "key", "ca"))
+    with pytest.raises(ImproperlyConfigured, match=r"cannot use the kit at the LOCATION.*cannot be read"):
+        RaftifyCache(url + files, {})
 
 
 def test_a_wrong_location_stops_the_site_at_startup(tmp_path):

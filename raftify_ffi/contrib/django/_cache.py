@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import logging
 import pickle
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -11,7 +12,10 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from ... import RaftError, Refused, kit
+from ... import Refused, kit
+from .._outages import check_cluster, connection_errors
+
+logger = logging.getLogger("raftify.django")
 
 _MAX_TTL_S: Final = 1e9
 _INTEGERS: Final = range(-(1 << 63), 1 << 63)
@@ -20,6 +24,7 @@ _INTEGERS: Final = range(-(1 << 63), 1 << 63)
 @functools.cache
 def _dict_at(url: str) -> kit.BlockingDict[Any]:
     """Django creates a backend for each thread, or for each request under ASGI. They all share this connection."""
+    check_cluster(url, "the LOCATION of a RaftifyCache", ImproperlyConfigured, logger)
     # Async views may call the synchronous methods, for example through `cache_page` or `request.session[…]`.
     return kit.connect_blocking(url, allow_in_event_loop=True).dict("django.cache")
 
@@ -42,10 +47,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             raise ImproperlyConfigured(
                 "the LOCATION of a RaftifyCache must be one URL, such as raftify://HOST:PORT?node=HOST:PORT"
             )
-        try:
-            self._dict = _dict_at(location)
-        except RaftError as error:
-            raise ImproperlyConfigured(f"the LOCATION of a RaftifyCache is invalid: {error}") from error
+        self._dict = _dict_at(location)
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """Returns the TTL in seconds: None for a key that never expires, and 0 for one that is not stored."""
@@ -53,17 +55,21 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             timeout = self.default_timeout
         return None if timeout is None else min(max(0.0, float(timeout)), _MAX_TTL_S)
 
+    @connection_errors()
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         stored = self._dict.get(self.make_and_validate_key(key, version))
         return default if stored is None else _loads(stored)
 
+    @connection_errors()
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         names = {self.make_and_validate_key(key, version): key for key in keys}
         return {names[key]: _loads(stored) for key, stored in self._dict.get_many(names).items()}
 
+    @connection_errors()
     def has_key(self, key: str, version: int | None = None) -> bool:
         return self._dict.ttl(self.make_and_validate_key(key, version)) is not None
 
+    @connection_errors()
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         key, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
         if ttl == 0:
@@ -71,6 +77,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
         else:
             self._dict.set(key, _dumps(value), ttl=ttl)
 
+    @connection_errors()
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
@@ -80,6 +87,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             self._dict.update(values, ttl=ttl)
         return []
 
+    @connection_errors()
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return not self.has_key(key, version)
@@ -91,10 +99,26 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             raise
         return True
 
+    @connection_errors()
+    def _replace(self, key: str, value: Any, timeout: float) -> bool:
+        """Sets a key only if it exists, and returns whether it does."""
+        key, ttl = self.make_and_validate_key(key), self.get_backend_timeout(timeout)
+        if ttl == 0:
+            return self._dict.delete(key)
+
+        def replace(transaction: kit.BlockingTransaction[Any]) -> bool:
+            if exists := transaction.get(key) is not None:
+                transaction.set(key, _dumps(value), ttl=ttl)
+            return exists
+
+        return self._dict.transaction(replace)
+
+    @connection_errors()
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         key, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
         return self._dict.delete(key) if ttl == 0 else self._dict.touch(key, ttl)
 
+    @connection_errors()
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         try:
             return self._dict.increment(self.make_and_validate_key(key, version), delta, create=False)
@@ -105,9 +129,11 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
                 raise TypeError(f"cannot increment the cache key {key!r}: its value is not a 64-bit integer") from None
             raise
 
+    @connection_errors()
     def delete(self, key: str, version: int | None = None) -> bool:
         return self._dict.delete(self.make_and_validate_key(key, version))
 
+    @connection_errors()
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
         names = [self.make_and_validate_key(key, version) for key in keys]
 
@@ -117,6 +143,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
 
         self._dict.transaction(delete)
 
+    @connection_errors()
     def clear(self) -> None:
         self._dict.clear()
 

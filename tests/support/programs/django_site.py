@@ -37,4 +37,25 @@ async def visit_blocking(request):
     return visit(request)
 
 
-urlpatterns = [path("sync", visit), path("async", visit_async), path("blocking", visit_blocking)]
+class Logout:
+    """Deletes a session while it is being pickled, as a concurrent request could."""
+
+    def __init__(self, session):
+        self.session = session
+
+    def __reduce__(self):
+        self.session.delete()
+        return str, ()
+
+
+def visit_during_logout(request):
+    request.session["logout"] = Logout(request.session)
+    return HttpResponse()
+
+
+urlpatterns = [
+    path("sync", visit),
+    path("async", visit_async),
+    path("blocking", visit_blocking),
+    path("logout", visit_during_logout),
+]

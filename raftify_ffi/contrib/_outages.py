@@ -1,0 +1,64 @@
+"""Tells an outage from a wrong configuration, at startup and in later calls."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from .. import (
+    ClusterMismatch,
+    ConnectionFailed,
+    LeadershipLost,
+    NotLeader,
+    Overloaded,
+    QuotaExceeded,
+    RaftError,
+    RaftTimeout,
+    ResultLost,
+    SessionExpired,
+    TlsError,
+    kit,
+)
+
+_OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
+#: Subclasses of those errors that last until an operator acts.
+_PERMANENT: Final = (ClusterMismatch, QuotaExceeded, TlsError)
+_STARTUP_TIMEOUT_S: Final = 1.0
+
+
+class ClusterUnavailable(ConnectionFailed, ConnectionError):
+    """An outage, for frameworks that have no connection error of their own."""
+
+
+@contextmanager
+def connection_errors() -> Iterator[None]:
+    """Raises an outage as a `ConnectionError`. It also works as a decorator."""
+    try:
+        yield
+    except (ClusterUnavailable, *_PERMANENT):
+        raise
+    except _OUTAGES as error:
+        raise ClusterUnavailable(error.message, committed=error.committed, retryable=error.retryable) from error
+
+
+def check_cluster(url: str, setting: str, config_error: type[Exception], logger: logging.Logger) -> None:
+    """Raises `config_error` if the URL is invalid, or leads to a cluster that cannot be used.
+
+    If no cluster answers, it only logs an error. That may be an outage, and gunicorn stops altogether when one of its
+    workers fails to start. The connection is closed afterwards, because servers often fork next.
+    """
+    try:
+        shared = kit.connect_blocking(url, allow_in_event_loop=True)
+    except RaftError as error:
+        raise config_error(f"{setting} is invalid: {error}") from error
+    try:
+        with connection_errors():
+            shared.within(_STARTUP_TIMEOUT_S).dict("startup").size()
+    except ClusterUnavailable as error:
+        logger.error("No cluster answers at %s; correct it, or start the cluster: %s", setting, error)
+    except RaftError as error:
+        raise config_error(f"cannot use the kit at {setting}: {error}") from error
+    finally:
+        shared.close()
