@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from limits import storage
 from limits.aio import storage as aio
@@ -24,20 +25,24 @@ from limits.errors import ConfigurationError
 from limits.storage.base import TimestampedSlidingWindow
 
 from .. import RaftError, Refused, kit
+from ._outages import check_cluster
 
 __all__ = ["AsyncRaftifyStorage", "RaftifyStorage"]
 
-T = TypeVar("T")
+logger = logging.getLogger("raftify.limits")
 
 _MAX_KEY_CHARS: Final = 256
 _FIRST_PAGE_KEYS: Final = 4
+#: The longest TTL that a dict accepts, about 31 years.
+_MAX_TTL_S: Final = 1e9
 
 
-def _configured(connect: Callable[[], T]) -> T:
-    try:
-        return connect()
-    except RaftError as error:
-        raise ConfigurationError(f"the rate limit storage is misconfigured: {error}") from error
+def _check_url(url: str) -> None:
+    check_cluster(url, "the URL of the rate limit storage", ConfigurationError, logger)
+
+
+def _ttl(seconds: int) -> float:
+    return min(seconds, _MAX_TTL_S)
 
 
 def _stored(key: str) -> str:
@@ -67,8 +72,8 @@ def _moving_window(page: Sequence[tuple[str, Any, int]], size: int, expiry: int)
 def _add_hit(
     window: kit.Transaction[Any] | kit.BlockingTransaction[Any], key: str, total: int, amount: int, expiry: int
 ) -> None:
-    window.set(_total_key(key), total + amount, ttl=expiry)
-    window.set(f"{_total_key(key)}{total:020d}", time.time(), ttl=expiry)
+    window.set(_total_key(key), total + amount, ttl=_ttl(expiry))
+    window.set(f"{_total_key(key)}{total:020d}", time.time(), ttl=_ttl(expiry))
 
 
 class _Periods:
@@ -105,15 +110,16 @@ class RaftifyStorage(
 
     def __init__(self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", **_: object) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
+        _check_url(uri)
         # slowapi calls the synchronous storage from its event loop.
-        self._dict = _configured(lambda: kit.connect_blocking(uri, allow_in_event_loop=True).dict(key_prefix))
+        self._dict = kit.connect_blocking(uri, allow_in_event_loop=True).dict(key_prefix)
 
     @property
     def base_exceptions(self) -> type[Exception]:
         return RaftError
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._dict.increment(_stored(key), amount, ttl=expiry)
+        return self._dict.increment(_stored(key), amount, ttl=_ttl(expiry))
 
     def get(self, key: str) -> int:
         return int(self._dict.get(_stored(key), 0))
@@ -160,7 +166,7 @@ class RaftifyStorage(
         counts = self._dict.get_many(periods.keys)
         if periods.hits(counts) + amount > limit:
             return False
-        counts[periods.current] = self._dict.increment(periods.current, amount, ttl=2 * expiry)
+        counts[periods.current] = self._dict.increment(periods.current, amount, ttl=_ttl(2 * expiry))
         if periods.hits(counts) <= limit:
             return True
         with suppress(Refused):  # the window has been cleared
@@ -197,7 +203,7 @@ class AsyncRaftifyStorage(
     def __init__(self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", **_: object) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
         self._url, self._name = uri.removeprefix("async+"), key_prefix
-        _configured(lambda: kit.connect(self._url).dict(key_prefix))
+        _check_url(self._url)
 
     async def _dict(self) -> kit.Dict[Any]:
         place = os.getpid(), asyncio.get_running_loop(), self._url
@@ -212,7 +218,7 @@ class AsyncRaftifyStorage(
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         counters = await self._dict()
-        return await counters.increment(_stored(key), amount, ttl=expiry)
+        return await counters.increment(_stored(key), amount, ttl=_ttl(expiry))
 
     async def get(self, key: str) -> int:
         counters = await self._dict()
@@ -269,7 +275,7 @@ class AsyncRaftifyStorage(
         counts = await counters.get_many(periods.keys)
         if periods.hits(counts) + amount > limit:
             return False
-        counts[periods.current] = await counters.increment(periods.current, amount, ttl=2 * expiry)
+        counts[periods.current] = await counters.increment(periods.current, amount, ttl=_ttl(2 * expiry))
         if periods.hits(counts) <= limit:
             return True
         with suppress(Refused):

@@ -10,13 +10,15 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
-from kit_nodes import kit_nodes, no_clients_left
+from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
 from limits import RateLimitItemPerYear, aio, strategies
 from limits.errors import ConfigurationError, StorageError
 from limits.storage import storage_from_string
+from sql_nodes import serve
 
 import raftify_ffi.contrib.limits
 from raftify_ffi import RaftError
+from raftify_ffi.contrib import _outages
 
 pytestmark = [pytest.mark.xdist_group("limits"), pytest.mark.hangs_after(600)]
 each_strategy = pytest.mark.parametrize("strategy", sorted(strategies.STRATEGIES))
@@ -95,6 +97,13 @@ def test_hits_leave_a_moving_window_on_time_even_if_their_keys_expire_late(url, 
 
 
 @each_strategy
+def test_a_window_can_be_longer_than_the_longest_ttl(url, strategy):
+    once = RateLimitItemPerYear(1, 100)
+    assert limiter_at(url, strategy).hit(once)
+    assert not asyncio.run(limiter_at(f"async+{url}", strategy).hit(once))
+
+
+@each_strategy
 def test_flask_limiter_shares_a_limit_between_applications(url, strategy):
     from flask import Flask
     from flask_limiter import Limiter
@@ -136,7 +145,7 @@ async def test_slowapi_limits_an_async_endpoint(url, strategy):
         await endpoint(Request({"type": "http", "path": "/", "method": "GET"}))
 
 
-def test_hits_survive_a_killed_leader_and_an_outage_raises_storage_error(tmp_path):
+def test_hits_survive_a_killed_leader_and_an_outage_raises_storage_error(tmp_path, caplog, monkeypatch):
     limit = per_decade(4)
     with kit_nodes(tmp_path, 3) as nodes:
         limiters = [limiter_at(nodes.url(name), name) for name in strategies.STRATEGIES]
@@ -146,6 +155,7 @@ def test_hits_survive_a_killed_leader_and_an_outage_raises_storage_error(tmp_pat
         for node in nodes.nodes.values():
             node.kill()
         url = nodes.url(timeout=0.05)
+        monkeypatch.setattr(_outages, "_STARTUP_TIMEOUT_S", 0.05)
         for name in strategies.STRATEGIES:
             with pytest.raises(StorageError):
                 limiter_at(url, name).hit(limit)
@@ -155,6 +165,15 @@ def test_hits_survive_a_killed_leader_and_an_outage_raises_storage_error(tmp_pat
             limiter_at(url, "fixed-window", wrap_exceptions=False).hit(limit)
         assert storage_from_string(url).check() is False
         assert asyncio.run(storage_from_string(f"async+{url}").check()) is False
+        assert "No cluster answers at the URL of the rate limit storage" in caplog.text
+
+
+def test_a_cluster_without_the_kit_is_a_configuration_error(tmp_path, monkeypatch):
+    monkeypatch.setattr(_outages, "_STARTUP_TIMEOUT_S", PATIENCE_S)
+    with serve(tmp_path) as addr:
+        for scheme in ("raftify", "async+raftify"):
+            with pytest.raises(ConfigurationError, match="cannot use the kit"):
+                storage_from_string(f"{scheme}://{addr}")
 
 
 @pytest.mark.parametrize("scheme", ["raftify", "async+raftify"])
