@@ -6,6 +6,7 @@ import queue
 import random
 import signal
 import sys
+import threading
 import time
 import uuid
 from contextlib import ExitStack, suppress
@@ -21,7 +22,6 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
 from processes import Process
 
-from raftify_ffi import RaftError, RaftTimeout
 from raftify_ffi.contrib.apscheduler import RaftifyJobStore
 
 pytestmark = [pytest.mark.xdist_group("apscheduler"), pytest.mark.hangs_after(600)]
@@ -76,7 +76,7 @@ class Schedulers(ExitStack):
         scheduler.store = store
         scheduler.add_listener(self._submitted, EVENT_JOB_SUBMITTED)
         while not scheduler.running:
-            with suppress(RaftTimeout):  # one test has a short deadline
+            with suppress(ConnectionError):  # one test has a short deadline
                 scheduler.start(paused)
         self.callback(lambda: scheduler.running and scheduler.shutdown())
         return scheduler
@@ -133,6 +133,36 @@ def test_a_store_that_is_removed_from_its_scheduler_hands_over(url, schedulers):
     first.remove_jobstore("default", shutdown=False)
     schedulers.assert_nothing_else_runs(schedulers.start(url))
     first.store.shutdown()
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")  # APScheduler's JobLookupError
+def test_a_shutdown_while_a_single_run_is_submitted_does_not_repeat_it(url, schedulers):
+    admin, first = schedulers.start(url, paused=True), schedulers.start(url)
+    shutdown = threading.Thread(target=first.shutdown)
+    scheduled_jobs.ACTIONS["shutdown"] = lambda: (shutdown.start(), wait_until(lambda: not first.running))
+    admin.add_job(CALL, args=["shutdown"])
+    wait_until(lambda: not first.running)
+    shutdown.join()
+    assert admin.get_jobs() == []
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+def test_a_scheduler_whose_thread_dies_hands_over(url, schedulers):
+    first, broken = schedulers.start(url), MemoryJobStore()
+    wait_until(lambda: first.store.is_leader)
+    broken.get_next_run_time = lambda: 1 / 0
+    first.add_jobstore(broken, "broken")
+    wait_until(lambda: not first.store.is_leader)
+    schedulers.assert_nothing_else_runs(schedulers.start(url))
+
+
+def test_a_job_can_be_removed_on_the_schedulers_thread_while_it_is_submitted(url, schedulers):
+    scheduler, first = schedulers.start(url), now()
+    scheduled_jobs.ACTIONS["daily"] = lambda: scheduler.remove_job("daily")  # as a listener of a short job does
+    add_daily(scheduler, "daily", first)
+    assert schedulers.next_runs(1) == [("daily", first)]
+    schedulers.assert_nothing_else_runs(scheduler)
+    assert scheduler.get_jobs() == []
 
 
 def test_changes_made_while_a_job_is_submitted_are_kept_and_it_does_not_repeat(url, schedulers):
@@ -220,9 +250,11 @@ def test_a_run_is_recorded_after_an_outage_and_the_scheduler_continues(tmp_path,
         impatient = schedulers.start(nodes.url(timeout=0.5))
         assert schedulers.next_runs(1) == [("kill", first)]
         assert "not recorded yet" in caplog.text
-        with pytest.raises(RaftError):
+        with pytest.raises(ConnectionError):
             impatient.get_jobs()
-        with pytest.raises(RaftError, match=nodes.addrs[0]):
+        with pytest.raises(ConnectionError):
+            impatient.remove_job("kill")
+        with pytest.raises(ConnectionError, match=nodes.addrs[0]):
             BackgroundScheduler(jobstores={"default": RaftifyJobStore(nodes.url(timeout=0.5))}, timezone="UTC").start()
         nodes.start(1)
         schedulers.assert_nothing_else_runs(admin)

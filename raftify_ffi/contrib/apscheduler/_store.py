@@ -25,9 +25,11 @@ from typing import Any, Final
 from apscheduler.events import EVENT_JOBSTORE_REMOVED, EVENT_SCHEDULER_PAUSED
 from apscheduler.job import Job
 from apscheduler.jobstores.base import BaseJobStore, ConflictingIdError, JobLookupError
-from apscheduler.schedulers.base import STATE_RUNNING
+from apscheduler.schedulers.background import BackgroundScheduler
+from apscheduler.schedulers.base import STATE_RUNNING, STATE_STOPPED
 
 from ... import RaftError, kit
+from .._outages import connection_errors
 from ._candidate import RETRY_DELAY_S, Candidate
 
 _JOB: Final = "job/"
@@ -95,6 +97,8 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         #: Held while a job is submitted and recorded, so that the scheduler does not resign in between.
         self._lock = threading.RLock()
         self._candidate: Candidate | None = None
+        #: The thread of a `BackgroundScheduler`, once it has joined the election.
+        self._scheduler_thread: threading.Thread | None = None
         self._submitting: _Run | None = None
         self._unrecorded: _Run | None = None
         #: The result of the last `lookup_job`, and its `due/` key at that time.
@@ -119,6 +123,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
     def _is_standby(self) -> bool:
         return self._scheduler is not None and not self.is_leader
 
+    @connection_errors()
     def start(self, scheduler: Any, alias: str) -> None:
         self._dict.size()  # raises if the URL does not lead to a cluster that serves the kit
         super().start(scheduler, alias)
@@ -131,6 +136,23 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         self._resign()
         self._shared.close()
         self._connect()  # a scheduler can be started again, and nothing connects until then
+
+    def _join_election(self) -> None:
+        """Runs on the scheduler's thread."""
+        scheduler, thread = self._scheduler, threading.current_thread()
+        self._candidate = Candidate(self._url, self._name, self._ttl, _CHANGED, scheduler.wakeup, self._logger)
+        if isinstance(scheduler, BackgroundScheduler) and thread is not self._scheduler_thread:
+            self._scheduler_thread = thread
+            threading.Thread(target=self._resign_after, args=[thread], name="raftify-apscheduler", daemon=True).start()
+
+    def _resign_after(self, thread: threading.Thread) -> None:
+        """An exception ends the scheduler's thread but not its process, which would renew the lease forever."""
+        thread.join()
+        with self._lock:
+            if thread is self._scheduler_thread and self._candidate is not None:
+                if self._scheduler.running:
+                    self._logger.error("This scheduler's thread has ended, so it leaves the election; restart it")
+                self._resign()
 
     def _resign_if_idle(self, event: Any) -> None:
         """Leaves the election once the scheduler no longer runs this store's jobs."""
@@ -147,11 +169,12 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
 
     # ---- running jobs ------------------------------------------------------------------------------------------------
 
+    @connection_errors()
     def get_due_jobs(self, now: datetime) -> list[Job]:
         with self._lock:
             scheduler = self._scheduler
             if self._candidate is None and scheduler is not None and scheduler.state == STATE_RUNNING:
-                self._candidate = Candidate(self._url, self._name, self._ttl, _CHANGED, scheduler.wakeup, self._logger)
+                self._join_election()
             self._record()
         if self._is_standby:
             return []
@@ -170,16 +193,22 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
     def _submit(self, runs: list[_Run]) -> Iterator[Job]:
         for run in runs:
             with self._lock:
-                if self._unrecorded is not None or not self.is_leader:
+                if self._unrecorded is not None or self._scheduler.state != STATE_RUNNING or not self.is_leader:
                     return
                 self._submitting = run
                 try:
                     yield run.job
+                except GeneratorExit:
+                    # Once `shutdown` has been called, the scheduler raises instead of removing a job after its last run.
+                    if self._scheduler.state == STATE_STOPPED:
+                        self._submitted(run)
+                    raise
                 finally:
                     self._submitting = None
 
     def _submitted(self, run: _Run) -> None:
-        self._submitting, self._unrecorded = None, run
+        """Records a run. This is idempotent, because a listener may remove the job before the scheduler updates it."""
+        self._unrecorded = run
         self._try_to_record()
 
     def _try_to_record(self) -> None:
@@ -205,6 +234,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
             self._dict.transaction(partial(advance, run=self._unrecorded))
             self._unrecorded = None
 
+    @connection_errors()
     def get_next_run_time(self) -> datetime | None:
         if self._unrecorded is None:
             try:
@@ -229,16 +259,19 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
 
     # ---- reading and changing jobs -----------------------------------------------------------------------------------
 
+    @connection_errors()
     def lookup_job(self, job_id: str) -> Job | None:
         if (stored := self._dict.get(f"{_JOB}{job_id}")) is None:
             return None
         self._looked_up = (job := self._load(stored)), stored["due"]
         return job
 
+    @connection_errors()
     def get_all_jobs(self) -> list[Job]:
         jobs = [job for entry in self._dict.scan(_JOB, limit=None) if (job := self._try_to_load(*entry))]
         return sorted(jobs, key=lambda job: (job.next_run_time is None, _due_key(job) or ""))
 
+    @connection_errors()
     def add_job(self, job: Job) -> None:
         def add(jobs: kit.BlockingTransaction[Any]) -> None:
             if jobs.get(_JOB + job.id) is not None:
@@ -248,6 +281,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
 
         self._dict.transaction(add)
 
+    @connection_errors()
     def update_job(self, job: Job) -> None:
         if (run := self._submitting) is not None and run.job is job:
             return self._submitted(run)
@@ -264,6 +298,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
 
         self._dict.transaction(update)
 
+    @connection_errors()
     def remove_job(self, job_id: str) -> None:
         if (run := self._submitting) is not None and run.job.id == job_id:
             run.is_last = True
@@ -271,6 +306,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         elif not self._dict.transaction(partial(self._remove, job_id)):
             raise JobLookupError(job_id)
 
+    @connection_errors()
     def remove_all_jobs(self) -> None:
         for key, _, _ in self._dict.scan(_JOB, limit=None):
             self._dict.transaction(partial(self._remove, key.removeprefix(_JOB)))
