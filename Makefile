@@ -124,6 +124,8 @@ lock: $(TOOLS) ## lock the dependencies of the tests and of the documentation si
 	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) tests/requirements.in --constraints - \
 		$(UPGRADE) --generate-hashes --output-file tests/requirements-lowest.txt
 	$(COMPILE) packaging/site/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/site/requirements.txt
+	$(COMPILE) tests/integrations/build-constraints.in $(UPGRADE) --universal --generate-hashes \
+		--output-file tests/integrations/build-constraints.txt
 
 # $(call install_locked,BIN,FILE). pip is upgraded first: the one bundled with Python 3.10 or 3.11 takes three times as long.
 install_locked = sed -n '/^pip==/,/[^\\]$$/p' $(2) >$(1)/../pip.txt; \

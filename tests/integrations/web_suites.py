@@ -41,17 +41,15 @@ def main(directory: str, *arguments: str) -> int:
         Path(work, "pytest.ini").write_text(PYTEST_INI)
         for name in [argument for argument in arguments if argument != "--quick"] or SUITES:
             folder, command, quick = SUITES[name]
+            tests = sources(name, Path(directory), isolated=name != "django") / folder
             environment = {
                 **os.environ,
-                "PYTHONPATH": str(sources(name, Path(directory), isolated=name != "django") / folder),
+                "PYTHONPATH": os.pathsep.join(filter(None, [str(tests), os.environ.get("PYTHONPATH")])),
                 "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
                 "SUITE_URL": nodes.url(name),
             }
             command = [sys.executable, *command, *(quick if "--quick" in arguments else [])]
-            # The strategy tests of limits assert timings, and it marks several of them as flaky.
-            attempts = 3 if name == "limits" and "--quick" not in arguments else 1
-            commands = [command, *[[*command, "--last-failed"]] * (attempts - 1)]
-            if all(subprocess.run(one, cwd=work, env=environment, check=False).returncode for one in commands):
+            if subprocess.run(command, cwd=work, env=environment, check=False).returncode:
                 failed.append(name)
     if failed:
         print(f"failed: {', '.join(failed)}", file=sys.stderr)
