@@ -41,7 +41,8 @@ def main(directory: str, *arguments: str) -> int:
             command += ["--db=sqlite_file"]
         else:
             command += ["-p", "sqlalchemy_plugin", f"--dburi=sqlite+raftify://{stack.enter_context(serve(work))}"]
-        environment = {**os.environ, "PYTHONPATH": str(HERE), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        path = os.pathsep.join(filter(None, (str(HERE), os.environ.get("PYTHONPATH"))))
+        environment = {**os.environ, "PYTHONPATH": path, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
         return subprocess.run(command, cwd=root, env=environment, check=False).returncode
 
 
