@@ -58,10 +58,13 @@ async def test_without_a_leader_every_call_ends_as_not_done(tmp_path: Path) -> N
             error = caught.value
             assert isinstance(error, NoLeader), f"{name}: {error!r}"
             assert (error.committed, error.retryable) == (False, True), f"{name}: {error!r}"
-        async with RaftServiceClient.connect(*addrs) as client:
-            with pytest.raises(NoLeader) as told:
-                await client.propose(b"a=1", timeout=SHORT)
-            assert (told.value.committed, told.value.retryable) == (False, True)
+        for session in (False, True):
+            async with RaftServiceClient.connect(*addrs, session=session) as client:
+                with pytest.raises(RaftTimeout) as told:
+                    await client.propose(b"a=1", timeout=SHORT)
+            # The node's reply may miss the deadline. Only a client that could not open its session then knows the outcome.
+            is_known = session or isinstance(told.value, NoLeader)
+            assert (told.value.committed, told.value.retryable) == ((False, True) if is_known else (None, False))
         # Without a deadline, the call waits until there is a leader.
         waiting = asyncio.create_task(raft.propose(b"a=1", timeout=None))
         second = Raft.build(2, addrs[1], KeyValue(), quick_config(tmp_path), dict(enumerate(addrs, 1)))

@@ -73,9 +73,10 @@ async def test_a_deadline_limits_what_is_waited_for_and_not_what_goes_on(raft_cl
             with pytest.raises(RaftTimeout, match=r"queue mail.* 0.2 s"):
                 await shared.queue("mail").take()
         assert await elected
-        assert await shared.limiter("hourly", rate=1 / 3600).allows()
-        with pytest.raises(RaftTimeout, match=r"the rate limiter hourly .* exceeds the timeout of 0.2 s"):
-            await shared.limiter("hourly", rate=1 / 3600).wait()
+        hourly = shared.within(60).limiter("hourly", rate=1 / 3600)
+        assert await hourly.allows()
+        with pytest.raises(RaftTimeout, match=r"the rate limiter hourly .* exceeds the timeout of 60 s"):
+            await hourly.wait()
         done = asyncio.Event()
 
         async def work(_: object) -> None:
