@@ -20,7 +20,7 @@ use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::MachineVersion;
 use crate::types::memory::{bounded, PER_BYTE, ROOM};
 use crate::types::request::{InSession, MemberChange, Request};
-use crate::types::roll_call::{History, Present};
+use crate::types::roll_call::{History, Present, TermStart};
 use crate::types::wire::{
     DigestAnswer, DigestMark, DigestReport, Forward, ForwardAnswer, ForwardedProposal, Hello, MembershipContext,
     Welcome, PROTOCOL_VERSION,
@@ -332,6 +332,7 @@ fn history(input: &mut Unstructured<'_>) -> Result<History> {
         called,
         ahead: calls,
         accepted: input.arbitrary()?,
+        terms: vec![TermStart { term: near(input, 2)?, index: near(input, 5)? }],
     })
 }
 

@@ -317,6 +317,11 @@ impl LogCache {
         self.total_bytes.saturating_sub(self.bytes_through(index))
     }
 
+    /// The first entry of each term, as (index, term).
+    pub fn terms(&self) -> &[(u64, u64)] {
+        &self.terms
+    }
+
     /// The term at an index from `first_index - 1` on; `None` outside the log.
     pub fn known_term(&self, index: u64) -> Option<u64> {
         if index.saturating_add(1) == self.first_index {

@@ -23,7 +23,7 @@ use crate::log_cache::entry_context::{Context, EntryKind};
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::roll_call::{History, Present, RollCall};
+use crate::types::roll_call::{History, Present, RollCall, TermStart};
 use crate::types::wire::{Hello, Verdict};
 use crate::Core;
 
@@ -32,6 +32,9 @@ const REJOIN: &str =
     "empty the directory and join again, either with a ticket that was requested without an address (which \
      replaces the member), or after you remove the member. Both need a leader: if a majority has lost its \
      data, keep the directory and see raftify_cli recover --help";
+
+/// The maximum number of terms that a history lists.
+const MAX_TERMS: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct RollCalls {
@@ -110,9 +113,11 @@ impl Core {
         for call in self.roll_calls.ahead.iter().filter(|call| call.index <= committed) {
             cluster.to_mut().call(&[*call]);
         }
+        let term = log.term(committed).unwrap_or(0);
         (!starts.is_empty()).then(|| History {
             starts,
-            term: log.term(committed).unwrap_or(0),
+            term,
+            terms: self.terms_up_to(term, committed),
             index: committed,
             last_term: log.last_term(),
             last: log.last_index(),
@@ -121,6 +126,19 @@ impl Core {
             ahead: self.roll_calls.newest(),
             accepted: self.config.accept_older_copy,
         })
+    }
+
+    /// Returns the newest terms up to a committed entry.
+    fn terms_up_to(&self, term: u64, index: u64) -> Vec<TermStart> {
+        let store = self.raw.store();
+        if store.known_term(index) != Some(term) {
+            // A received snapshot is about to replace the stored entries, which may never have been committed.
+            return Vec::new();
+        }
+        let committed = store.terms().iter().rev().filter(|(start, _)| *start <= index).take(MAX_TERMS);
+        let mut terms: Vec<TermStart> = committed.map(|&(index, term)| TermStart { term, index }).collect();
+        terms.reverse();
+        terms
     }
 
     /// Checks whether the history of a peer that is otherwise accepted agrees with ours.

@@ -322,3 +322,18 @@ fn called_at(index: u64) -> Entry {
     let context = Context { kind: EntryKind::RollCall, ..Context::of(&command(index)).unwrap() }.encode();
     Entry { context, ..command(index) }
 }
+
+#[test]
+fn s21_a_history_lists_only_the_terms_of_committed_entries() {
+    let mut core = founded(3);
+    core.receive_hello(&greeting(2, 20, vec![]));
+    sent(&mut core);
+    let entries = vec![raft::eraftpb::Entry { term: 4, index: 11, ..Default::default() }];
+    core.receive(2, Message { index: 10, log_term: 3, entries, ..message(MessageType::MsgAppend, 2, 4) });
+    sent(&mut core);
+    let newest = |core: &Core| core.history().unwrap().terms.last().map(|start| (start.term, start.index));
+    assert_eq!(newest(&core), Some((3, 10)));
+    core.receive(2, Message { index: 11, log_term: 4, commit: 11, ..message(MessageType::MsgAppend, 2, 4) });
+    sent(&mut core);
+    assert_eq!(newest(&core), Some((4, 11)));
+}

@@ -88,6 +88,15 @@ pub struct RollCall {
     pub present: Vec<Present>,
 }
 
+/// The first entry of a term.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct TermStart {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+
 /// A node's history, as sent in its `Hello`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct History {
@@ -117,6 +126,9 @@ pub struct History {
     /// (`accept_older_copy`).
     #[prost(bool, tag = "9")]
     pub accepted: bool,
+    /// The newest terms up to `index`, oldest first. Empty from a release that does not send them.
+    #[prost(message, repeated, tag = "10")]
+    pub terms: Vec<TermStart>,
 }
 
 impl History {
@@ -124,7 +136,7 @@ impl History {
     pub fn without_calls(&self) -> History {
         let surplus = self.starts.len().saturating_sub(MAX_STARTS);
         let starts = self.starts.iter().skip(surplus).copied().collect();
-        History { starts, aged: true, called: Vec::new(), ahead: Vec::new(), ..*self }
+        History { starts, aged: true, called: Vec::new(), ahead: Vec::new(), terms: Vec::new(), ..*self }
     }
 
     fn committed(&self) -> Position {
@@ -157,10 +169,22 @@ impl History {
         !accepted && (forgotten || (call.acknowledged > self.last && !self.aged))
     }
 
-    /// Whether the two nodes' committed entries conflict. They do if one node is past a roll call that the
-    /// other has but lacks it, or if they have different roll calls at the same position. If a member was
-    /// unavailable for a long time, the last roll calls that list it reveal this.
+    /// Whether the two nodes' committed entries conflict. Both nodes reach the same verdict.
     pub fn has_parted_from(&self, other: &History) -> bool {
+        self.contradicts_commit_of(other) || other.contradicts_commit_of(self) || self.has_other_calls_than(other)
+    }
+
+    /// Whether this node has committed an entry of another term at the other node's commit index.
+    fn contradicts_commit_of(&self, other: &History) -> bool {
+        let start = self.terms.iter().rev().find(|start| start.index <= other.index);
+        let differs = start.map_or(other.term > self.term, |start| start.term != other.term);
+        self.term != 0 && other.term != 0 && other.index <= self.index && differs
+    }
+
+    /// Whether one node is past a roll call that the other has but lacks it, or they have different roll calls
+    /// at the same position. Unlike terms, this also works if both sides have elected a leader in the same term,
+    /// or have compacted their logs.
+    fn has_other_calls_than(&self, other: &History) -> bool {
         let passed = |past: &History, here: &Present, there: &Present| {
             past.committed() >= there.position() && here.position() < there.position()
         };
@@ -261,5 +285,27 @@ mod tests {
         // A node on the previous release applied its roll calls, or sent them in a snapshot, without storing
         // them, so it lists no member.
         assert!(!kept.has_parted_from(&history(&[31], (4, 40), 40, &[])));
+    }
+
+    /// The last roll call lists every member and has the highest term, so the other side's calls look like earlier
+    /// ones of the same log.
+    #[test]
+    fn s21_members_part_if_their_committed_terms_conflict() {
+        let calls = |position| [1, 2, 3].map(|id| call(id, 10 * id, 0, position));
+        let terms = [(2, 4), (5, 9)].map(|(term, index)| TermStart { term, index }).to_vec();
+        let kept = History { terms, ..history(&[20], (5, 15), 15, &calls((5, 10))) };
+        for (story, committed, parted) in [
+            ("it lags", (2, 8), false),
+            ("it lags by more than the listed terms", (1, 3), false),
+            ("its term at that index is unknown", (0, 12), false),
+            ("a term that the other log lacks", (3, 8), true),
+            ("an earlier term, with fewer entries", (3, 12), true),
+            ("an earlier term, with as many entries", (3, 15), true),
+            ("an earlier term, with more entries", (3, 40), true),
+        ] {
+            let other = history(&[31], committed, committed.1, &calls((1, 2)));
+            assert_eq!(kept.has_parted_from(&other), parted, "{story}");
+            assert_eq!(other.has_parted_from(&kept), parted, "{story}, asked by the other one");
+        }
     }
 }
