@@ -189,6 +189,14 @@ class Authority:
         _write(self.directory / f"{name}.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
         return certificate
 
+    def has_client_roles(self) -> bool:
+        """Whether a certificate in the directory has the role of a client."""
+        for path in self.directory.glob("*-key.pem"):
+            certificate = self._certificate(path.name.removesuffix("-key.pem"))
+            if certificate is not None and _names_in(certificate)[1] in CLIENT_ROLES:
+                return True
+        return False
+
     def provide(self, name: str, hosts: Sequence[str], role: str | None) -> dict[str, Any]:
         """Makes the key and the certificate of that name, as far as they are missing."""
         certificate = self._certificate(name)
@@ -280,7 +288,7 @@ def tls() -> None:
 def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], days: int, output: str | None) -> None:
     """Create a CA in DIR, and a certificate for each node and client.
 
-    Without --client, all clients share a certificate named `client`, which has no role and therefore all rights.
+    Until you use --client, all clients share a certificate named `client`, which has no role and therefore all rights.
 
     Existing files are kept, so you can run the command again to add a node. If a certificate was removed, a new one
     is issued for the same key.
@@ -288,7 +296,7 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
     if not hosts and not clients:
         raise CliError("--host is missing; name each node, for example --host node-1=10.0.0.1", ExitCode.USAGE)
     nodes, folder = parse_hosts(hosts), Path(directory)
-    roles: Mapping[str, str | None] = parse_clients(clients, nodes) or {CLIENT: None}
+    roles: Mapping[str, str | None] = parse_clients(clients, nodes)
     try:
         import cryptography  # noqa: F401
     except ModuleNotFoundError as error:
@@ -299,6 +307,8 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         authority = Authority(folder, days)
+        if not roles and not authority.has_client_roles():
+            roles = {CLIENT: None}
         made = [authority.provide(name, its, "node") for name, its in nodes.items()]
         made += [authority.provide(name, [], role) for name, role in roles.items()]
     except OSError as error:
