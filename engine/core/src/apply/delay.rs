@@ -8,7 +8,7 @@
 //! ```text
 //!  committed ─► waits ─┬─► handed on: a request is pending here (a read, a proposal, a snapshot)
 //!                      ├─► handed on: so many have come together, or no leader sends any more
-//!                      └─► handed on: `PATIENCE` is over
+//!                      └─► handed on: `MAX_DELAY_US` is over
 //! ```
 //!
 //! Safety does not depend on this delay: it is indistinguishable from a slow state machine.
@@ -16,9 +16,9 @@
 use crate::clock::Micros;
 use crate::Core;
 
-/// The maximum delay of the first waiting entry, in microseconds: two rounds of a busy Python application.
-/// Stale reads are older by this much, on top of the message latency by which they lag anyway.
-const PATIENCE: Micros = 5000;
+/// The maximum delay of the first waiting entry. It spans several sequential writes, which can then share one
+/// SQLite transaction. Stale reads are older by this much, on top of the message latency.
+const MAX_DELAY_US: Micros = 10_000;
 /// The number of waiting entries that ends the delay. At this batch size, the cost of waking a thread is
 /// negligible, even if it runs Python.
 const ENTRIES: u64 = 512;
@@ -51,7 +51,7 @@ impl Core {
             && self.requests.pending.is_empty()
             && self.core_applied.saturating_sub(low) < ENTRIES
             && self.raw.store().index_before_bytes(BYTES) < low
-            && self.now < *self.apply_delay.due.get_or_insert(self.now.saturating_add(PATIENCE))
+            && self.now < *self.apply_delay.due.get_or_insert(self.now.saturating_add(MAX_DELAY_US))
     }
 }
 
@@ -118,17 +118,17 @@ mod tests {
         let mut core = follower(20, 1);
         commits(&mut core, 10);
         assert_eq!(heard(&mut core), NONE);
-        assert_eq!(core.next_deadline(), Some(10_000 + PATIENCE));
-        core.begin_turn(10_000 + PATIENCE - 1, 1);
+        assert_eq!(core.next_deadline(), Some(10_000 + MAX_DELAY_US));
+        core.begin_turn(10_000 + MAX_DELAY_US - 1, 1);
         commits(&mut core, 12);
         assert_eq!(heard(&mut core), NONE, "the first one's time is not over");
-        core.begin_turn(10_000 + PATIENCE, 1);
+        core.begin_turn(10_000 + MAX_DELAY_US, 1);
         assert_eq!(heard(&mut core), [[10, 11, 12]]);
         assert_eq!(core.next_deadline(), None, "and nobody is woken for nothing");
         // The next entry starts a new delay.
         commits(&mut core, 13);
         assert_eq!(heard(&mut core), NONE);
-        assert_eq!(core.next_deadline(), Some(10_000 + 2 * PATIENCE));
+        assert_eq!(core.next_deadline(), Some(10_000 + 2 * MAX_DELAY_US));
     }
 
     #[test]
