@@ -44,7 +44,8 @@ class Setup:
         with self._app.connection_for_write() as connection:
             connection.ensure_connection(interval_start=0.2, interval_step=0, timeout=START_TIMEOUT)
         command = [sys.executable, "-m", "celery", "-A", "kit.celery_app", "worker", "--concurrency=2"]
-        self._worker = self._start(command, BENCH_CELERY_URL=url, PYTHONPATH=str(HERE), C_FORCE_ROOT="1")
+        path = os.pathsep.join([str(HERE), *sys.path])
+        self._worker = self._start(command, BENCH_CELERY_URL=url, PYTHONPATH=path, C_FORCE_ROOT="1")
         self._empty = self._app.tasks["empty"]
         self._empty.delay().get(START_TIMEOUT)
 
