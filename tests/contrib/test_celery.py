@@ -128,6 +128,22 @@ def test_a_forked_child_leaves_its_parents_messages_alone(url: str, shared: kit.
         assert shared.queue("mail").counts()[:3] == (1, 0, 1)
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_a_forked_child_can_consume_on_its_parents_connection(url: str, shared: kit.BlockingShared) -> None:
+    publish(url, "for the parent")
+    with connect(url) as connection:
+        receive(connection, 1)
+        if (child := os.fork()) == 0:
+            try:
+                publish(url, "for the child", routing_key="replies")
+                receive(connection, 1, kombu.Queue("replies"))[0].ack()
+                connection.close()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert [shared.queue(name).counts()[:3] for name in ("mail", "replies")] == [(0, 0, 1), (0, 0, 0)]
+
+
 def test_a_job_that_is_no_message_does_not_stop_the_consumer(url: str, shared: kit.BlockingShared) -> None:
     for value in ("text", "{}", '{"properties": 1}', {"a": 1}, b"\xff", None):
         shared.queue("mail").put(value, attempts=1)
@@ -201,6 +217,45 @@ def test_a_caller_sees_progress_and_the_results_of_a_large_group(url: str, share
 
     group = app.GroupResult("group", [app.AsyncResult(f"id{number}") for number in unfinished])
     assert group.get(PATIENCE_S, interval=0.01, on_interval=finish_all) == list(range(150))
+
+
+def test_failures_can_expire_later_than_other_results(url: str, shared: kit.BlockingShared) -> None:
+    app = app_for(url, result_expires=3600, result_failure_expires=timedelta(days=1))
+    app.backend.mark_as_failure("failed", KeyError())
+    assert 3600 < (shared.dict("celery.results").ttl("celery-task-meta-failed") or 0) <= 86_400
+
+
+def test_a_caller_notices_a_failed_parent_without_polling(url: str) -> None:
+    app, reads, reads_by_interval = app_for(url), [], []
+    backend, read = app.backend, app.backend.get
+    backend.get = lambda key: reads.append(key) or read(key)
+
+    def on_interval() -> None:
+        reads_by_interval.append(len(reads))
+        if len(reads_by_interval) == 3:
+            backend.mark_as_failure("second", KeyError("second"))
+
+    header = app.GroupResult("header", [app.AsyncResult("first"), app.AsyncResult("second")])
+    with pytest.raises(KeyError, match="second"):
+        app.AsyncResult("body", parent=header).get(PATIENCE_S, interval=0.01, on_interval=on_interval)
+    assert reads_by_interval[:3] == [2, 2, 2]
+
+
+def test_waiting_for_results_calls_their_then_callbacks_once(url: str) -> None:
+    app, called = app_for(url), []
+    single, group = app.AsyncResult("single"), app.GroupResult("group", [app.AsyncResult("a"), app.AsyncResult("b")])
+    for result in (single, group, *group):
+        result.then(lambda ready: called.append(ready.id))
+        app.backend.mark_as_done(result.id, result.id)
+    assert [result.get(PATIENCE_S) for result in (single, group, group)] == ["single", ["a", "b"], ["a", "b"]]
+    assert sorted(called) == ["a", "b", "group", "single"]
+
+
+async def test_a_chord_may_contain_the_same_task_twice(url: str) -> None:
+    async with kit.connect(url) as shared:
+        chord = Chord(shared, "chord", None)
+        await chord.set_size(2)
+        assert [await chord.finish_part("task", index, index) for index in (0, 1)] == [None, ([0, 1], None)]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

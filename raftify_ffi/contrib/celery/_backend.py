@@ -17,9 +17,10 @@ from celery.backends.base import KeyValueStoreBackend
 from celery.canvas import maybe_signature
 from celery.exceptions import BackendGetMetaError, BackendStoreError, ChordError, ImproperlyConfigured
 from celery.exceptions import TimeoutError as ResultTimeout
-from celery.result import GroupResult, allow_join_result, result_from_tuple
+from celery.result import GroupResult, ResultSet, allow_join_result, result_from_tuple
 from kombu.utils.encoding import bytes_to_str
 from kombu.utils.functional import retry_over_time
+from vine import promise
 
 from ... import RaftError, kit
 from ._chords import Chord
@@ -48,8 +49,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     """A result backend for URLs such as `raftify://ann:7001?node=bob:7001`."""
 
     supports_autoexpire = True
+    supports_failure_expires = True
     supports_native_join = True
     supports_result_compression = True
+    #: Makes a group call its `then` callbacks.
+    is_async = True
 
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
         super().__init__(app=app, url=url, **options)
@@ -73,9 +77,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def _results(self) -> kit.Dict[Any]:
         return self._session.shared.dict(_RESULTS)
 
-    @property
-    def _ttl(self) -> float | None:
-        return float(self.expires) if self.expires and self.expires > 0 else None
+    def _ttl(self, setting: str | None = None) -> float | None:
+        """Returns the TTL that a setting gives, by default that of all results. None means that they do not expire."""
+        value = None if setting is None else self.app.conf.get(setting)
+        seconds = self.expires if value is None else self.prepare_expires(value)
+        return float(seconds) if seconds and seconds > 0 else None
 
     # ---- calls and outages -------------------------------------------------------------------------------------------
 
@@ -120,7 +126,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return [found.get(name) for name in names]
 
     def set(self, key: bytes, value: str | bytes) -> None:
-        self._write(lambda: self._results.set(bytes_to_str(key), value, ttl=self._ttl))
+        self._write(lambda: self._results.set(bytes_to_str(key), value, ttl=self._ttl()))
 
     def delete(self, key: bytes) -> None:
         self._write(lambda: self._results.delete(bytes_to_str(key)))
@@ -132,12 +138,13 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = str(bytes_to_str(task_id))
         key, value = bytes_to_str(self.get_key_for_task(task_id)), self.encode(meta)
+        ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
 
         async def replace(version: int) -> Any:
             """Returns None once the value is stored, or else the entry that is in the way."""
             while True:
                 try:
-                    await self._results.set(key, value, ttl=self._ttl, if_version=version)
+                    await self._results.set(key, value, ttl=ttl, if_version=version)
                     return None
                 except RaftError as error:
                     if not is_conflict(error):
@@ -164,10 +171,29 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         propagate: bool = True,
         **_: Any,
     ) -> Any:
-        result._maybe_set_cache(self.wait_for(result.id, timeout, interval, True, on_interval, on_message))
-        if on_interval is not None:
-            on_interval()  # raises a failed parent's own exception instead of a `ChordError`, as on Redis
+        self._ensure_not_eager()
+        ids = [result.id]
+        # Celery passes a promise. Its function polls the parents for a failure, and its listener is the caller's.
+        follows_parents = isinstance(on_interval, promise) and on_interval.fun is not None
+        if isinstance(on_interval, promise):
+            (on_interval,) = on_interval.listeners
+        if follows_parents:
+            ids += [task.id for task in _unfinished(result._parents())]
+        for task_id, meta in self.get_many(ids, timeout, interval, True, on_message, on_interval):
+            if follows_parents and meta["status"] in states.PROPAGATE_STATES:
+                result._maybe_reraise_parent_error()  # a parent's own exception takes precedence over a `ChordError`
+            if task_id == result.id:
+                result._maybe_set_cache(meta)
+                break
         return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def iter_native(self, result: Any, *args: Any, **options: Any) -> Iterator[tuple[str, Any]]:
+        """Also passes each outcome to the task's `AsyncResult`, which caches it and calls its `then` callbacks."""
+        tasks = {task.id: task for task in _unfinished(result.results)}
+        for task_id, meta in super().iter_native(result, *args, **options):
+            if (task := tasks.get(task_id)) is not None and task._cache is None:
+                task._maybe_set_cache(meta)
+            yield task_id, meta
 
     def wait_for(
         self,
@@ -254,7 +280,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     # ---- chords ------------------------------------------------------------------------------------------------------
 
     def _chord(self, group_id: str) -> Chord:
-        ttl = self._ttl and max(self._ttl, _MIN_CHORD_TTL_S)
+        ttl = self._ttl("result_chord_expires")
+        ttl = ttl and max(ttl, _MIN_CHORD_TTL_S)
         return Chord(self._session.shared, bytes_to_str(self.get_key_for_chord(group_id)), ttl)
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
@@ -306,3 +333,12 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             callback.delay(values)
         except Exception as error:
             raise ChordError(f"Callback error: {error!r}") from error
+
+
+def _unfinished(results: Iterable[Any]) -> Iterator[Any]:
+    """Yields the results whose outcome this process has not seen, including those in groups."""
+    for result in results:
+        if isinstance(result, ResultSet):
+            yield from _unfinished(result.results)
+        elif result._cache is None:
+            yield result

@@ -47,12 +47,13 @@ class Chord:
 
     async def finish_part(self, task_id: str, index: int | None, outcome: Any) -> Header | None:
         """Records a task's outcome. Returns the header if this task must send the body."""
-        await self._set(f"part/{task_id}", [index, outcome])
+        part = f"part/{index}/{task_id}"  # a header can contain the same frozen signature twice
+        await self._set(part, [index, outcome])
         count = await self._keys.increment(self._prefix + "count", ttl=self._ttl)
         if (entry := await self._keys.entry(self._prefix + "size")) is None:
             return None
         size, claimant = entry.value
-        if count < size or claimant not in (None, task_id):
+        if count < size or claimant not in (None, part):
             return None
         added = await self._keys.scan(self._prefix + "added/", limit=None)
         if count < size + len(added):
@@ -63,7 +64,7 @@ class Chord:
             return None
         structure = await self._keys.get(self._prefix + "structure")
         try:
-            await self._set("size", [size, task_id], entry.version)
+            await self._set("size", [size, part], entry.version)
         except RaftError as error:
             if not is_conflict(error):
                 raise

@@ -38,11 +38,13 @@ RETRY_DELAY_S: Final = 0.5
 #: How long a closing channel or an exiting process waits for its acknowledgements.
 FLUSH_TIMEOUT_S: Final = 10.0
 _OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
+#: The cluster is being bootstrapped or upgraded, or a busy node has abandoned a query.
+_OUTAGE_CODES: Final = ("raftify.no_state", "raftify.older_release", "raftify.given_up")
 
 
 def is_outage(error: BaseException | None) -> bool:
     """Returns whether the same call may succeed later."""
-    return isinstance(error, _OUTAGES) or (isinstance(error, Refused) and error.code == "raftify.older_release")
+    return isinstance(error, _OUTAGES) or (isinstance(error, Refused) and error.code in _OUTAGE_CODES)
 
 
 def is_conflict(error: RaftError) -> bool:

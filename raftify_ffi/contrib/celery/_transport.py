@@ -46,6 +46,12 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.lease = _lease_of(settings.get("lease", _DEFAULT_LEASE_S))
         self.priority_sign = _choice(settings, "priority_order", _PRIORITY_SIGNS)
         self.round_robin = _choice(settings, "queue_order_strategy", _IS_ROUND_ROBIN)
+        self._reset()
+
+    def _reset(self) -> None:
+        """Starts without channels. A forked child leaves those of its parent alone."""
+        self.channels: list[Channel] = []
+        self._avail_channels: list[Channel] = []
         #: For each declared queue, its subscriptions by fanout exchange. They start when the queue is bound.
         self.subscriptions: dict[str, dict[str, kit.Subscription[Any]]] = {}
         #: The queues that are bound to a direct or topic exchange.
@@ -64,7 +70,14 @@ class Transport(virtual.Transport):  # type: ignore[misc]
                 raise RecoverableConnectionError(str(error)) from error
             raise
 
+    def verify_connection(self, connection: Any) -> bool:
+        """Makes kombu reconnect in a forked child, which must not share its parent's inbox."""
+        return self._pid == os.getpid()
+
     def establish_connection(self) -> Any:
+        if self._pid != os.getpid():
+            self.inbox.close()
+            self._reset()
         shared, timeout = session_for(self.url).shared, self.client.connect_timeout
         # This also checks that the cluster serves the kit, in a library format that has the calls we need.
         self.run((shared.within(timeout) if timeout else shared).dict(BINDINGS).size())
