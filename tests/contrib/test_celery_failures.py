@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from pathlib import Path
 
@@ -92,6 +93,23 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
         with kit.connect_blocking(url) as shared:
             waiting = "".join(job.value for job in shared.queue("celery").jobs())
             assert ("'unstarted'" in waiting, "'last'" in waiting) == (True, False)
+
+
+def test_a_publish_that_is_retried_after_an_unknown_outcome_is_enqueued_once(tmp_path: Path) -> None:
+    with cluster_of(1, tmp_path) as cluster, kit.connect_blocking(cluster.url()) as shared:
+        node, errors = cluster.nodes[1], []
+
+        def resume(error: Exception, interval: float) -> None:
+            if not errors:
+                os.kill(node.pid, signal.SIGCONT)
+            errors.append(error)
+
+        with app_for(cluster.url(timeout=1), broker_connection_timeout=PATIENCE_S) as app:
+            app.send_task("run", retry_policy={"max_retries": None})
+            os.kill(node.pid, signal.SIGSTOP)
+            os.waitid(os.P_PID, node.pid, os.WSTOPPED)
+            app.send_task("run", retry_policy={"max_retries": None, "errback": resume})
+        assert errors and shared.queue("celery").counts().waiting == 2
 
 
 @in_turns(2)

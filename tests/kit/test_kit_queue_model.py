@@ -16,7 +16,7 @@ from raftify_ffi._util import sorted_rows
 from raftify_ffi.kit import Queues
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._queues import job_store, pages
-from raftify_ffi.kit._queues.messages import STATES, Held, New, Taker
+from raftify_ffi.kit._queues.messages import STATES, Held, New, Put, Taker
 from raftify_ffi.kit._queues.pages import Pages
 from raftify_ffi.kit._queues.sorted_names import SortedNames
 
@@ -178,7 +178,7 @@ async def test_queues_behave_like_the_model(seed, monkeypatch):
                 new = New(draw.randbytes(draw.choice([0, 3, 2000])), priority, draw.choice([0, 0, duration()]), 2)
                 ttl = draw.choice([None, duration() + new.delay]) if is_upgraded else None
                 if ttl:
-                    (number,) = pair.call(Queues.put_expiring, queue, [(new, ttl)])
+                    (number,) = pair.call(Queues.put_jobs, queue, [Put(new, ttl, str(step))])
                 else:
                     number = pair.call(Queues.put, queue, *new)
                 model.jobs[number] = Job(number, queue, new.data, priority, 2, model.now + (ttl or float("inf")))

@@ -8,7 +8,7 @@ from kit_clock import later
 
 from raftify_ffi import Refused
 from raftify_ffi.kit._common.rows import Rows
-from raftify_ffi.kit._queues.messages import Counts, New, Taken, Taker
+from raftify_ffi.kit._queues.messages import Counts, New, Put, Taken, Taker
 from raftify_ffi.kit._queues.state import Queues
 
 
@@ -189,7 +189,7 @@ def test_a_batch_and_a_page_are_limited_in_bytes() -> None:
 
 def test_no_worker_gets_an_expired_job_however_many_expire_at_once() -> None:
     queues = Queues()
-    queues.put_expiring("mail", [(New(b"old"), 10.0)] * 1300)
+    queues.put_jobs("mail", [Put(New(b"old"), 10.0)] * 1300)
     queues.put("mail", b"new")
     for _ in range(4):
         later(queues, 0)
@@ -204,9 +204,23 @@ def test_no_worker_gets_an_expired_job_however_many_expire_at_once() -> None:
 def test_a_job_that_expires_before_its_worker_comes_is_not_delivered() -> None:
     queues = Queues()
     assert take(queues, "1", wait=20.0) is None
-    queues.put_expiring("mail", [(New(b"a"), 5.0)])
+    queues.put_jobs("mail", [Put(New(b"a"), 5.0)])
     later(queues, 5)
     assert take(queues, "1") is None and queues.counts("mail") == Counts(0, 0, 0, 0, 0)
+
+
+def test_a_put_with_a_recent_idempotency_key_adds_no_job(monkeypatch) -> None:
+    monkeypatch.setattr("raftify_ffi.kit._queues.recent_keys.KEYS_PER_GENERATION", 2)
+    queues = Queues()
+
+    def put(queue: str, *keys: str | None) -> list[int]:
+        return queues.put_jobs(queue, [Put(New(b""), None, key) for key in keys])
+
+    assert put("mail", "a", "a", None, None) == [1, 1, 2, 3]
+    queues.remove("mail", 1)
+    assert (put("post", "a"), put("mail", "b", "c", "a")) == ([4], [5, 6, 1])
+    assert queues.counts("mail").waiting == 4
+    assert put("mail", "d", "a", "c") == [7, 8, 6], "the oldest generation of keys is forgotten"
 
 
 def test_a_purge_ends_although_producers_continue() -> None:

@@ -18,7 +18,7 @@ from raftify_ffi.kit._dicts import state as dicts
 from raftify_ffi.kit._dicts.state import Dicts
 from raftify_ffi.kit._leases.state import ANY
 from raftify_ffi.kit._limiters.state import Limits
-from raftify_ffi.kit._queues.messages import STATES, New, Taker
+from raftify_ffi.kit._queues.messages import STATES, New, Put, Taker
 from raftify_ffi.kit._queues.state import Queues
 from raftify_ffi.kit._sets import Sets
 
@@ -55,7 +55,7 @@ def on_queues(queues: Queues, draw: random.Random) -> None:
         case 14:
             queues.leave_queues(worker, 2)
         case 15:
-            queues.put_expiring(queue, [(New(b""), 2.0)])
+            queues.put_jobs(queue, [Put(New(b""), 2.0)])
         case 16:
             queues.purge_jobs(queue, ["waiting", "taken"])
         case 0:

@@ -13,6 +13,7 @@ import asyncio
 import json
 import logging
 import os
+import secrets
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent import futures
@@ -41,6 +42,8 @@ BINDINGS: Final = "kombu.bindings"
 _FANOUT_PREFIX: Final = "kombu.fanout."
 #: A broker redelivers a message for as long as it is not acknowledged, so jobs get the most attempts.
 _ATTEMPTS: Final = 1_000_000
+#: Where a message holds its idempotency key between two attempts to publish it.
+_RETRY_KEY: Final = "raftify_idempotency_key"
 _MAX_JOBS_PER_TAKE: Final = 1000
 #: How long one wait for jobs lasts. An idle consumer notices an outage at its end.
 _WAIT_S: Final = 20.0
@@ -158,13 +161,25 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     # ---- publishing --------------------------------------------------------------------------------------------------
 
-    def _put(self, queue: str, message: Payload, **_: Any) -> None:
+    def basic_publish(self, message: Payload, exchange: str, routing_key: str, **options: Any) -> None:
+        """Gives all attempts to publish a message the same idempotency key, because a failed one may be committed."""
+        # kombu's retries pass the same dict of properties, and Celery's own pass the same dict of headers.
+        retried = message["headers" if "task" in message["headers"] else "properties"]
+        key = retried.pop(_RETRY_KEY, None) or secrets.token_hex(12)
+        try:
+            super().basic_publish(message, exchange, routing_key, idempotency_key=key, **options)
+        except RecoverableConnectionError:
+            retried[_RETRY_KEY] = key
+            raise
+
+    def _put(self, queue: str, message: Payload, idempotency_key: str | None = None, **_: Any) -> None:
         priority = self._get_message_priority(message) * self._transport.priority_sign
         expiration, ttl = message["properties"].get("expiration"), None
         # An expired task must reach a worker, which records it as revoked.
         if expiration is not None and "task" not in message["headers"]:
             ttl = max(float(expiration) / 1000, _MIN_TTL_S)
-        self._run(self._shared.queue(queue).put(dumps(message), priority=priority, attempts=_ATTEMPTS, ttl=ttl))
+        put = self._shared.queue(queue).put
+        self._run(put(dumps(message), priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key))
 
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
         publish = self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message))

@@ -148,14 +148,24 @@ class BlockingQueue(BlockingConsumer[Queue[V], V]):
     """The synchronous version of `Queue`: a job queue with at-least-once delivery."""
 
     def put(
-        self, value: V, *, priority: int = 0, delay: Duration = 0.0, attempts: int = 5, ttl: Duration | None = None
+        self,
+        value: V,
+        *,
+        priority: int = 0,
+        delay: Duration = 0.0,
+        attempts: int = 5,
+        ttl: Duration | None = None,
+        idempotency_key: str | None = None,
     ) -> int:
         """Adds a job to the queue like `Queue.put`, and returns its number."""
-        if ttl is None and not self._runner.is_busy:
+        if ttl is None and idempotency_key is None and not self._runner.is_busy:
             job = self._checker._new_job(value, priority, delay, attempts)
             return self._runner.call("put()", "queues", Queues.put, self._checker._name, *job)
         return self._run(
-            "put()", lambda queue: queue.put(value, priority=priority, delay=delay, attempts=attempts, ttl=ttl)
+            "put()",
+            lambda queue: queue.put(
+                value, priority=priority, delay=delay, attempts=attempts, ttl=ttl, idempotency_key=idempotency_key
+            ),
         )
 
     def counts(self) -> Counts:

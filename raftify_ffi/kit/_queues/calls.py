@@ -15,7 +15,7 @@ from .._common.releases import Releases
 from .._common.retry import log_failure
 from .._common.upgrade import after_upgrade
 from .._common.wait_queue import come_near
-from .messages import Delivery, Held, New, Taken, Taker, slot_of
+from .messages import Delivery, Held, Put, Taken, Taker, slot_of
 from .state import Queues
 
 #: How long a waiting worker keeps its place without a call. It calls again after half of that.
@@ -54,8 +54,8 @@ class QueueCalls:
         self._dones = ByName(self._done, abandoned, beside=self._puts)
         self._renewals = ByName(self._renew, abandoned)
 
-    async def put(self, queue: str, job: New, ttl: float | None, limit: Timeout) -> int:
-        return await self._puts.of((queue, limit)).ask((job, ttl), len(job.data))
+    async def put(self, queue: str, put: Put, limit: Timeout) -> int:
+        return await self._puts.of((queue, limit)).ask(put, len(put.job.data) + len(put.idempotency_key or ""))
 
     async def take(self, request: Request) -> list[Delivery]:
         if not request.is_simple:
@@ -92,13 +92,13 @@ class QueueCalls:
     async def done(self, queue: str, job: Held, limit: float) -> bool:
         return await self._dones.of(queue).ask(_Done(job, limit))
 
-    async def _put(self, at: tuple[str, Timeout], jobs: list[tuple[New, float | None]]) -> list[int]:
+    async def _put(self, at: tuple[str, Timeout], puts: list[Put]) -> list[int]:
         queue, place = at[0], bounded(self.place, at[1])
-        if any(ttl for _, ttl in jobs):
-            return await after_upgrade("a TTL for jobs", place.call(Queues.put_expiring, queue, jobs))
-        if len(jobs) == 1:
-            return [await place.call(Queues.put, queue, *jobs[0][0])]
-        return await place.call(Queues.put_all, queue, [job for job, _ in jobs])
+        if any(put.ttl or put.idempotency_key for put in puts):
+            return await after_upgrade("a TTL or idempotency key for jobs", place.call(Queues.put_jobs, queue, puts))
+        if len(puts) == 1:
+            return [await place.call(Queues.put, queue, *puts[0].job)]
+        return await place.call(Queues.put_all, queue, [put.job for put in puts])
 
     async def _take(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
         if len(takers) == 1:

@@ -17,7 +17,17 @@ from .._common.values import text_of, time_of, value_of
 from .calls import QueueCalls
 from .consumer import Consumer, list_of
 from .listing import by_name, page_size, wanted
-from .messages import MAX_JOBS_PER_COMMAND, MAX_QUEUES_PER_WORKER, STATES, Counts, JobState, Listed, New, QueueStats
+from .messages import (
+    MAX_JOBS_PER_COMMAND,
+    MAX_QUEUES_PER_WORKER,
+    STATES,
+    Counts,
+    JobState,
+    Listed,
+    New,
+    Put,
+    QueueStats,
+)
 from .state import Queues
 from .timers import MAX_PAGE_ITEMS
 
@@ -73,7 +83,14 @@ class Queue(Consumer[V]):
         return bounded(self._calls.place, self._limit)
 
     async def put(
-        self, value: V, *, priority: int = 0, delay: Duration = 0.0, attempts: int = 5, ttl: Duration | None = None
+        self,
+        value: V,
+        *,
+        priority: int = 0,
+        delay: Duration = 0.0,
+        attempts: int = 5,
+        ttl: Duration | None = None,
+        idempotency_key: str | None = None,
     ) -> int:
         """Adds a job to the queue, and returns its number.
 
@@ -83,7 +100,11 @@ class Queue(Consumer[V]):
             delay: The minimum time before a worker gets the job.
             attempts: How many times the job may fail before it becomes a dead letter.
             ttl: The time after which the job expires: it is deleted, and no longer given to a worker.
+            idempotency_key: Makes it safe to retry this call after an unknown outcome. If one of the cluster's last
+                25,000 puts with a key had this queue and key, its job's number is returned, and no job is added.
         """
+        if idempotency_key is not None and not text_of("idempotency_key", idempotency_key):
+            raise InvalidArgument("put(): the idempotency key must not be empty; pass None for no key")
         job = self._new_job(value, priority, delay, attempts)
         lifetime = None if ttl is None else time_of("ttl", ttl)
         if lifetime is not None and lifetime <= job.delay:
@@ -91,7 +112,7 @@ class Queue(Consumer[V]):
                 f"put(delay={delay!r}, ttl={ttl!r}): the job would expire before it is ready; the TTL includes the "
                 "delay, so it must be longer"
             )
-        return await self._calls.put(self._name, job, lifetime, self._limit)
+        return await self._calls.put(self._name, Put(job, lifetime, idempotency_key), self._limit)
 
     def _new_job(self, value: V, priority: int, delay: Duration, attempts: int) -> New:
         return New(self._codec.encode("put()", value), priority, time_of("delay", delay, may_be_0=True), attempts)

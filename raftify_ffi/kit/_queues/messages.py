@@ -43,6 +43,15 @@ class New(NamedTuple):
     attempts: Attempts = 5
 
 
+class Put(NamedTuple):
+    """A job to enqueue with `put_jobs`."""
+
+    job: New
+    #: No worker gets the job after this time.
+    ttl: Seconds | None = None
+    idempotency_key: str | None = None
+
+
 class Delivery(NamedTuple):
     """A job from `take_from_queues`."""
 

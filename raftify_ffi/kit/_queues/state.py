@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from ... import Refused, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import added_in
+from ..._replicated.formats import Added, added_in
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds
@@ -37,6 +37,7 @@ from .messages import (
     JobState,
     Listed,
     New,
+    Put,
     QueueStats,
     Taken,
     Taker,
@@ -44,6 +45,7 @@ from .messages import (
     Worker,
     slot_of,
 )
+from .recent_keys import RecentKeys
 from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 
 #: A batch or a page ends with the job at which its payloads reach this size.
@@ -59,6 +61,8 @@ class Queues(Dispatcher):
 
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head", "is_listening"))
+
+    _recent_keys: Annotated[RecentKeys, Added(2, RecentKeys)]
 
     # ---- for producers -----------------------------------------------------------------------------------------------
 
@@ -79,10 +83,14 @@ class Queues(Dispatcher):
 
     @added_in(2)
     @command
-    def put_expiring(self, queue: str, jobs: list[tuple[New, Seconds | None]]) -> list[int]:
-        """Puts several jobs into a queue, each with its TTL. No worker gets a job after that time."""
+    def put_jobs(self, queue: str, jobs: list[Put]) -> list[int]:
+        """Puts several jobs into a queue. For an idempotency key that it has seen, it returns the earlier number."""
         self._check_queue_name(queue, len(jobs))
-        return [self._put(queue, job, ttl) for job, ttl in jobs]
+        numbers = []
+        for job, ttl, key in jobs:
+            number = self.last + 1 if key is None else self._recent_keys.claim(queue, key, self.last + 1)
+            numbers.append(self._put(queue, job, ttl) if number > self.last else number)
+        return numbers
 
     def _check_queue_name(self, queue: str, copies: int = 1) -> None:
         if len(queue) > MAX_NAME_CHARS:

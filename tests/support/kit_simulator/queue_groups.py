@@ -85,9 +85,10 @@ class QueueGroups:
             jobs = [(([arguments["data"], 0, arguments["delay"]], None), entry.result)]
         else:
             jobs = zip(((job, None) if entry.name == "put_all" else job for job in arguments["jobs"]), entry.result)
-        for ((data, _, delay, *_), ttl), number in jobs:
-            assert self.numbers.setdefault(msgpack.decode(data)["id"], number) == number, "a task was put twice"
-            self.jobs[number] = Job(arguments["queue"], now + delay, now + (ttl or 1e9))
+        for ((data, _, delay, *_), ttl, *_), number in jobs:
+            if (task := msgpack.decode(data)["id"]) not in self.numbers:
+                self.jobs[number] = Job(arguments["queue"], now + delay, now + (ttl or 1e9))
+            assert self.numbers.setdefault(task, number) == number, "a task was put twice"
 
     # ---- the clients
 
@@ -120,6 +121,12 @@ class QueueGroups:
             await in_thread(client, lambda shared, _: shared.queue(name, Task).put(task, **options))
             return
         queue = client.shared.queue(name, Task)
+        if self.random.random() < 0.2:
+            task, options = Task(next(self.ids)), self._put_options()
+            for _ in range(2):
+                put = queue.put(task, idempotency_key=str(task.id), **options)
+                await asyncio.gather(put, return_exceptions=True)
+            return
         puts = [queue.put(Task(next(self.ids)), **self._put_options()) for _ in range(self.random.choice([1, 5]))]
         for outcome in await asyncio.gather(*puts, return_exceptions=True):
             if isinstance(outcome, BaseException):
