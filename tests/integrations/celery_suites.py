@@ -13,6 +13,7 @@ import argparse
 import contextlib
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -43,9 +44,6 @@ QUICK = {
 }
 #: Celery's tests spend most of their time waiting for replies from workers, so several shards run at a time.
 DEFAULT_SHARDS = 4
-#: Many of these tests assert timings, so both projects mark them as flaky and rerun them up to five times.
-RERUNS = 2
-TESTS_FAILED = 1
 
 
 def start_node(stack: contextlib.ExitStack, directory: Path) -> str:
@@ -82,12 +80,13 @@ def main() -> int:
     parser.add_argument("--shards", type=int, default=DEFAULT_SHARDS)
     args, extra = parser.parse_known_args()
     root = sources(args.suite, args.directory)
-    command = [sys.executable, "-m", "pytest", "-q", "-rfE", "--disable-warnings"]
+    command = [sys.executable, "-m", "pytest", "-q", "-rfE", "--disable-warnings", "-pno:cacheprovider"]
     command += ["-c", os.devnull, "--rootdir", str(root), "-o", "python_classes=test_*", *SUITES[args.suite]]
     command += ["-o", "faulthandler_timeout=600", "-o", "faulthandler_exit_on_timeout=true"]
     command += [*(["-k", QUICK[args.suite]] if args.quick else []), *extra]
     needs_redis = args.redis or (args.suite == "celery" and not args.quick)
     shards = args.shards if args.suite == "celery" and not args.quick else 1
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # so that the servers are stopped too
     with contextlib.ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         addr = None if args.redis else start_node(stack, work)
@@ -106,18 +105,13 @@ def main() -> int:
                 "REDIS_HOST": "127.0.0.1",
                 "REDIS_PORT": str(port),
             }
-            own = [*command, "-o", f"cache_dir={work / str(shard)}"]
             with (work / f"{shard}.log").open("w") as log:
-                run = subprocess.Popen(own, cwd=root, env=environment, stdout=log, stderr=subprocess.STDOUT)
-            runs.append((stack.enter_context(run), own, environment))
+                run = subprocess.Popen(command, cwd=root, env=environment, stdout=log, stderr=subprocess.STDOUT)
+            runs.append(stack.enter_context(run))
             stack.callback(run.terminate)
-        codes = [run.wait() for run, _, _ in runs]
-        for shard, (_, own, environment) in enumerate(runs):
+        codes = [run.wait() for run in runs]
+        for shard in range(shards):
             print((work / f"{shard}.log").read_text(), flush=True)
-            for _ in range(RERUNS):
-                if codes[shard] == TESTS_FAILED:
-                    again = {**environment, "TEST_SHARD": "0/1"}
-                    codes[shard] = subprocess.run([*own, "--last-failed"], cwd=root, env=again, check=False).returncode
         return int(any(codes))
 
 
