@@ -162,3 +162,11 @@ async def test_a_handler_that_is_not_a_function_uses_up_no_attempts(cluster, sha
         with pytest.raises(InvalidArgument, match="must be a function, not None"):
             await work
     assert [job.attempts for job in await shared.queue("mail").jobs()] == [0]
+
+
+async def test_a_put_is_applied_once_for_its_idempotency_key(shared):
+    mail = shared.queue("mail")
+    numbers = await asyncio.gather(*(mail.put("a letter", idempotency_key=key) for key in ("a", "b", "a", None)))
+    assert numbers[0] == numbers[2] and len(set(numbers)) == (await mail.counts()).waiting == 3
+    with pytest.raises(InvalidArgument, match="must not be empty"):
+        await mail.put("a letter", idempotency_key="")

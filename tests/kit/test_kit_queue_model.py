@@ -188,8 +188,8 @@ async def test_queues_behave_like_the_model(seed, monkeypatch):
                 take(queue, pair.call(Queues.take, queue, worker, lease), lease, worker)
             case 8 if is_upgraded:
                 names, taker = draw.sample(QUEUES, 2), Taker(f"worker {step}", 1e6)
-                deliveries = pair.call(Queues.take_from_queues, names, taker, 3)
-                assert pair.call(Queues.take_from_queues, names, taker, len(deliveries) or 1) == deliveries
+                deliveries = pair.call(Queues.take_from_queues, names, taker, 3).deliveries
+                assert pair.call(Queues.take_from_queues, names, taker, len(deliveries) or 1).deliveries == deliveries
                 jobs = []
                 for one in deliveries:
                     assert one.queue == next(name for name in names if model.head(name))

@@ -151,15 +151,15 @@ def test_a_queue_that_nobody_has_used_is_named_in_the_error() -> None:
 
 def test_a_worker_waits_in_several_queues_and_gets_one_job() -> None:
     queues, taker = Queues(), Taker("ann", 30.0, 20.0)
-    assert queues.take_from_queues(["mail", "post"], taker, 5) == []
-    assert take(queues, "bob", wait=60.0) is None and queues.is_listening("ann/0")
+    assert queues.take_from_queues(["mail", "post"], taker, 5).deliveries == []
+    assert take(queues, "bob", wait=60.0) is None and queues.listener("ann/0").is_waiting
     queues.put("post", b"a")
     queues.put("mail", b"b")
     queues.put("post", b"c")
-    assert not queues.is_listening("ann/0") and queues.is_called("mail", "bob")
-    found = queues.take_from_queues(["mail", "post"], taker, 5)
+    assert not queues.listener("ann/0").is_waiting and queues.is_called("mail", "bob")
+    found = queues.take_from_queues(["mail", "post"], taker, 5).deliveries
     assert [(one.queue, one.job.data) for one in found] == [("post", b"a"), ("post", b"c")]
-    assert queues.take_from_queues(["mail", "post"], Taker("eve", 30.0, 20.0)) == []
+    assert queues.take_from_queues(["mail", "post"], Taker("eve", 30.0, 20.0)).deliveries == []
     queues.put("post", b"d")
     later(queues, 20)  # eve has died
     assert queues.counts("post") == Counts(waiting=1, delayed=0, taken=2, dead=0, workers=2)
@@ -172,7 +172,7 @@ def test_queues_take_turns_with_round_robin() -> None:
     order = ""
     for step, count in enumerate((1, 1, 1, 3, 1, 1)):
         order += "".join(
-            one.queue for one in queues.take_from_queues(["c", "b", "a"], Taker(str(step), 9.0), count, True)
+            one.queue for one in queues.take_from_queues(["c", "b", "a"], Taker(str(step), 9.0), count, True).deliveries
         )
         if step == 3:
             queues.put("c", b"")
@@ -184,7 +184,7 @@ def test_a_batch_and_a_page_are_limited_in_bytes() -> None:
     queues.put_all("mail", [New(bytes(400_000))] * 9)
     page, has_more = queues.job_page("mail", "waiting")
     assert (len(page), has_more) == (3, True)
-    assert len(queues.take_from_queues(["mail"], Taker("ann", 9.0), 9)) == 3
+    assert len(queues.take_from_queues(["mail"], Taker("ann", 9.0), 9).deliveries) == 3
 
 
 def test_no_worker_gets_an_expired_job_however_many_expire_at_once() -> None:
@@ -207,6 +207,31 @@ def test_a_job_that_expires_before_its_worker_comes_is_not_delivered() -> None:
     queues.put_jobs("mail", [Put(New(b"a"), 5.0)])
     later(queues, 5)
     assert take(queues, "1") is None and queues.counts("mail") == Counts(0, 0, 0, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("put", "lease", "is_direct"),
+    [
+        (Put(New(b"a", attempts=1000)), 9.0, True),
+        (Put(New(b"a", attempts=999)), 9.0, False),
+        (Put(New(b"a", attempts=1000)), 21.0, False),
+        (Put(New(b"a", attempts=1000), 60.0), 9.0, False),
+        (Put(New(b"a" * 70_000, attempts=1000)), 9.0, False),
+    ],
+)
+def test_a_job_that_can_spare_attempts_is_leased_directly(put: Put, lease: float, is_direct: bool) -> None:
+    queues = Queues()
+    queues.raft.index = 7
+    queues.take_from_queues(["mail"], Taker("ann", lease, 20.0), 2, direct=True)
+    later(queues, 19)
+    queues.put_jobs("mail", [put])
+    delivery = ("mail", "ann/0", Taken(1, b"a", queues.raft.index, 1)) if is_direct else None
+    assert queues.listener("ann/0") == (False, delivery)
+    later(queues, 8)
+    assert queues.counts("mail").taken == is_direct, "a lease outlasts the worker's wait"
+    later(queues, 1)
+    assert (queues.job_numbered("mail", 1).taken, queues.counts("mail").waiting) == (is_direct, 1)
+    assert not queues._direct_leases
 
 
 def test_a_put_with_a_recent_idempotency_key_adds_no_job(monkeypatch) -> None:

@@ -51,7 +51,8 @@ def on_queues(queues: Queues, draw: random.Random) -> None:
     number, token = draw.choice(held) if held else (0, 0)
     match draw.randrange(17):
         case 12 | 13:
-            queues.take_from_queues(draw.sample(NAMES, 2), Taker(worker, 5.0, draw.choice([0.0, 4.0])), 2)
+            taker = Taker(worker, draw.choice([3.0, 5.0]), draw.choice([0.0, 4.0, 4.0]))
+            queues.take_from_queues(draw.sample(NAMES, 2), taker, 2, direct=True)
         case 14:
             queues.leave_queues(worker, 2)
         case 15:
@@ -61,7 +62,7 @@ def on_queues(queues: Queues, draw: random.Random) -> None:
         case 0:
             queues.put(queue, b"", draw.randrange(2), draw.choice([0.0, 0.0, 3.0]), draw.choice([1, 5]))
         case 1:
-            queues.put_all(queue, [New(b""), New(b"", 1)])
+            queues.put_all(queue, [New(b"", attempts=2000), New(b"", 1)])
         case 2 | 3:
             queues.take(queue, worker, 5.0, draw.choice([0.0, 4.0]))
         case 4:
@@ -126,7 +127,7 @@ PARTS: dict[type[Any], tuple[Callable[[Any, random.Random], None], dict[str, Ite
         on_queues,
         {
             "is_called": [*itertools.product(NAMES, [*WHO, *SLOTS])],
-            "is_listening": [(slot,) for slot in SLOTS],
+            "listener": [(slot,) for slot in SLOTS],
             "head": [*itertools.product(NAMES, LEVELS)],
         },
     ),

@@ -41,10 +41,11 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
 
     def set(self, key: str, value: V, *, ttl: Duration | None = None, if_version: int | None = None) -> int:
         """Sets a key, and returns its new version."""
-        if if_version is not None or self._runner.is_busy:
-            return self._run("set()", lambda one: one.set(key, value, ttl=ttl, if_version=if_version))
+        if if_version is None and self._runner.is_busy:  # only unconditional writes are batched
+            return self._run("set()", lambda one: one.set(key, value, ttl=ttl))
         values, ttls = self._checker._write_of(key, value, ttl)
-        return self._runner.call("set()", "dicts", Dicts.write, self._checker.name, values, {}, ttls)
+        versions = {} if if_version is None else {key: if_version}
+        return self._runner.call("set()", "dicts", Dicts.write, self._checker.name, values, versions, ttls)
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed."""

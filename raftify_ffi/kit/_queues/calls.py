@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import RaftError
+from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
 from .._common.batcher import ByName
 from .._common.part import Place, bounded
@@ -15,7 +16,7 @@ from .._common.releases import Releases
 from .._common.retry import log_failure
 from .._common.upgrade import after_upgrade
 from .._common.wait_queue import come_near
-from .messages import Delivery, Held, Put, Taken, Taker, slot_of
+from .messages import Batch, Delivery, Held, Put, Taken, Taker, slot_of
 from .state import Queues
 
 #: How long a waiting worker keeps its place without a call. It calls again after half of that.
@@ -29,6 +30,7 @@ class Request(NamedTuple):
     taker: Taker
     most: int = 1
     round_robin: bool = False
+    direct: bool = False
 
     @property
     def is_simple(self) -> bool:
@@ -53,30 +55,37 @@ class QueueCalls:
         self._takes = ByName(self._take, abandoned, beside=self._puts)
         self._dones = ByName(self._done, abandoned, beside=self._puts)
         self._renewals = ByName(self._renew, abandoned)
+        #: The answer of `Queues.listener` for a waiting slot, once one has arrived. It is the same for all slots.
+        self._waiting: Answer | None = None
 
     async def put(self, queue: str, put: Put, limit: Timeout) -> int:
         return await self._puts.of((queue, limit)).ask(put, len(put.job.data) + len(put.idempotency_key or ""))
 
-    async def take(self, request: Request) -> list[Delivery]:
+    async def take(self, request: Request) -> Batch:
         if not request.is_simple:
             call = self.place.call(Queues.take_from_queues, *request)
             return await after_upgrade("taking a batch, or from several queues,", call)
         (queue,), taker = request.queues, request.taker
         taken = await self._takes.of(queue).ask(taker)
-        return [] if taken is None else [Delivery(queue, taker.worker, taken)]
+        return Batch([] if taken is None else [Delivery(queue, taker.worker, taken)])
 
-    async def assigned(self, place: Place, request: Request) -> None:
-        """Waits until a job is assigned to the worker, or its position in the wait queue expires."""
+    async def assigned(self, place: Place, request: Request, applied: int) -> Delivery | None:
+        """Waits until a job is assigned to the worker, or its position in the wait queue expires. Returns the job if it
+        was leased directly. `applied` comes from the worker's last `take`."""
         queue, worker = request.queues[0], request.taker.worker
         if not request.is_simple:
-            listening = place.watch(Queues.is_listening, slot_of(worker, 0))
-            while await anext(listening):
-                pass
-        elif (turn := await place.call(Queues.turn, queue, worker)) is not None:
+            states = place.watch(Queues.listener, slot_of(worker, 0))
+            if self._waiting is not None:  # this saves the watch's first read, which costs a round of heartbeats
+                states._known = self._waiting._replace(index=applied)
+            while (listener := await anext(states)).is_waiting:
+                self._waiting = states._known
+            return listener.delivery
+        if (turn := await place.call(Queues.turn, queue, worker)) is not None:
             await come_near(*turn, lambda level: place.watch(Queues.head, queue, level))
             called = place.watch(Queues.is_called, queue, worker)
             while not await anext(called):
                 pass
+        return None
 
     def leave(self, request: Request) -> asyncio.Task[bool]:
         """Removes a worker from the wait queues and returns its jobs. It is retried for as long as the cluster would

@@ -137,13 +137,17 @@ class Consumer(Generic[V]):
         length, limit = lease_of(lease), seconds(timeout, None)
         waits, scope = limit != 0, CancelScope()
         taker = Taker(secrets.token_hex(12), length, WAIT_S if waits else 0.0)
-        request = Request(self._stored, taker, count, self._round_robin)
+        request = Request(self._stored, taker, count, self._round_robin, direct=bool(auto_renew))
         limit = limit or seconds(self._limit, None)
         timer = asyncio.get_running_loop().call_later(limit, scope.cancel, "timeout") if limit else None
 
+        sent, applied = 0.0, 0
+
         async def ask() -> list[Job[V]]:
+            nonlocal sent, applied
             sent = clock()
-            return [self._job_of(one, length, sent) for one in await self._calls.take(request)]
+            deliveries, applied = await self._calls.take(request)
+            return [self._job_of(one, length, sent) for one in deliveries]
 
         is_answered, late = False, 0
         try:
@@ -151,10 +155,11 @@ class Consumer(Generic[V]):
             while jobs or waits:
                 is_answered = True
                 if not jobs:
-                    assigned = partial(self._calls.assigned, bounded(self._calls.place, self._limit), request)
+                    assigned = partial(self._calls.assigned, bounded(self._calls.place, self._limit), request, applied)
                     called = asyncio.ensure_future(with_retries(assigned))
-                    if await finishes(called, WAIT_S / 2):
-                        called.result()
+                    if await finishes(called, WAIT_S / 2) and (delivery := called.result()) is not None:
+                        jobs = [self._job_of(delivery, length, sent)]  # its lease began after the last call
+                        continue
                 elif jobs[0]._renewal.is_usable(late):
                     for job in jobs if auto_renew else ():
                         job._begin()

@@ -2,11 +2,14 @@
 
 Idle workers are stored in the state, in FIFO order. A new job is assigned to the first of them, which must take it
 before its own wait expires. So a dead worker delays a job by no more than that time.
+
+That second command proves that the worker is alive, so that a dead one uses up no attempt. A job that can spare attempts
+skips it: it is leased directly, and reaches the worker through its watch.
 """
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from ... import query
 from ..._replicated.formats import Added
@@ -14,7 +17,13 @@ from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, Deadline
 from .job_store import JOBS_PER_ALARM, JobStore, job_alarm
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
-from .messages import Level, Taken
+from .messages import Delivery, Level, Listener, Taken
+
+#: The prefix of the alarm that ends a wait in `take_from_queues`.
+LISTENER_ALARM_PREFIX: Final = "listener "
+#: A job is leased directly only if it has this many attempts left, and is small enough for the result of a watch.
+_MIN_DIRECT_ATTEMPTS: Final = 1000
+_MAX_DIRECT_BYTES: Final = 1 << 16
 
 
 class Dispatcher(JobStore):
@@ -22,6 +31,8 @@ class Dispatcher(JobStore):
 
     #: The queues in which each waiting slot of `take_from_queues` waits.
     _listening_slots: Annotated[dict[str, tuple[str, ...]], Added(2, dict)]
+    #: The lengths of the leases of those waiting slots that accept a direct lease.
+    _direct_leases: Annotated[dict[str, float], Added(2, dict)]
     #: The last command in which workers have met expired jobs, and how many of them it has deleted.
     _skipped_jobs: Annotated[tuple[int, int], Added(2, lambda: (0, 0))]
 
@@ -52,10 +63,15 @@ class Dispatcher(JobStore):
         if (worker := self.idle.first(queue)) is None:
             self._insert_job(queue, job, WAITING, first=first)
             return
+        lease = None
         if queue in self._listening_slots.get(worker, ()):
-            self._busy_slots[worker] = queue
+            self._busy_slots[worker], lease = queue, self._direct_leases.get(worker)
         self._leave_idle(queue, worker)
         job.worker = worker
+        if lease is not None and _may_be_leased_directly(job):
+            job.taken, job.token = job.taken + 1, self.raft.index
+            self.alarms.cancel(LISTENER_ALARM_PREFIX + worker)
+            self.alarms.set(job_alarm(queue, job.number), lease)
         self._insert_job(queue, job, TAKEN)
 
     def _next(self, queue: str) -> Record | None:
@@ -114,9 +130,13 @@ class Dispatcher(JobStore):
         return self.busy.has(queue, worker)
 
     @query
-    def is_listening(self, slot: str) -> bool:
-        """Returns whether the first slot of a `take_from_queues` call is still waiting for a job."""
-        return slot in self._listening_slots
+    def listener(self, slot: str) -> Listener:
+        """Returns whether the first slot of a `take_from_queues` call is still waiting, or else its leased job."""
+        if (queue := self._busy_slots.get(slot)) is not None:
+            job = self._job_in(queue, self.busy.get(queue, slot) or 0, TAKEN)
+            if job is not None and job.token:
+                return Listener(False, Delivery(queue, slot, Taken(job.number, job.data, job.token, job.taken)))
+        return Listener(slot in self._listening_slots)
 
     @query
     def turn(self, queue: str, worker: str) -> tuple[int, int] | None:
@@ -151,6 +171,12 @@ class Dispatcher(JobStore):
         head_moved(self, queue, head)
 
     def _stop_listening(self, slot: str) -> None:
+        self._direct_leases.pop(slot, None)
         for queue in self._listening_slots.pop(slot, ()):
-            self.raft._changes("is_listening", slot)
+            self.raft._changes("listener", slot)
             self._leave_idle(queue, slot)
+
+
+def _may_be_leased_directly(job: Record) -> bool:
+    """A job with a TTL is excluded, because it could expire on its way to a paused worker."""
+    return job.attempts - job.taken >= _MIN_DIRECT_ATTEMPTS and len(job.data) <= _MAX_DIRECT_BYTES and not job.expires

@@ -153,6 +153,7 @@ class JobStore(Timers):
             self.raft._changes("is_called", queue, job.worker)
             self.busy.pop(queue, job.worker)
             if self._busy_slots.get(job.worker) == queue:
+                self.raft._changes("listener", job.worker)
                 del self._busy_slots[job.worker]
         if not (self.jobs.ends and self.jobs.has(queue, job.number)):
             self._job_table.extract(queue, job)

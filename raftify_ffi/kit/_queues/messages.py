@@ -61,6 +61,22 @@ class Delivery(NamedTuple):
     job: Taken
 
 
+class Batch(NamedTuple):
+    """The result of `take_from_queues`."""
+
+    deliveries: list[Delivery]
+    #: The log index of the command, from which a worker that got no job watches its slot.
+    applied: int = 0
+
+
+class Listener(NamedTuple):
+    """The state of the slot with which a worker waits in `take_from_queues`."""
+
+    is_waiting: bool
+    #: The job on which the slot has a lease.
+    delivery: Delivery | None = None
+
+
 class Taker(NamedTuple):
     """A worker's request for a job: the arguments of `take`."""
 

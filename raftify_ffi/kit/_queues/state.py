@@ -20,7 +20,7 @@ from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds
 from .deadlines import EXPIRES
-from .dispatcher import Dispatcher
+from .dispatcher import LISTENER_ALARM_PREFIX, Dispatcher
 from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, job_alarm
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
 from .linked_jobs import LinkedJobs
@@ -28,6 +28,7 @@ from .messages import (
     MAX_JOBS_PER_COMMAND,
     MAX_QUEUES_PER_WORKER,
     STATES,
+    Batch,
     BatchSize,
     Counts,
     Dead,
@@ -50,9 +51,8 @@ from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 
 #: A batch or a page ends with the job at which its payloads reach this size.
 _MAX_REPLY_BYTES: Final = 1 << 20
-#: The prefixes of alarm names for workers that wait with `take` and with `take_from_queues`.
+#: The prefix of the alarm that ends a wait in `take`.
 _WORKER_ALARM_PREFIX: Final = "worker "
-_LISTENER_ALARM_PREFIX: Final = "listener "
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
 
 
@@ -60,7 +60,7 @@ class Queues(Dispatcher):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
 
     #: The queries for which commands report exactly which results they change.
-    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head", "is_listening"))
+    _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head", "listener"))
 
     _recent_keys: Annotated[RecentKeys, Added(2, RecentKeys)]
 
@@ -159,11 +159,13 @@ class Queues(Dispatcher):
         taker: Taker,
         count: BatchSize = 1,
         round_robin: bool = False,
-    ) -> list[Delivery]:
+        direct: bool = False,
+    ) -> Batch:
         """Gives the worker up to `count` jobs, from the first queues that have any, or from each in turn.
 
         Each job is held under a worker name of its own, a slot, so calling again returns the same jobs. If there are
-        none, the first slot waits in all the queues as in `take`. The worker calls again once `is_listening` is false.
+        none, the first slot waits in all the queues as in `take`. The worker watches `listener`, and calls again unless
+        that delivers a job, which it may do with `direct`.
         """
         worker, lease, wait = taker
         names, first = tuple(dict.fromkeys(queues)), slot_of(worker, 0)
@@ -186,17 +188,20 @@ class Queues(Dispatcher):
             if job is not None:
                 deliveries.append(Delivery(queue, slot, self._lease_job(queue, job, slot, lease)))
                 self._busy_slots[slot] = queue
+                self.raft._changes("listener", slot)
                 size += len(job.data)
         if deliveries or not wait or any(self._head_job(queue) for queue in names):
             self._stop_listening(first)
-            self.alarms.cancel(_LISTENER_ALARM_PREFIX + first)
+            self.alarms.cancel(LISTENER_ALARM_PREFIX + first)
         else:
             for queue in names:
                 self._join_idle(queue, first)
             self._listening_slots[first] = names
-            self.raft._changes("is_listening", first)
-            self.alarms.set(_LISTENER_ALARM_PREFIX + first, wait)
-        return deliveries
+            if direct and lease <= wait:  # otherwise a dead worker would delay the job for longer
+                self._direct_leases[first] = lease
+            self.raft._changes("listener", first)
+            self.alarms.set(LISTENER_ALARM_PREFIX + first, wait)
+        return Batch(deliveries, self.raft.index)
 
     @command(frees_space=True)
     def leave(self, queue: str, worker: str) -> None:
@@ -212,7 +217,7 @@ class Queues(Dispatcher):
     @command(frees_space=True)
     def leave_queues(self, worker: str, count: BatchSize = 1) -> None:
         """Undoes `take_from_queues`, as `leave` undoes `take`."""
-        self.alarms.cancel(_LISTENER_ALARM_PREFIX + slot_of(worker, 0))
+        self.alarms.cancel(LISTENER_ALARM_PREFIX + slot_of(worker, 0))
         for index in reversed(range(count)):  # each job returns to the front
             self._leave_slot(slot_of(worker, index))
 
@@ -395,8 +400,8 @@ class Queues(Dispatcher):
                 self._wait(queue, job)
         elif name.startswith(_WORKER_ALARM_PREFIX):
             self.leave(*unpair(name.removeprefix(_WORKER_ALARM_PREFIX)))
-        elif name.startswith(_LISTENER_ALARM_PREFIX) and self.raft._format >= 2:
-            self._leave_slot(name.removeprefix(_LISTENER_ALARM_PREFIX))
+        elif name.startswith(LISTENER_ALARM_PREFIX) and self.raft._format >= 2:
+            self._leave_slot(name.removeprefix(LISTENER_ALARM_PREFIX))
         else:
             super().on_alarm(name)
 

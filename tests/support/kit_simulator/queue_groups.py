@@ -112,7 +112,8 @@ class QueueGroups:
 
     def _put_options(self) -> dict[str, object]:
         choose = self.random.choice
-        return {"priority": choose([0, 1]), "delay": choose([0, 0, 1.5]), "ttl": choose([None, None, TTL_S])}
+        times = {"delay": choose([0, 0, 1.5]), "ttl": choose([None, None, TTL_S])}
+        return {"priority": choose([0, 1]), "attempts": choose([5, 2000]), **times}
 
     async def _produce(self, client: Client) -> None:
         name = self.random.choice(QUEUES)
