@@ -185,6 +185,10 @@ def test_deleting_a_queue_after_a_reply_logs_nothing(url: str, caplog: pytest.Lo
     assert [record.message for record in caplog.records if record.name == "raftify.celery"] == []
 
 
+async def test_async_code_can_send_tasks_and_read_results(url: str) -> None:
+    assert app_for(url, broker_connection_timeout=PATIENCE_S).send_task("run").state == states.PENDING
+
+
 def test_a_success_is_final(url: str) -> None:
     backend = app_for(url).backend
     seen = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import closing
 from functools import partial
@@ -74,8 +74,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return session_for(self.url)
 
     @property
-    def _results(self) -> kit.Dict[Any]:
-        return self._session.shared.dict(_RESULTS)
+    def _results(self) -> kit.BlockingDict[Any]:
+        return self._session.blocking.dict(_RESULTS)
 
     def _ttl(self, setting: str | None = None) -> float | None:
         """Returns the TTL that a setting gives, by default that of all results. None means that they do not expire."""
@@ -85,18 +85,18 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     # ---- calls and outages -------------------------------------------------------------------------------------------
 
-    def _read(self, call: Coroutine[Any, Any, T]) -> T:
+    def _read(self, call: Callable[[], T]) -> T:
         try:
-            return self._session.run(call)
+            return call()
         except RaftError as error:
             raise BackendGetMetaError(f"cannot read from the result backend {self.url}: {error}") from error
 
-    def _write(self, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def _write(self, call: Callable[[], T]) -> T:
         """Makes an idempotent call, and retries it during an outage according to `retry_policy`."""
 
         def attempt() -> T:
             try:
-                return self._session.run(call())
+                return call()
             except RaftError as error:
                 if is_outage(error):
                     raise _Outage from error
@@ -118,11 +118,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     # ---- keys --------------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Any:
-        return self._read(self._results.get(bytes_to_str(key)))
+        return self._read(lambda: self._results.get(bytes_to_str(key)))
 
     def mget(self, keys: Iterable[bytes]) -> list[Any]:
         names = [bytes_to_str(key) for key in keys]
-        found = self._read(self._results.get_many(names))
+        found = self._read(lambda: self._results.get_many(names))
         return [found.get(name) for name in names]
 
     def set(self, key: bytes, value: str | bytes) -> None:
@@ -140,16 +140,16 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         key, value = bytes_to_str(self.get_key_for_task(task_id)), self.encode(meta)
         ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
 
-        async def replace(version: int) -> Any:
+        def replace(version: int) -> Any:
             """Returns None once the value is stored, or else the entry that is in the way."""
             while True:
                 try:
-                    await self._results.set(key, value, ttl=ttl, if_version=version)
+                    self._results.set(key, value, ttl=ttl, if_version=version)
                     return None
                 except RaftError as error:
                     if not is_conflict(error):
                         raise
-                if (current := await self._results.entry(key)) is not None:
+                if (current := self._results.entry(key)) is not None:
                     return current
                 version = 0
 
@@ -241,26 +241,26 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self, keys: list[str], final: frozenset[str], deadline: float, interval: float, on_interval: Callback | None
     ) -> Generator[tuple[str, Meta], None, None]:
         """Yields the states of these keys as they change, until each has a final one."""
-        changes: SimpleQueue[tuple[str, Any]] = SimpleQueue()
+        changes: SimpleQueue[tuple[str, AsyncIterator[Any], Any]] = SimpleQueue()
 
-        async def watch(key: str) -> None:
+        async def watch(key: str, values: AsyncIterator[Any]) -> None:
+            """Reports the next state."""
             try:
-                values = self._results.watch(key)
-                while True:
-                    if (value := await through_outages(partial(anext, values))) is not None:
-                        changes.put((key, value))
+                while (value := await through_outages(partial(anext, values))) is None:
+                    pass
             except Exception as error:
-                changes.put((key, error))
+                value = error
+            changes.put((key, values, value))
 
-        waiting = keys[::-1]
+        waiting, results = keys[::-1], self._session.shared.dict(_RESULTS)
         watches: dict[str, Future[None]] = {}
         try:
             while waiting or watches:
                 while waiting and len(watches) < _MAX_WATCHES:
                     key = waiting.pop()
-                    watches[key] = self._session.start(watch(key))
+                    watches[key] = self._session.start(watch(key, results.watch(key)))
                 try:
-                    key, value = changes.get(timeout=max(0.0, min(interval, deadline - time.monotonic())))
+                    key, values, value = changes.get(timeout=max(0.0, min(interval, deadline - time.monotonic())))
                 except Empty:
                     if on_interval is not None:
                         on_interval()
@@ -269,10 +269,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                     continue
                 if isinstance(value, Exception):
                     raise BackendGetMetaError(f"cannot read from the result backend {self.url}: {value}") from value
-                if key in watches:
-                    if (meta := self.decode_result(value))["status"] in final:
-                        watches.pop(key).cancel()
-                    yield key, meta
+                if (meta := self.decode_result(value))["status"] in final:
+                    del watches[key]
+                else:
+                    watches[key] = self._session.start(watch(key, values))
+                yield key, meta
         finally:
             for future in watches.values():
                 future.cancel()
@@ -284,25 +285,28 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         ttl = ttl and max(ttl, _MIN_CHORD_TTL_S)
         return Chord(self._session.shared, bytes_to_str(self.get_key_for_chord(group_id)), ttl)
 
+    def _write_chord(self, call: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
+        return self._write(lambda: self._session.run(call(*args)))
+
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         group_id, results = header_result_args[:2]
         # The parts of a chord are a flat list, so nested groups need their structure. A lazy header has none.
         if type(results) in (list, tuple) and any(isinstance(one, GroupResult) for one in results):
             structure = self.encode(self.app.GroupResult(*header_result_args).as_tuple())
-            self._write(partial(self._chord(group_id).set_structure, structure))
+            self._write_chord(self._chord(group_id).set_structure, structure)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        self._write(partial(self._chord(group_id).set_size, chord_size))
+        self._write_chord(self._chord(group_id).set_size, chord_size)
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
-        self._write(partial(self._chord(chord_id).add_member, str(result.id)))
+        self._write_chord(self._chord(chord_id).add_member, str(result.id))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if not request.group or not request.id:
             return
         chord, task_id = self._chord(request.group), str(request.id)
         outcome = self.encode([task_id, state, self.encode_result(result, state)])
-        header = self._write(partial(chord.finish_part, task_id, request.group_index, outcome))
+        header = self._write_chord(chord.finish_part, task_id, request.group_index, outcome)
         if header is None:
             return
         callback = maybe_signature(request.chord, app=self.app)
@@ -311,7 +315,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         except ChordError as error:
             logger.exception("chord %r failed", request.group)
             self.chord_error_from_stack(callback, error)
-        self._write(chord.delete)
+        self._write_chord(chord.delete)
 
     def _call_back(self, callback: Any, outcomes: list[Any], structure: Any) -> None:
         """Sends the body of a chord whose header has finished, or raises `ChordError`."""

@@ -63,8 +63,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         return 0.0 if is_due else float(delay if delay and delay > 0 else self.max_interval)
 
     def _run_if_due(self, entry: Any) -> None:
-        session = session_for(self.url)
-        stored = session.run(session.shared.dict(_LAST_RUNS).entry(entry.name))
+        stored = session_for(self.url).blocking.dict(_LAST_RUNS).entry(entry.name)
         if stored is None:
             self._store(entry, 0)
             return  # the next tick reads it back, whichever scheduler has stored it
@@ -84,10 +83,9 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
 
     def _store(self, entry: Any, version: int) -> bool:
         """Stores an entry's last run, and returns False if another scheduler was first."""
-        session = session_for(self.url)
         value = {"last_run_at": entry.last_run_at.isoformat(), "total_run_count": entry.total_run_count}
         try:
-            session.run(session.shared.dict(_LAST_RUNS).set(entry.name, value, if_version=version))
+            session_for(self.url).blocking.dict(_LAST_RUNS).set(entry.name, value, if_version=version)
         except RaftError as error:
             if not is_conflict(error):
                 raise

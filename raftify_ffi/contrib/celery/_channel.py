@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent import futures
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from amqp.exceptions import RecoverableConnectionError
 from kombu.transport import virtual
@@ -31,6 +31,7 @@ from ._session import FLUSH_TIMEOUT_S, RETRY_DELAY_S, Session, is_outage, sessio
 if TYPE_CHECKING:
     from ._transport import Transport
 
+P = ParamSpec("P")
 T = TypeVar("T")
 Job = kit.Job[Any]
 Payload = dict[str, Any]
@@ -40,7 +41,8 @@ logger = logging.getLogger("raftify.celery")
 #: The dict whose keys are JSON lists of an exchange, a routing key and a queue. The values are the topic patterns.
 BINDINGS: Final = "kombu.bindings"
 _FANOUT_PREFIX: Final = "kombu.fanout."
-#: A broker redelivers a message for as long as it is not acknowledged, so jobs get the most attempts.
+#: A broker redelivers a message for as long as it is not acknowledged, so jobs get the most attempts. That also lets
+#: the kit lease them directly to idle workers.
 _ATTEMPTS: Final = 1_000_000
 #: Where a message holds its idempotency key between two attempts to publish it.
 _RETRY_KEY: Final = "raftify_idempotency_key"
@@ -53,11 +55,13 @@ _MIN_TTL_S: Final = 0.001
 #: The delivery mode of Celery's monitoring events, and the prefixes of their routing keys.
 _TRANSIENT: Final = 1
 _EVENT_KEYS: Final = ("task.", "worker.")
-#: How long acknowledgements are collected, so that they share one command.
+#: How long acknowledgements are collected, so that they share one command, unless a take is sent first.
 _ACK_DELAY_S: Final = 0.025
-#: The pause before a take that would get few jobs, because the consumer has little room or has just emptied its queues.
-#: It makes batches larger, and keeps the take from delaying the results of the tasks that have just arrived.
+#: The pause before a take while the consumer has little room, which makes batches larger.
 _REFILL_DELAY_S: Final = 0.004
+#: The pause after a take has emptied the queues, by the number of jobs that it got. It is short after a single job,
+#: whose sender may be waiting for the result, and long in a stream of jobs.
+_EMPTIED_DELAYS_S: Final = (0.0, 0.002, 0.008, 0.016)
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]
@@ -76,12 +80,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._take_task: asyncio.Task[Any] | None = None
         self._arrived: deque[Job] = deque()
         self._unacked: dict[str, Job] = {}
-        #: Whether the refill delay is running, and whether it has passed since the last take.
-        self._delays_refill = self._may_refill = False
-        self._has_emptied_queues = False
-        #: The acknowledged jobs that have not been reported, and whether that is scheduled.
+        self._next_delay = 0.0
+        #: The acknowledged jobs that have not been reported, whether that is scheduled, and the reports in flight.
         self._acked: deque[Job] = deque()
         self._is_ack_scheduled = False
+        self._sent_acks: set[asyncio.Task[None]] = set()
         self._settling: set[futures.Future[Any]] = set()
 
     @property
@@ -92,8 +95,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _shared(self) -> kit.Shared:
         return self._session.shared
 
+    @property
+    def _blocking(self) -> kit.BlockingShared:
+        return self._session.blocking
+
     def _run(self, call: Coroutine[Any, Any, T]) -> T:
-        return self._transport.run(call)
+        return call_kit(self._session.run, call)
 
     # ---- queues and bindings -----------------------------------------------------------------------------------------
 
@@ -107,29 +114,29 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 subscriptions[exchange] = self._run(self._shared.channel(_FANOUT_PREFIX + exchange).subscribe())
             return
         self._transport.routed_queues.add(queue)
-        bindings, key = self._shared.dict(BINDINGS), json.dumps([exchange, routing_key or "", queue])
+        bindings, key = self._blocking.dict(BINDINGS), json.dumps([exchange, routing_key or "", queue])
         # Reading first lets a worker start, and empty its queue, while the cluster is over its quota.
-        if self._run(bindings.entry(key)) is None:
-            self._run(bindings.set(key, kind.prepare_bind(queue, exchange, routing_key or "", arguments)[1]))
+        if call_kit(bindings.entry, key) is None:
+            call_kit(bindings.set, key, kind.prepare_bind(queue, exchange, routing_key or "", arguments)[1])
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", *_: Any, **__: Any) -> None:
         exchange = exchange or "amq.direct"
         if self._transport.subscriptions.get(queue, {}).pop(exchange, None) is not None and queue in self._receivers:
             self._listen(queue)
-        self._run(self._shared.dict(BINDINGS).delete(json.dumps([exchange, routing_key or "", queue])))
+        call_kit(self._blocking.dict(BINDINGS).delete, json.dumps([exchange, routing_key or "", queue]))
 
     def get_table(self, exchange: str) -> list[tuple[str, str | None, str]]:
-        found = self._run(self._shared.dict(BINDINGS).scan(f"[{json.dumps(exchange)},", limit=None))
+        found = call_kit(self._blocking.dict(BINDINGS).scan, f"[{json.dumps(exchange)},", limit=None)
         return [(key[1], one.value, key[2]) for one in found for key in [json.loads(one.key)]]
 
     def _bindings_of(self, queue: str) -> list[str]:
-        found = self._run(self._shared.dict(BINDINGS).scan(limit=None))
+        found = call_kit(self._blocking.dict(BINDINGS).scan, limit=None)
         return [one.key for one in found if json.loads(one.key)[2] == queue]
 
     def _counts(self, queue: str) -> int | None:
         """Returns the number of messages that no consumer has, or None if the queue has never been used."""
         try:
-            counts = self._run(self._shared.queue(queue).counts())
+            counts = call_kit(self._blocking.queue(queue).counts)
         except Refused:
             return None
         return counts.waiting + counts.delayed
@@ -145,7 +152,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return is_declared or self._counts(queue) is not None or bool(self._bindings_of(queue))
 
     def _purge(self, queue: str) -> int:
-        return self._run(self._shared.queue(queue).purge())
+        return call_kit(self._blocking.queue(queue).purge)
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         if if_empty and self._size(queue):
@@ -154,10 +161,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._transport.subscriptions.pop(queue, None)
         self._transport.routed_queues.discard(queue)
         for key in self._bindings_of(queue):
-            self._run(self._shared.dict(BINDINGS).delete(key))
+            call_kit(self._blocking.dict(BINDINGS).delete, key)
         if self._counts(queue) is not None:
             with suppress(Refused):  # another client has just deleted it
-                self._run(self._shared.queue(queue).delete())
+                call_kit(self._blocking.queue(queue).delete)
 
     # ---- publishing --------------------------------------------------------------------------------------------------
 
@@ -178,8 +185,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         # An expired task must reach a worker, which records it as revoked.
         if expiration is not None and "task" not in message["headers"]:
             ttl = max(float(expiration) / 1000, _MIN_TTL_S)
-        put = self._shared.queue(queue).put
-        self._run(put(dumps(message), priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key))
+        put = self._blocking.queue(queue).put
+        call_kit(put, dumps(message), priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key)
 
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
         publish = self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message))
@@ -223,27 +230,23 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if self._taking is not None or self._arrived or not self._receivers or not self.qos.can_consume():
             return
         if queues := [queue for queue in self._receivers if self._has_jobs(queue)]:
-            # worker_disable_prefetch replaces `can_consume`, which must then be asked for every message.
-            room = 1 if "can_consume" in vars(self.qos) else self.qos.can_consume_max_estimate() or 1
-            if self._may_refill or (2 * room >= self.qos.prefetch_count and not self._has_emptied_queues):
-                self._taking = take = object()
-                self._may_refill = False
-                self._session.start(self._take(take, queues, min(room, _MAX_JOBS_PER_TAKE)))
-            elif not self._delays_refill:
-                self._delays_refill = True
-                self._session.start(self._delay_refill())
+            self._taking = take = object()
+            self._session.start(self._take(take, queues))
 
-    async def _delay_refill(self) -> None:
-        def end() -> bool:
-            self._delays_refill, self._may_refill = False, self._taking is None
-            return False
+    def _room(self) -> int:
+        """Returns how many jobs to take."""
+        # worker_disable_prefetch replaces `can_consume`, which must then be asked for every message.
+        room = 1 if "can_consume" in vars(self.qos) else self.qos.can_consume_max_estimate() or 1
+        return min(room, _MAX_JOBS_PER_TAKE)
 
-        await asyncio.sleep(_REFILL_DELAY_S)
-        self._transport.inbox.post(end)
-
-    async def _take(self, take: object, queues: list[str], count: int) -> None:
+    async def _take(self, take: object, queues: list[str]) -> None:
         transport, failure = self._transport, None
         self._take_task = asyncio.current_task()
+        if delay := self._next_delay or (_REFILL_DELAY_S if 2 * self._room() < self.qos.prefetch_count else 0.0):
+            await asyncio.sleep(delay)
+        if self._flush_acks():
+            await asyncio.sleep(0)  # so that they share a write to the log with the take
+        count = self._room()
         try:
             group = self._shared.queues(queues, round_robin=transport.round_robin)
             jobs = await group.take_many(count, lease=transport.lease, timeout=_WAIT_S, auto_renew=True)
@@ -252,7 +255,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         except Exception as error:
             jobs, failure = [], error
             await asyncio.sleep(RETRY_DELAY_S)
-        self._has_emptied_queues = 0 < len(jobs) < count
+        self._next_delay = _EMPTIED_DELAYS_S[: len(jobs) + 1][-1] if len(jobs) < count else 0.0
         self._arrived.extend(jobs)
         transport.inbox.post(partial(self._end_take, take, failure), *[self._deliver_job] * len(jobs))
 
@@ -385,8 +388,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     async def _send_acks(self) -> None:
         await asyncio.sleep(_ACK_DELAY_S)
         self._is_ack_scheduled = False  # first, so that a job that is added from now on schedules another call
+        self._flush_acks()
+        if self._sent_acks:
+            await asyncio.wait(self._sent_acks)
+
+    def _flush_acks(self) -> bool:
+        """Starts to report the acknowledged jobs, and returns whether there are any. `_send_acks` waits for them."""
         jobs = [self._acked.popleft() for _ in range(len(self._acked))]
-        await asyncio.gather(*(_send_outcome(job, job.done) for job in jobs))
+        for job in jobs:
+            self._sent_acks.add(task := asyncio.ensure_future(_send_outcome(job, job.done)))
+            task.add_done_callback(self._sent_acks.discard)
+        return bool(jobs)
 
     def _settle(self, call: Coroutine[Any, Any, None]) -> futures.Future[None]:
         """Starts a background call that `close` waits for."""
@@ -410,6 +422,16 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if self._pid == os.getpid():
             self.basic_recover()
             futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)
+
+
+def call_kit(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Returns the result of a blocking call to the kit, and raises an outage as kombu's connection error."""
+    try:
+        return call(*args, **kwargs)
+    except RaftError as error:
+        if is_outage(error):
+            raise RecoverableConnectionError(str(error)) from error
+        raise
 
 
 async def _send_outcome(job: Job, send: Callable[[], Awaitable[bool]]) -> None:

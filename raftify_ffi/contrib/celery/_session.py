@@ -1,7 +1,8 @@
-"""The connection that all of a process's transports, backends and schedulers share for one URL.
+"""The connections that all of a process's transports, backends and schedulers share for one URL.
 
-Celery is synchronous, but a consumer must wait for queues and channels, send acknowledgements and renew leases all at
-the same time. So the async kit runs on an event loop in a background thread.
+Celery is synchronous, so single calls use the blocking kit, which sends commands from the caller's thread. But a consumer
+must wait for queues and channels, send acknowledgements and renew leases all at the same time. For that, the async kit
+runs on an event loop in a background thread. Each connects when it is first used.
 """
 
 from __future__ import annotations
@@ -75,9 +76,10 @@ def check_setup(url: str) -> None:
 
 
 class Session:
-    """A connection to the kit, and the thread that runs it."""
+    """The blocking kit, the async kit, and the thread that runs the latter."""
 
     def __init__(self, url: str) -> None:
+        self.blocking = kit.connect_blocking(url, allow_in_event_loop=True)  # async views call `delay` too
         self.shared = kit.connect(url)
         self.pid = os.getpid()
         self._is_closed = False
@@ -118,7 +120,7 @@ class Session:
         return future
 
     def close(self) -> None:
-        """Waits for the pending calls, then closes the connection and stops the thread."""
+        """Waits for the pending calls, then closes the connections and stops the thread."""
 
         async def finish() -> None:
             if pending := [asyncio.wrap_future(future) for future in self._pending.copy()]:
@@ -130,6 +132,7 @@ class Session:
         closing.result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
+        self.blocking.close()
 
 
 #: By process id and URL. A forked child keeps its parent's entries, so that no finalizer touches their event loops.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import os
 import time
-from collections.abc import Coroutine
 from importlib import metadata
 from typing import Any, Final, TypeVar
 
@@ -13,14 +12,15 @@ from amqp.exceptions import RecoverableConnectionError
 from celery.exceptions import ImproperlyConfigured
 from kombu.transport import virtual
 
-from ... import RaftError, kit
-from ._channel import BINDINGS, Channel
+from ... import kit
+from ._channel import BINDINGS, Channel, call_kit
 from ._inbox import Inbox
-from ._session import check_setup, is_outage, session_for
+from ._session import check_setup, session_for
 
 T = TypeVar("T")
 
-_DEFAULT_LEASE_S: Final = 30.0
+#: The longest lease with which the kit passes a job to an idle worker in one step.
+_DEFAULT_LEASE_S: Final = 20.0
 _PRIORITY_SIGNS: Final = {"redis": -1, "rabbitmq": 1}
 _IS_ROUND_ROBIN: Final = {"round_robin": True, "priority": False}
 
@@ -49,7 +49,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self._reset()
 
     def _reset(self) -> None:
-        """Starts without channels. A forked child leaves those of its parent alone."""
+        """Starts without channels. A forked child does not touch the channels of its parent."""
         self.channels: list[Channel] = []
         self._avail_channels: list[Channel] = []
         #: For each declared queue, its subscriptions by fanout exchange. They start when the queue is bound.
@@ -61,15 +61,6 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self._hub: Any = None
         self._is_draining = False
 
-    def run(self, call: Coroutine[Any, Any, T]) -> T:
-        """Returns the result of a call to the kit, and raises an outage as kombu's connection error."""
-        try:
-            return session_for(self.url).run(call)
-        except RaftError as error:
-            if is_outage(error):
-                raise RecoverableConnectionError(str(error)) from error
-            raise
-
     def verify_connection(self, connection: Any) -> bool:
         """Makes kombu reconnect in a forked child, which must not share its parent's inbox."""
         return self._pid == os.getpid()
@@ -78,9 +69,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if self._pid != os.getpid():
             self.inbox.close()
             self._reset()
-        shared, timeout = session_for(self.url).shared, self.client.connect_timeout
+        shared, timeout = session_for(self.url).blocking, self.client.connect_timeout
         # This also checks that the cluster serves the kit, in a library format that has the calls we need.
-        self.run((shared.within(timeout) if timeout else shared).dict(BINDINGS).size())
+        call_kit((shared.within(timeout) if timeout else shared).dict(BINDINGS).size)
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:
