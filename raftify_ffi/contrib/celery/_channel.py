@@ -55,7 +55,7 @@ _MIN_TTL_S: Final = 0.001
 #: The delivery mode of Celery's monitoring events, and the prefixes of their routing keys.
 _TRANSIENT: Final = 1
 _EVENT_KEYS: Final = ("task.", "worker.")
-#: How long acknowledgements are collected, so that they share one command, unless a take is sent first.
+#: The longest time for which acknowledgements are collected, so that they share one command.
 _ACK_DELAY_S: Final = 0.025
 #: The pause before a take while the consumer has little room, which makes batches larger.
 _REFILL_DELAY_S: Final = 0.004
@@ -244,8 +244,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._take_task = asyncio.current_task()
         if delay := self._next_delay or (_REFILL_DELAY_S if 2 * self._room() < self.qos.prefetch_count else 0.0):
             await asyncio.sleep(delay)
-        if self._flush_acks():
-            await asyncio.sleep(0)  # so that they share a write to the log with the take
+        # Acknowledgements share a write to the log with this take. In a backlog, waiting gives them larger batches.
+        if self._next_delay and self._flush_acks():
+            await asyncio.sleep(0)
         count = self._room()
         try:
             group = self._shared.queues(queues, round_robin=transport.round_robin)
