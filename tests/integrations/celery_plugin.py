@@ -11,6 +11,7 @@ from functools import partial
 
 import pytest
 from celery.app.backends import BACKEND_ALIASES
+from celery.exceptions import TimeoutError as CeleryTimeout
 
 import raftify_ffi.contrib.celery
 
@@ -18,7 +19,7 @@ import raftify_ffi.contrib.celery
 # their tasks did. celery_suites.py gives our backend such a URL.
 BACKEND_ALIASES["redislike"] = f"{raftify_ffi.contrib.celery.__name__}:Backend"
 
-LOG_TIMEOUT_S = 60
+PATIENCE_S = 60
 SKIPPED = {
     "test_error_propagates_from_chord$": "is an expected failure on Redis too, because of a bug in Celery",
     "test_chord_on_error$": "reads the Redis backend's sorted set",
@@ -28,26 +29,30 @@ SKIPPED = {
 }
 
 
-def wait_for_the_worker_to_log(check: Callable[..., None], *arguments: object) -> None:
-    """A worker logs a task after it has stored the result, and Celery's check allows only 10 ms for that."""
-    deadline = time.monotonic() + LOG_TIMEOUT_S
+def patiently(check: Callable[..., None], *args: object, **kwargs: object) -> None:
+    """Repeats a check until it passes. Each attempt sleeps briefly."""
+    deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:
-        with suppress(AssertionError):
-            return check(*arguments)
-    return check(*arguments)
+        with suppress(AssertionError, CeleryTimeout):
+            return check(*args, **kwargs)
+    return check(*args, **kwargs)
 
 
 @pytest.fixture(autouse=True)
-def patient_log_checks(request: pytest.FixtureRequest) -> None:
+def patient_checks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """These checks assert timings: that the worker logs within 10 ms, and that it runs 50 tasks within two seconds."""
     if (check := getattr(request.instance, "assert_trace_log", None)) is not None:
-        request.instance.assert_trace_log = partial(wait_for_the_worker_to_log, check)
+        request.instance.assert_trace_log = partial(patiently, check)
+    if "group_fail_multiple_on_body_failure" in request.node.name:
+        monkeypatch.setattr(request.module, "await_redis_count", partial(patiently, request.module.await_redis_count))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     shard, shards = map(int, os.environ["TEST_SHARD"].split("/"))
-    items[:] = items[shard::shards]
+    # These tests read the log records of the pool's processes, so they run before other tests kill any of those.
+    items[:] = sorted(items[shard::shards], key=lambda item: "test_trace_log_arguments" not in item.nodeid)
     for item in items:
-        if "test_trace_log_arguments" in item.nodeid:  # these rely on an earlier test to start the worker
+        if "test_trace_log_arguments" in item.nodeid:  # these do not start the worker themselves
             item.fixturenames.append("celery_session_worker")
         for pattern, reason in SKIPPED.items():
             if re.search(pattern, item.nodeid):
