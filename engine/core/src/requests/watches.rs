@@ -12,7 +12,8 @@
 //! - The watchers of a query get at most one result every 50 ms. A slow watcher skips results instead of
 //!   building a backlog.
 //! - After running watched queries, the application gets a pause four times as long as they took, up to 50
-//!   ms. A single query is therefore cheap whenever it runs, and a thousand are batched.
+//!   ms. A single query is therefore cheap whenever it runs, and a thousand are batched. There is no pause
+//!   after a few quick queries that each served a watcher, since those cost no more than ordinary requests.
 //!
 //! Invariants:
 //! - A caller never gets a result from a state older than its `not_before`.
@@ -41,6 +42,9 @@ const LEAST: Micros = 1000;
 const LEAST_EACH: Micros = 1;
 /// The application spends at most one part in this many of its time on watched queries.
 const SHARE: u64 = 5;
+/// A scan needs no pause if it runs at most this many queries, and they are answered within this time.
+const LIGHT_QUERIES: usize = 2;
+const LIGHT_US: Micros = 3000;
 /// The limits on the number of watchers and the total size of their queries. Watches are long-lived, and must
 /// not crowd out other requests.
 const MAX_WATCHERS: usize = 16_384;
@@ -131,6 +135,8 @@ pub(crate) struct Watches {
     pub changes: u64,
     /// The time of the last scan.
     looked_at: Option<Micros>,
+    /// Whether that scan ran many queries, or one that only repeated its last result.
+    was_heavy: bool,
     /// The number of outstanding watched queries, and when the application last answered one.
     asked: usize,
     answered_at: Micros,
@@ -222,6 +228,9 @@ impl Watches {
             _ => PACE, // it is still at work
         };
         let passed = if self.all { self.queries.len() } else { self.suspects.len() };
+        if !self.was_heavy && took <= LIGHT_US && passed <= LIGHT_QUERIES {
+            return 0;
+        }
         let least = LEAST.saturating_add(LEAST_EACH.saturating_mul(passed as u64));
         looked_at.saturating_add(took.saturating_mul(SHARE).max(least).min(PACE))
     }
@@ -292,7 +301,7 @@ impl Watches {
                 }
             }
         }
-        self.queries = queries;
+        (self.queries, self.was_heavy) = (queries, due.len() > LIGHT_QUERIES);
         due
     }
 }
@@ -339,6 +348,7 @@ impl Core {
             Ok(Reply::Answered { digest, .. }) => Some(*digest),
             _ => None,
         };
+        self.watches.was_heavy |= watched.known.is_some_and(|(before, _)| Some(before) == digest);
         watched.known = digest.map(|digest| (digest, if watched.overtaken { OLD } else { asked.changes }));
         let waits = |watcher: &Watcher| watcher.not_before <= asked.applied && Some(watcher.seen) != digest;
         let told = watched.watchers.iter().filter(|(_, watcher)| waits(watcher));

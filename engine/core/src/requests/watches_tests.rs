@@ -248,19 +248,34 @@ proptest! {
 
 #[test]
 fn a_busy_program_works_for_those_who_watch_for_a_fifth_of_its_time() {
-    let mut core = asked_leader();
-    core.submit(1, watch("0", 0), None);
-    let (begun, mut worked) = (core.now, 0);
-    while core.now < begun + 1_000_000 {
-        for query in serve(&mut core).queries {
-            core.begin_turn(core.now + 4000, 1);
-            worked += 4000;
-            core.query_answered(query.id, Ok("0".into()));
+    for cost in [500, 4000] {
+        let mut core = asked_leader();
+        core.submit(1, watch("0", 0), None);
+        let (begun, mut worked) = (core.now, 0);
+        while core.now < begun + 1_000_000 {
+            for query in serve(&mut core).queries {
+                core.begin_turn(core.now + cost, 1);
+                worked += cost;
+                core.query_answered(query.id, Ok("0".into()));
+            }
+            apply_one(&mut core);
+            core.begin_turn(core.now + 100, 1);
         }
-        apply_one(&mut core);
-        core.begin_turn(core.now + 100, 1);
+        assert!((150_000..=201_000).contains(&worked), "{cost}: {worked}");
     }
-    assert!((150_000..=200_000).contains(&worked), "{worked}");
+}
+
+#[test]
+fn a_change_right_after_a_watch_has_started_is_delivered_without_a_pause() {
+    for (cost, runs) in [(1000, 1), (LIGHT_US + 1, 0)] {
+        let mut core = asked_leader();
+        core.submit(1, watch("0", 0), None);
+        let first = serve(&mut core).queries.remove(0);
+        core.begin_turn(core.now + cost, 1);
+        core.query_answered(first.id, Ok("0".into()));
+        apply_one(&mut core);
+        assert_eq!(pass(&mut core, 0, "1"), runs, "{cost}");
+    }
 }
 
 #[test]
