@@ -885,7 +885,8 @@ fn s22_a_member_that_comes_back_with_an_older_program_stores_and_votes_and_takes
         (1..=3).for_each(|id| deploy(&mut world, id, &[1, 2]));
         let leader = world.settle();
         let (old, other) = (world.others(leader)[0], world.others(leader)[1]);
-        world.done(leader, 5);
+        // The leader must have heard from every member since the restarts.
+        [old, other, leader].into_iter().for_each(|id| world.done(id, 5));
         // It gets the entry with another program than it had when the leader asked.
         let token = world.ask(leader, Op::Version, Request::SetVersion(2), Some(5 * SECOND)).unwrap();
         world.run_for(seed * 300);
