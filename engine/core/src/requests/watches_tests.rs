@@ -267,7 +267,7 @@ fn a_busy_program_works_for_those_who_watch_for_a_fifth_of_its_time() {
 
 #[test]
 fn a_change_right_after_a_watch_has_started_is_delivered_without_a_pause() {
-    for (cost, runs) in [(1000, 1), (LIGHT_US + 1, 0)] {
+    for (cost, runs) in [(1000, 1), (4000, 0)] {
         let mut core = asked_leader();
         core.submit(1, watch("0", 0), None);
         let first = serve(&mut core).queries.remove(0);
