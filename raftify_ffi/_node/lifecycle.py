@@ -42,6 +42,7 @@ from .._model.store import StoreMethods
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.machine import Machine
 from .._telemetry.tracing import ApplySpans
+from .._util.cancel_scope import shielded
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .changed_code import CodeWatch
 from .final_snapshot import take_final_snapshot
@@ -221,9 +222,7 @@ class RunningNode(NodeCalls):
         """Returns once the node has restored its snapshot and is listening. If this call is cancelled, startup
         continues; use `give_up` to abort it.
         """
-        # Not `asyncio.shield`: since Python 3.14, it logs the error of an abandoned startup.
-        await asyncio.wait([self._starting])
-        self._starting.result()
+        await shielded(self._starting)
 
     async def give_up(self) -> None:
         """Aborts startup, and waits up to `request_timeout` for the node to close, so that a caller that retries finds

@@ -56,6 +56,17 @@ async def finishes(task: asyncio.Future[Any], limit: float | None = None) -> boo
     return not task.cancelled()
 
 
+async def shielded(task: asyncio.Future[T]) -> T:
+    """Returns the result of the task, which keeps running if the caller is cancelled. Its owner must then retrieve it.
+
+    Use this instead of `asyncio.shield`. Since Python 3.14, that function logs the exception of an abandoned task,
+    even if other code handles it.
+    """
+    if not task.done():
+        await asyncio.wait([task])
+    return task.result()
+
+
 async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
     """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
 

@@ -20,6 +20,7 @@ from weakref import WeakValueDictionary
 from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import Closed, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import Timeout
+from ..._util.cancel_scope import shielded
 from .._common.batcher import ByName
 from .._common.errors import NotAcquired
 from .._common.part import Place, bounded
@@ -178,7 +179,7 @@ class Waiters:
         longest = None if deadline == math.inf else deadline - loop.time()
         reserving = loop.create_task(self._reserves.of(rule).ask((count, longest)))
         try:
-            reservation = await asyncio.shield(reserving)
+            reservation = await shielded(reserving)
             if reservation.ticket:
                 due = loop.time() + reservation.wait
                 waiter = _Waiter(reservation.ticket, due, reservation.index, rule.rate, deadline, loop.create_future())

@@ -19,6 +19,7 @@ from msgspec import msgpack
 
 from ..._apply.digest_slice import FINER_PREFIX, DigestSlice
 from ..._model.digests import StateDigest
+from ..._util.cancel_scope import shielded
 from ..._util.threads import in_thread
 from .digest_rows import Position, read_slice
 from .file import connect
@@ -54,7 +55,7 @@ class SqlDigests:
         if self._reading is None or position != self._position:
             return StateDigest(None)  # this node missed the start of the slice
         if step == _COLLECT:
-            digest = await asyncio.shield(self._reading)
+            digest = await shielded(self._reading)
             self._progress = digest.progress
             return digest
         if step == _POLL:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from raftify_ffi import kit
-from raftify_ffi._util.cancel_scope import finishes
+from raftify_ffi._util.cancel_scope import finishes, shielded
 
 from .cluster import Entry
 from .holders import Holder, Holders
@@ -192,7 +192,7 @@ class Breaks(Locks):
                 finally:
                     release = asyncio.ensure_future(lock.release(held))
                     release.add_done_callback(lambda task: task.cancelled() or task.exception())
-                    await asyncio.shield(release)
+                    await shielded(release)
         except kit.LeaseLost as error:
             if "broken by an operator" not in str(error) or not self.model.broken:
                 raise AssertionError(f"{client.name} has lost a lease needlessly") from error
