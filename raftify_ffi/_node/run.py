@@ -38,9 +38,11 @@ def run(
 
     Use it for a process that does little else. If you already have an event loop, use `async with Raft.build(…)`.
 
-    Ctrl-C and SIGTERM shut the node down gracefully: `main` is cancelled, leadership is transferred, and `run`
-    returns. A second Ctrl-C exits immediately. While the node cannot serve requests, it logs what it is waiting for.
-    If you have not configured `logging`, the log goes to stderr.
+    Ctrl-C, SIGTERM and SIGHUP shut the node down gracefully: `main` is cancelled, leadership is transferred, and `run`
+    returns. A second Ctrl-C exits immediately. SIGHUP is left alone if you handle it, or if `nohup` ignores it.
+
+    While the node cannot serve requests, it logs what it is waiting for. If you have not configured `logging`, the log
+    goes to stderr.
 
     Args:
         store: The state machine.

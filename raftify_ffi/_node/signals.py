@@ -1,4 +1,4 @@
-"""Handles the signals that shut down a node's process: SIGINT (Ctrl-C) and SIGTERM."""
+"""Handles the signals that shut down a node's process: SIGINT (Ctrl-C), SIGTERM and SIGHUP."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 class EndSignals:
-    """A context manager in which the first SIGINT, SIGTERM or one of `others` requests a graceful shutdown. A Ctrl-C
-    after that exits immediately.
+    """A context manager in which the first SIGINT, SIGTERM or SIGHUP requests a graceful shutdown. A Ctrl-C after that
+    exits immediately.
+
+    SIGHUP is only handled if it would otherwise kill the process: `nohup` ignores it, and an application may use it to
+    reload its settings.
 
     PID 1 in a container only receives the signals that it handles, so it needs these handlers to stop at all.
 
@@ -25,8 +28,7 @@ class EndSignals:
     Python only allows installing handlers on the main thread. On other threads, this does nothing.
     """
 
-    def __init__(self, *others: int) -> None:
-        self._handled = (*_STOP_SIGNALS, *others)
+    def __init__(self) -> None:
         #: The first signal received, or None.
         self.first: int | None = None
         self._on_first: Callable[[], object] | None = None
@@ -34,7 +36,8 @@ class EndSignals:
 
     def __enter__(self) -> EndSignals:
         if threading.current_thread() is threading.main_thread():
-            for number in self._handled:
+            hangup = [signal.SIGHUP] if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL else []
+            for number in (*_STOP_SIGNALS, *hangup):
                 self._before[number] = signal.signal(number, self._handle)
         return self
 

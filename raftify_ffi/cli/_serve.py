@@ -10,7 +10,7 @@ from typing import Any, Final
 import click
 
 from .._errors import StorageError
-from .._model.address import checked_address
+from .._model.address import checked_address, checked_node_id
 from .._model.paths import expand_path
 from .._model.quota import default_disk_quota, default_quota
 from . import _arguments, _cluster
@@ -43,7 +43,10 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
 
 @click.command("serve", short_help="Run a node of a coordination service, or of an SQL database.")
 @click.option(
-    "--id", "node_id", type=click.IntRange(1, 2**64 - 1), default=1, show_default=True, help="Id of this node."
+    "--id",
+    "node_id",
+    type=click.IntRange(1, 2**64 - 1),
+    help="Id of this node.  [default: id in the table [raft] of --config, or 1]",
 )
 @click.option(
     "--peers",
@@ -84,7 +87,7 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
 )
 def _serve(
-    node_id: int,
+    node_id: int | None,
     peers: tuple[str, ...],
     log_dir: str | None,
     file: str | None,
@@ -104,7 +107,7 @@ def _serve(
     With --sql, the cluster is a replicated SQLite database for raftify_cli sql, raftify_ffi.dbapi and SQLAlchemy.
     The node keeps its copy in sql-ID/data.db in --log-dir.
 
-    Ctrl-C shuts the node down gracefully.
+    Ctrl-C, SIGTERM and SIGHUP shut the node down gracefully. To keep it running after you log out, use nohup.
     """
     from .. import Config, kit, run
 
@@ -116,6 +119,8 @@ def _serve(
         config = Config() if file is None else Config.from_toml(file)
     except OSError as error:
         raise CliError(f"{file}: {error.strerror}; check the path", ExitCode.USAGE) from None
+    if node_id is None:
+        node_id = checked_node_id(config.raft_config.id or 1, "raft.id")
     if log_dir is not None:
         config.log_dir = log_dir
     config.tls = _cluster.chosen_tls(config.tls)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import tempfile
 import threading
 import time
@@ -29,7 +28,7 @@ def run(port: int | None, open_browser: bool) -> None:
     listen on `port`."""
     with (
         tempfile.TemporaryDirectory(prefix="raftify-demo-", ignore_cleanup_errors=True) as directory,
-        EndSignals(signal.SIGHUP) as signals,  # sent when the terminal is closed
+        EndSignals() as signals,
     ):
         cluster = Cluster(Path(directory))
         try:
