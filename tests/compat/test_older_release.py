@@ -28,7 +28,9 @@ from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
 from raftify_ffi._ffi.library import PATH_VARIABLE
 
 PATIENCE = 90.0
-pytestmark = pytest.mark.hangs_after(600)
+#: The newest library format of each release that has the kit and SQL.
+LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2}
+pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 
 
 def older_environment(commit: str) -> dict[str, str]:
@@ -44,7 +46,7 @@ def older_environment(commit: str) -> dict[str, str]:
     return older
 
 
-@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16"])
+@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16", "f1f01b3"])
 def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commit: str) -> None:
     older = older_environment(commit)
     peers = dict(enumerate(free_addrs(3), start=1))
@@ -94,10 +96,11 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commi
     assert numbers == list(range(1, 21))
 
 
+@pytest.mark.parametrize("commit", LIBRARY_FORMATS)
 @pytest.mark.parametrize(("size", "upgraded"), [(3, 1), (3, 2), (5, 3)])
-def test_a_mixed_cluster_survives_killed_leaders(tmp_path: Path, size: int, upgraded: int) -> None:
-    """Only the upgraded nodes act on a refused connection (S31, fast failover)."""
-    older = older_environment("5ebaf16")
+def test_a_mixed_cluster_survives_killed_leaders(tmp_path: Path, commit: str, size: int, upgraded: int) -> None:
+    """Nodes of 0.1.0 do not act on a refused connection (S31, fast failover)."""
+    older = older_environment(commit)
     peers = dict(enumerate(free_addrs(size), start=1))
     with ExitStack() as running:
 
@@ -136,16 +139,19 @@ def wait_for_format(addr: str, active: int, waiting_for: list[int]) -> None:
 @contextmanager
 def upgraded_under_load(
     directory: Path,
+    commit: str,
     service: str,
     peers: dict[int, str],
     command: Callable[[int], list[str]],
     prepare: Callable[[], object] = lambda: None,
 ) -> Iterator[dict[str, dict[str, Any]]]:
-    """Upgrades a cluster of 5ebaf16 while an old and a new client write to it.
+    """Upgrades a cluster of an earlier release while an old and a new client write to it.
 
     Yields the answers to all writes, by their kind and key, while the upgraded cluster runs.
     """
-    releases = {"old": older_environment("5ebaf16"), "new": environment()}
+    releases = {"old": older_environment(commit), "new": environment()}
+    old_format = LIBRARY_FORMATS[commit]
+    keeps_format = old_format == 2
     with ExitStack() as running:
         nodes: dict[int, Process] = {}
 
@@ -186,13 +192,13 @@ def upgraded_under_load(
         # Node 1 starts from a snapshot of the old release, and the others replay their whole logs.
         snapshot(1)
         restart(1, "new")
-        wait_for_format(peers[1], 1, waiting_for=[2, 3])
-        # While format 1 is active, the old release can read what the new one wrote.
+        wait_for_format(peers[1], old_format, waiting_for=[] if keeps_format else [2, 3])
+        # While the old format is active, the old release can read what the new one wrote.
         snapshot(1)
         restart(1, "old")
         restart(1, "new")
         restart(2, "new")
-        wait_for_format(peers[2], 1, waiting_for=[3])
+        wait_for_format(peers[2], old_format, waiting_for=[] if keeps_format else [3])
         restart(3, "new")
         for addr in peers.values():
             wait_for_format(addr, 2, waiting_for=[])
@@ -200,6 +206,9 @@ def upgraded_under_load(
         snapshot(1)
         restart(1, "new")
         restart(2, "new")
+        if keeps_format:
+            # The store requests no newer format, so even a fully upgraded cluster can roll back.
+            restart(1, "old")
 
         results: dict[str, dict[str, Any]] = {}
         for client in clients:
@@ -215,11 +224,12 @@ def is_sequence(numbers: Any) -> bool:
     return sorted(numbers) == list(range(1, len(numbers) + 1))
 
 
-def test_a_kit_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", LIBRARY_FORMATS)
+def test_a_kit_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
     listed = ",".join(f"{node_id}={addr}" for node_id, addr in peers.items())
     serve = [sys.executable, "-m", "raftify_ffi.cli", "serve", "--peers", listed, "--id"]
-    with upgraded_under_load(tmp_path, "kit", peers, lambda node_id: [*serve, str(node_id)]) as results:
+    with upgraded_under_load(tmp_path, commit, "kit", peers, lambda node_id: [*serve, str(node_id)]) as results:
         assert is_sequence(results["counter"].values())
         # Each job was put once and processed once, by either client.
         assert sorted(results["queue"].values()) == sorted(results["queue"])
@@ -248,7 +258,8 @@ INSERT INTO total VALUES (0);
 """
 
 
-def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", LIBRARY_FORMATS)
+def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
 
     def command(node_id: int) -> list[str]:
@@ -258,7 +269,7 @@ def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
         with connect_blocking(*peers.values()) as client:
             kit.SqliteStore.on(client).executescript(SCHEMA, timeout=PATIENCE)
 
-    with upgraded_under_load(tmp_path, "sql", peers, command, create_tables) as results:
+    with upgraded_under_load(tmp_path, commit, "sql", peers, command, create_tables) as results:
         events = sorted((number, key, drawn) for key, (number, drawn) in results["insert"].items())
         ledger = sorted((count, key) for key, count in results["transaction"].items())
         assert is_sequence([row[0] for row in events])

@@ -1,87 +1,31 @@
-"""Kit, class and SQL clusters that release 5ebaf16 wrote open with every value intact, and keep working.
-
-Each recorded cluster has three nodes, which were killed with a snapshot and further entries in their logs. The JSON
-files beside them hold what that release answered, in the form of `typed`.
-"""
+"""Kit, class and SQL clusters that release 0.1.0 wrote open with every value intact, and keep working."""
 
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-import enum
-import json
 import sqlite3
-import sys
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-import directories
 import pytest
-from cluster import free_addrs
-from locations import DATA
-from processes import Process, run_command
-from recorded_library import Library, Tally, stored_fields
+from recorded_library import Library, Tally
+from released import TIMEOUT_S, load, recorded, restore, serving, typed, unpacked
 
-from raftify_ffi import Config, Raft, RaftServiceClient, RaftTimeout, Replicated, kit
+from raftify_ffi import Config, Raft, RaftServiceClient, RaftTimeout, kit
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 
-ARCHIVE = DATA / "released" / "5ebaf16.tar.xz"
+COMMIT = "5ebaf16"
 #: The ports of nodes 1 to 3 of each cluster, which are stored in its data.
 PORTS = {"service": range(28351, 28354), "objects": range(28355, 28358), "sql": range(28359, 28362)}
-CLI = [sys.executable, "-m", "raftify_ffi.cli"]
-TIMEOUT_S = 60.0
 #: The TTL of the recorded leases, and the interval of the recorded timers.
 LONG_S = 1e8
 
 
-def typed(value: Any) -> Any:
-    """Returns a value as JSON that keeps its types and order: 1 differs from 1.0, and a tuple from a list."""
-    if isinstance(value, enum.Enum):
-        return f"{type(value).__name__}.{value.name}"
-    if isinstance(value, Replicated):
-        return {name: typed(getattr(value, name)) for name in stored_fields(type(value))}
-    if dataclasses.is_dataclass(value):
-        return {field.name: typed(getattr(value, field.name)) for field in dataclasses.fields(value)}
-    if isinstance(value, dict):
-        return ["dict", *([typed(key), typed(item)] for key, item in value.items())]
-    if isinstance(value, (set, frozenset)):
-        return [type(value).__name__, *sorted(map(typed, value), key=str)]
-    if isinstance(value, (list, tuple)):
-        return ["tuple" if isinstance(value, tuple) else "list", *map(typed, value)]
-    return repr(value)
-
-
-def load(path: Path) -> Any:
-    return json.loads(path.read_text(encoding="utf-8"))
-
-
-@contextmanager
-def recorded(name: str, tmp_path: Path) -> Iterator[tuple[Path, dict[int, str]]]:
-    """Unpacks a cluster and reserves its ports. Yields its directory and its members."""
-    with directories.addresses(ports=PORTS[name]):
-        peers = {node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(PORTS[name], start=1)}
-        yield directories.unpack(ARCHIVE, name, tmp_path), peers
-
-
 # ---- the kit, under `raftify_cli serve`
-
-
-def peer_list(peers: dict[int, str]) -> str:
-    return ",".join(f"{node_id}={addr}" for node_id, addr in peers.items())
-
-
-@contextmanager
-def serving(log_dir: Path, peers: dict[int, str]) -> Iterator[None]:
-    with ExitStack() as stack:
-        command = [*CLI, "serve", "--peers", peer_list(peers), "--log-dir", str(log_dir)]
-        nodes = [stack.enter_context(Process([*command, "--id", str(node_id)], log_dir)) for node_id in peers]
-        for node in nodes:
-            node.wait_for_line("serves at", TIMEOUT_S)
-        yield
 
 
 async def kit_contents(shared: kit.Shared, marks: dict[str, Any]) -> dict[str, Any]:
@@ -192,16 +136,13 @@ async def check_further_use(peers: dict[int, str], marks: dict[str, Any]) -> Non
 
 
 async def test_a_kit_cluster_opens_intact(tmp_path: Path) -> None:
-    with recorded("service", tmp_path) as (directory, peers):
+    with recorded(COMMIT, "service", PORTS["service"], tmp_path) as (directory, peers):
         await check_kit(directory / "logs", peers, directory / "expected.json")
 
 
 async def test_a_backup_of_a_kit_cluster_restores_intact(tmp_path: Path) -> None:
-    directory = directories.unpack(ARCHIVE, "service", tmp_path)
-    peers = {7: free_addrs(1)[0]}
-    restore = ["snapshot", "restore", "service.snapshot", "--peers", peer_list(peers), "--into", "restored"]
-    done = run_command([*CLI, *restore], directory)
-    assert done.returncode == 0, done.stderr
+    directory = unpacked(COMMIT, "service", tmp_path)
+    peers = restore(directory / "service.snapshot", directory / "restored")
     await check_kit(directory / "restored", peers, directory / "backup.json")
 
 
@@ -223,7 +164,7 @@ async def running(
 
 
 async def test_a_replicated_class_opens_intact(tmp_path: Path) -> None:
-    with recorded("objects", tmp_path) as (directory, peers):
+    with recorded(COMMIT, "objects", PORTS["objects"], tmp_path) as (directory, peers):
         expected = load(directory / "expected.json")
         async with running(directory, peers, lambda _: Library()) as nodes:
             for node in nodes:
@@ -238,7 +179,7 @@ async def test_a_replicated_class_opens_intact(tmp_path: Path) -> None:
 
 
 async def test_an_sql_cluster_opens_intact(tmp_path: Path) -> None:
-    with recorded("sql", tmp_path) as (directory, peers):
+    with recorded(COMMIT, "sql", PORTS["sql"], tmp_path) as (directory, peers):
         sqlite_version, expected = load(directory / "expected.json")
         assert sorted(expected) == ["audit", "counts", "orders", "sqlite_sequence", "users"]
         versions = list(dict.fromkeys([sqlite_version, sqlite3.sqlite_version]))
