@@ -1,11 +1,11 @@
 //! The proof that the simulator finds bugs. Known faults of Raft systems are put back one at a
-//! time, and the random runs that CI makes must find each of them within a stated number of seeds.
+//! time, and the random runs must find each of them within a stated number of seeds.
 //! If a fault is not found, the simulated faults or the oracle have a gap: close it there, never
 //! here.
 //!
 //! `make known-bugs` prints the promise that each fault broke, and the number of seeds that it
-//! took. `RAFTIFY_SIM_BUG=Name` looks for one fault alone, `RAFTIFY_SIM_BASE=s` begins at another
-//! seed, and `RAFTIFY_TURN=k/n` looks for every n-th fault, from the k-th on.
+//! took. `RAFTIFY_SIM_BUG=Name` looks for one fault alone, and `RAFTIFY_SIM_BASE=s` begins at
+//! another seed.
 #![cfg(feature = "known-bugs")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
@@ -113,19 +113,10 @@ fn base() -> u64 {
     std::env::var("RAFTIFY_SIM_BASE").ok().and_then(|v| v.parse().ok()).unwrap_or(1)
 }
 
-/// Whether the fault at this place of the list is looked for in this run.
-fn has_its_turn(at: usize) -> bool {
-    let turn = std::env::var("RAFTIFY_TURN").unwrap_or_default();
-    let part = turn.split_once('/').map(|(part, of)| (part.parse::<usize>().unwrap(), of.parse::<usize>().unwrap()));
-    part.is_none_or(|(part, of)| at % of == part)
-}
-
 #[test]
 fn every_known_bug_is_found() {
     let only = std::env::var("RAFTIFY_SIM_BUG").ok();
-    let looked_for = |at: usize, fault: Fault| only.as_ref().map_or_else(|| has_its_turn(at), |o| *o == fault.name());
-    let all = BOUNDS.iter().enumerate();
-    let faults: Vec<_> = all.filter(|(at, (fault, _))| looked_for(*at, *fault)).map(|(_, bound)| bound).collect();
+    let faults: Vec<_> = BOUNDS.iter().filter(|(fault, _)| only.as_ref().is_none_or(|o| *o == fault.name())).collect();
     assert!(Bug::ALL.iter().all(|bug| BOUNDS.iter().any(|(fault, _)| *fault == Fault::Core(*bug))), "one has no bound");
     let threads = std::thread::available_parallelism().map_or(1, |n| n.get()).min(4);
     let next = AtomicUsize::new(0);

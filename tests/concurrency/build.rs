@@ -50,25 +50,17 @@ fn main() {
     let here = PathBuf::from(env::var("CARGO_MANIFEST_DIR").expect("cargo names the crate"));
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed=mistakes.rs");
-    println!("cargo:rerun-if-env-changed=RAFTIFY_TURN");
-    let turn = env::var("RAFTIFY_TURN").unwrap_or_default();
     let mut tree = world(&out, &here, "right", None);
-    for (at, mistake) in MISTAKES.iter().enumerate() {
+    for mistake in &MISTAKES {
         println!("cargo:rustc-check-cfg=cfg({})", mistake.name);
-        if has_its_turn(at, &turn) {
+        // Every build checks that the mistake still applies, but compiling a variant takes seconds.
+        let variant = world(&out, &here, mistake.name, Some(mistake));
+        if cfg!(feature = "mistakes") {
             println!("cargo:rustc-cfg={}", mistake.name);
-            tree.push_str(&world(&out, &here, mistake.name, Some(mistake)));
+            tree.push_str(&variant);
         }
     }
     fs::write(out.join("worlds.rs"), tree).expect("OUT_DIR can be written");
-}
-
-/// Whether this build includes the mistake at this position in the list. The turn `k/n` selects every n-th mistake,
-/// starting at position k (from 0). Without a turn, all mistakes are included. Each variant takes seconds to
-/// compile.
-fn has_its_turn(at: usize, turn: &str) -> bool {
-    let part = turn.split_once('/').and_then(|(part, of)| Some((part.parse().ok()?, of.parse().ok()?)));
-    part.is_none_or(|(part, of)| at.checked_rem(of) == Some(part))
 }
 
 fn world(out: &Path, here: &Path, name: &str, mistake: Option<&Mistake>) -> String {

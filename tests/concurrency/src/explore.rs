@@ -21,9 +21,9 @@ fn run(scheduler: impl Scheduler + 'static, scenario: Scenario, persistence: Fai
     Runner::new(scheduler, config(persistence)).run(scenario);
 }
 
-/// Runs a scenario under the given number of schedules, half random and half priority-based, which differ on each
-/// run. A failure prints its schedule, and `SCHEDULES_REPLAY=<schedule>` replays it. `SCHEDULES_FACTOR=100` tries a
-/// hundred times as many.
+/// Runs a scenario under the given number of schedules, half random and half priority-based. `SCHEDULES_SEED=n`
+/// chooses other schedules, and `SCHEDULES_FACTOR=100` tries a hundred times as many. A failure prints its schedule,
+/// and `SCHEDULES_REPLAY=<schedule>` replays it.
 pub fn sample(scenario: Scenario, schedules: usize) {
     if let Ok(schedule) = std::env::var("SCHEDULES_REPLAY") {
         return run(ReplayScheduler::new_from_encoded(&schedule), scenario, FailurePersistence::None);
@@ -31,8 +31,9 @@ pub fn sample(scenario: Scenario, schedules: usize) {
     let factor =
         std::env::var("SCHEDULES_FACTOR").map_or(1, |factor| factor.parse().expect("SCHEDULES_FACTOR is a number"));
     let schedules = schedules.saturating_mul(factor);
-    run(RandomScheduler::new(schedules / 2), scenario, FailurePersistence::Print);
-    run(PctScheduler::new(DEPTH, schedules / 2), scenario, FailurePersistence::Print);
+    let seed = std::env::var("SCHEDULES_SEED").map_or(1, |seed| seed.parse().expect("SCHEDULES_SEED is a number"));
+    run(RandomScheduler::new_from_seed(seed, schedules / 2), scenario, FailurePersistence::Print);
+    run(PctScheduler::new_from_seed(seed, DEPTH, schedules / 2), scenario, FailurePersistence::Print);
 }
 
 /// Runs a scenario under every possible schedule. There must be fewer than `bound`.
