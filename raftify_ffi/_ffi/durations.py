@@ -14,6 +14,7 @@ Duration = float | str | timedelta
 DURATION_FORMS: Final = "a number of seconds, a timedelta, or a string such as '500ms', '90s', '1h30m' or '1d'"
 
 _MS_PER_UNIT: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_UNITS: Final = tuple(_MS_PER_UNIT)
 _PART: Final = re.compile(r"([\d_.]+(?:[eE][+-]?\d+)?)(ms|s|m|h|d)")
 
 
@@ -31,15 +32,23 @@ def to_seconds(duration: object) -> float:
             return math.inf if duration > 0 else -math.inf
     if isinstance(duration, str) and (words := duration.split()):
         try:
-            return sum(map(_word_seconds, words))
+            return math.nan if _lacks_unit(words) else sum(map(_word_seconds, words))
         except ValueError:
             pass
     return math.nan
 
 
+def _lacks_unit(words: list[str]) -> bool:
+    """Returns whether a plain number does not clearly mean seconds. It does on its own, and in `"1m 30"`."""
+    *before, last = words
+    if not all(word.endswith(_UNITS) for word in before):
+        return True
+    return bool(before) and not last.endswith(_UNITS) and not (before[-1].endswith("m") and 0 <= float(last) < 60)
+
+
 def _word_seconds(word: str) -> float:
     """Converts a plain number, or numbers that each have a unit. A sign applies to the whole word."""
-    if not word.endswith(tuple(_MS_PER_UNIT)):
+    if not word.endswith(_UNITS):
         return float(word)
     total, at = 0.0, int(word[0] in "+-")
     while at < len(word):

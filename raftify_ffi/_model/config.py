@@ -15,7 +15,8 @@ from .._errors import InvalidConfig
 from .._ffi.durations import Duration
 from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
 from .peers import InitialRole, Peer, Peers, checked_peers
-from .raft_config import RaftConfig
+from .raft_config import LEGACY_OPTIONS, RaftConfig
+from .sizes import Size
 from .tls import TlsConfig, checked_tls
 
 _log = logging.getLogger("raftify")
@@ -55,8 +56,9 @@ APPLY_ERROR_POLICIES: Final = ("reply", "stop")
 class Config:
     """The settings of a node.
 
-    Times are seconds, `timedelta`s or strings such as `"500ms"`, and sizes are bytes. `None` selects the default. An
-    unknown name or an invalid value raises `InvalidConfig`, which names the setting and says how to fix it.
+    Times are seconds, `timedelta`s or strings such as `"500ms"`. Sizes are bytes, or strings such as `"2GiB"`. `None`
+    selects the default. An unknown name or an invalid value raises `InvalidConfig`, which names the setting and says
+    how to fix it.
 
     Args:
         log_dir: The parent of the node's directory, which is `<log_dir>/node-<id>`. A leading `~` is expanded.
@@ -134,17 +136,17 @@ class Config:
         bootstrap_from_snapshot: object = None,
         listen_addr: str | None = None,
         request_timeout: Duration = 5.0,
-        max_proposal_size: int = 16 << 20,
+        max_proposal_size: Size = 16 << 20,
         max_pending_proposals: int | None = None,
-        max_pending_bytes: int | None = None,
-        max_inflight_bytes: int | None = None,
+        max_pending_bytes: Size | None = None,
+        max_inflight_bytes: Size | None = None,
         max_unapplied_entries: int | None = None,
         snapshot_entries: int = 100_000,
-        snapshot_bytes: int = 64 << 20,
+        snapshot_bytes: Size = 64 << 20,
         trailing_entries: int = 10_000,
         log_engine: str = "segment",
-        disk_quota: int | None = None,
-        state_quota: int | None = None,
+        disk_quota: Size | None = None,
+        state_quota: Size | None = None,
         enforce_state_quota: bool = True,
         hung_write: Duration | None = None,
         on_apply_error: str = "reply",
@@ -175,17 +177,17 @@ class Config:
         self.initial_peers = checked_peers(initial_peers)
         self.listen_addr = listen_addr
         self.request_timeout: float = _or_default("request_timeout", request_timeout)
-        self.max_proposal_size = max_proposal_size
+        self.max_proposal_size: int = _bytes("max_proposal_size", max_proposal_size)
         self.max_pending_proposals = max_pending_proposals
-        self.max_pending_bytes = max_pending_bytes
-        self.max_inflight_bytes = max_inflight_bytes
+        self.max_pending_bytes: int | None = _bytes("max_pending_bytes", max_pending_bytes)
+        self.max_inflight_bytes: int | None = _bytes("max_inflight_bytes", max_inflight_bytes)
         self.max_unapplied_entries = max_unapplied_entries
         self.snapshot_entries = snapshot_entries
-        self.snapshot_bytes = snapshot_bytes
+        self.snapshot_bytes: int = _bytes("snapshot_bytes", snapshot_bytes)
         self.trailing_entries = trailing_entries
         self.log_engine = log_engine
-        self.disk_quota = disk_quota
-        self.state_quota = state_quota
+        self.disk_quota: int | None = _bytes("disk_quota", disk_quota)
+        self.state_quota: int | None = _bytes("state_quota", state_quota)
         self.enforce_state_quota = enforce_state_quota
         self.hung_write: float | None = _or_default("hung_write", hung_write)
         self.hung_program: float | None = _or_default("hung_program", hung_program)
@@ -215,6 +217,8 @@ class Config:
         for name in _DURATIONS:
             if (value := _or_default(name, getattr(self, name))) is not None:
                 setattr(self, name, checked(name, "seconds", value))
+        for name in _SIZES:
+            setattr(self, name, _bytes(name, getattr(self, name)))
         self.to_native()
         if self.replace_lost_voters is not None:
             ticks = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
@@ -292,13 +296,19 @@ class Config:
         if (raft := values.pop("raft", None)) is not None:
             if not isinstance(raft, Mapping):
                 raise invalid("raft", raft, "must be a table of RaftConfig settings")
+            if "raft_config" in values:
+                _log.warning("raft_config has no effect beside raft; move its settings to the table [raft]")
             values["raft_config"] = raft
         if isinstance(raft := values.get("raft_config"), Mapping):
             values["raft_config"] = RaftConfig(**_known("raft.", raft, RaftConfig))
         if isinstance(values.get("tls"), Mapping):
             values["tls"] = TlsConfig.from_dict(values["tls"])
         if isinstance(peers := values.get("initial_peers"), Mapping):
-            values["initial_peers"] = {_node_id(key): _peer(key, peer) for key, peer in peers.items()}
+            values["initial_peers"] = members = {}
+            for key, peer in peers.items():
+                if (node_id := _node_id(key)) in members:
+                    _log.warning("initial_peers: node %d is listed twice, and the last one counts; remove one", node_id)
+                members[node_id] = _peer(key, peer)
         return cls(**values)
 
     @classmethod
@@ -333,6 +343,12 @@ _PARAMETERS: Final = inspect.signature(Config).parameters
 _DURATIONS: Final = [
     name for name, kind in kinds_of(Config, without=(*_NESTED_SETTINGS, *_LEGACY_SETTINGS)).items() if kind == "seconds"
 ]
+#: The settings that take a size. `Config.validate` converts them to bytes.
+_SIZES: Final = [name for name, kind in _SETTINGS.items() if kind == "bytes"]
+
+
+def _bytes(name: str, value: Size | None) -> Any:
+    return None if value is None else checked(name, "bytes", value)
 
 
 def _or_default(name: str, value: Any) -> Any:
@@ -353,6 +369,12 @@ def _known(table: str, settings: Mapping[str, Any], taken_by: type) -> dict[str,
                 field=f"{table}{name}",
                 value=settings[name],
             )
+        # `Config` has its own messages for these two.
+        if name in (*_LEGACY_SETTINGS, *LEGACY_OPTIONS) and name not in (
+            "save_compacted_logs",
+            "bootstrap_from_snapshot",
+        ):
+            _log.warning("%s%s is a setting of raftify-py that has no effect; remove it", table, name)
     return dict(settings)
 
 
@@ -360,6 +382,8 @@ def _remedy(table: str, name: str, names: list[str]) -> str:
     """Returns advice for a setting name that is unknown in its table."""
     if name in ("peers", "nodes", "members"):
         return "the addresses of the initial members belong in the table [initial_peers]"
+    if name in ("id", "node_id"):
+        return "pass the node's id to serve with --id, or to run with node_id; serve also reads id in the table [raft]"
     others = {
         "[raft]": inspect.signature(RaftConfig).parameters,
         "[tls]": inspect.signature(TlsConfig).parameters,
@@ -394,6 +418,9 @@ def _peer(key: object, given: object) -> Any:
     """Returns a member from plain data: its address, or a `Peer` for a table with address and role."""
     if not isinstance(given, Mapping):
         return given
+    for name in given:
+        if name not in ("addr", "role"):
+            _log.warning("initial_peers.%s: %r has no effect; a member has only addr and role", key, name)
     try:
         return Peer(given["addr"], InitialRole.from_str(given.get("role", "voter")))
     except (KeyError, ValueError) as error:

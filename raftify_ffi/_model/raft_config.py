@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from .._ffi.durations import Duration, to_seconds
 from .native_config import NativeConfig, checked, invalid, kinds_of
+from .sizes import Size
 
 
 class ReadOnlyOption(enum.IntEnum):
@@ -23,17 +24,10 @@ class ReadOnlyOption(enum.IntEnum):
     LeaseBased = LEASE_BASED
 
 
+#: The options that exist only for compatibility with raftify-py.
+LEGACY_OPTIONS: Final = ("applied", "skip_bcast_commit", "batch_append", "omit_heartbeat_log")
 #: The options that `RaftConfig` converts, checks or ignores, instead of passing them to the engine.
-_PYTHON_ONLY_OPTIONS: Final = (
-    "election_timeout",
-    "heartbeat_interval",
-    "read_only_option",
-    "id",
-    "applied",
-    "skip_bcast_commit",
-    "batch_append",
-    "omit_heartbeat_log",
-)
+_PYTHON_ONLY_OPTIONS: Final = ("election_timeout", "heartbeat_interval", "read_only_option", "id", *LEGACY_OPTIONS)
 
 
 @dataclass(frozen=True)
@@ -41,12 +35,13 @@ class RaftConfig:
     """Raft protocol options, for `Config(raft_config=…)`. None selects the default.
 
     Times are in ticks of `Config.tick_interval`, except that `election_timeout` and `heartbeat_interval` are
-    durations, such as `1.5` or `"500ms"`.
+    durations, such as `1.5` or `"500ms"`. Sizes are bytes, or strings such as `"4MiB"`.
 
-    The raftify-py options `id`, `applied`, `skip_bcast_commit`, `batch_append` and `omit_heartbeat_log` are accepted
-    but have no effect.
+    The raftify-py options `applied`, `skip_bcast_commit`, `batch_append` and `omit_heartbeat_log` are accepted but
+    have no effect.
     """
 
+    #: The default for `raftify_cli serve --id`. A node that is given another id logs a warning.
     id: int | None = None
     #: How many ticks a node waits without a leader before it starts an election.
     election_tick: int | None = None
@@ -54,7 +49,7 @@ class RaftConfig:
     heartbeat_tick: int | None = None
     applied: int | None = None
     #: The maximum size of the entries in one message, in bytes.
-    max_size_per_msg: int | None = None
+    max_size_per_msg: Size | None = None
     #: The maximum number of messages with entries in flight to one peer.
     max_inflight_msgs: int | None = None
     #: Whether a leader steps down when it does not hear from a majority.
@@ -71,9 +66,9 @@ class RaftConfig:
     #: Among voters with equal logs, one with a higher priority is preferred as the leader.
     priority: int | None = None
     #: The maximum size of uncommitted proposals, in bytes. Further proposals raise `Overloaded`.
-    max_uncommitted_size: int | None = None
+    max_uncommitted_size: Size | None = None
     #: The maximum size of one batch of entries passed to the store, in bytes.
-    max_committed_size_per_ready: int | None = None
+    max_committed_size_per_ready: Size | None = None
     omit_heartbeat_log: bool = True
     #: An alternative to `election_tick`, as a duration.
     election_timeout: Duration | None = None
@@ -82,8 +77,10 @@ class RaftConfig:
 
     def __post_init__(self) -> None:
         for name, kind in _OPTIONS.items():
-            if getattr(self, name) is not None:
-                checked(name, kind, getattr(self, name))
+            if isinstance(value := getattr(self, name), str):
+                object.__setattr__(self, name, checked(name, kind, value))
+            elif value is not None:
+                checked(name, kind, value)
         for ticks, in_seconds in (("election_tick", "election_timeout"), ("heartbeat_tick", "heartbeat_interval")):
             value = getattr(self, in_seconds)
             if value is None:

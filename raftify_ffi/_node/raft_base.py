@@ -12,6 +12,7 @@ from .._errors import (
     InvalidArgument,
     InvalidConfig,
 )
+from .._ffi.logs import raft_log
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.address import checked_address, checked_node_id
 from .._model.config import Config
@@ -44,6 +45,13 @@ class RaftBase(Generic[S]):
             raise InvalidConfig(f"cfg: {config!r} must be a Config", field="cfg", value=config)
         self._config = config or Config()
         self._config.validate()
+        if (configured := self._config.raft_config.id) and configured != node_id:
+            raft_log.warning(
+                "node %d ignores the setting raft.id = %r, because it was given its own id; remove the setting",
+                node_id,
+                configured,
+                extra={"node_id": node_id, "term": None},
+            )
         self._store = store
         #: The machine that keeps the state if the store derives from `Replicated`.
         self._machine = machine_of(store)

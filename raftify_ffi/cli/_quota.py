@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import re
-from decimal import Decimal
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from .._model.quota import format_size, quota_usage
+from .._model.sizes import SIZE_FORMS, to_bytes
 from . import _cluster, _options, _render, _status
 from ._exit import CliError, ExitCode
-
-_SIZE: Final = re.compile(r"([0-9]{1,19}(?:\.[0-9]{1,9})?) ?(?:([kmgt])(i?))?b?")
 
 
 class Size(click.types.IntParamType):
@@ -27,13 +24,10 @@ class Size(click.types.IntParamType):
         text = str(value).strip().lower()
         if text == self._keyword:
             return 0
-        if match := _SIZE.fullmatch(text):
-            number, prefix, binary = match.groups()
-            size = int(Decimal(number) * (1024 if binary else 1000) ** ("kmgt".index(prefix) + 1 if prefix else 0))
-            if 0 < size < 1 << 63:
-                return size
+        if size := to_bytes(text):
+            return size
         other = f", or {self._keyword}" if self._keyword else ""
-        self.fail(f"{value!r} is not a valid size; use a size such as 500MB or 2GiB{other}", param, ctx)
+        self.fail(f"{value!r} is not a valid size; use {SIZE_FORMS}{other}", param, ctx)
 
 
 @click.group()

@@ -3,12 +3,15 @@ were given."""
 
 from __future__ import annotations
 
+import inspect
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
+from stores import KeyValue
 
-from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, RaftConfig, ReadOnlyOption
+from raftify_ffi import Config, InitialRole, InvalidConfig, Peer, Peers, Raft, RaftConfig, ReadOnlyOption
 from raftify_ffi._model.native_config import NativeConfig
 
 BAD: list[tuple[str, dict[str, Any]]] = [
@@ -194,6 +197,7 @@ def test_a_language_is_one_line_that_can_be_shown(language: str) -> None:
             r"^initial_peers.log_dir: this setting belongs at the top level",
         ),
         ("[initial_peers]\npriority = 1\n", r"^initial_peers.priority: this setting belongs in the table \[raft\]"),
+        ("id = 2\n", r"^id: pass the node's id to serve with --id"),
         ("[raft]\nelection_tik = 10\n", r"did you mean raft.election_tick\?"),
     ],
 )
@@ -201,6 +205,42 @@ def test_a_setting_in_the_wrong_table_is_sent_to_the_right_one(tmp_path: Path, t
     (tmp_path / "node.toml").write_text(text)
     with pytest.raises(InvalidConfig, match=said):
         Config.from_toml(tmp_path / "node.toml")
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("lmdb_map_size = 5", "lmdb_map_size is a setting of raftify-py that has no effect"),
+        ("raft.applied = 5", "raft.applied is a setting of raftify-py that has no effect"),
+        ("raft.priority = 1\nraft_config.priority = 2", "raft_config has no effect beside raft"),
+        ('initial_peers.1 = {addr = "a:1", rol = "learner"}', "initial_peers.1: 'rol' has no effect"),
+        ('initial_peers = {1 = "a:1", 01 = "b:1"}', "node 1 is listed twice"),
+        ("raft.id = 2", "node 1 ignores the setting raft.id = 2"),
+    ],
+)
+def test_no_key_of_a_file_is_ignored_silently(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, text: str, warning: str
+) -> None:
+    (tmp_path / "node.toml").write_text(text)
+    Raft.build(1, "a:1", KeyValue(), Config.from_toml(tmp_path / "node.toml"))
+    assert warning in caplog.text
+
+
+@pytest.mark.parametrize("settings", [Config, RaftConfig])
+def test_every_size_setting_takes_a_unit(settings: Any) -> None:
+    names = [name for name in inspect.signature(settings).parameters if re.search("(bytes|size|quota)($|_per)", name)]
+    for name in set(names) - {"lmdb_map_size", "enforce_state_quota"}:
+        for text, size in (("64MiB", 64 << 20), (" 0.06 gb", 60_000_000), ("60_000_000", 60_000_000)):
+            assert settings(**{name: text}) == settings(**{name: size}), name
+        for text in ("1,5GiB", "1 500MB", "0.5", "-1MB", "lots"):
+            with pytest.raises(InvalidConfig, match=f"{name}: .* such as 500MB or 2GiB"):
+                settings(**{name: text})
+
+
+def test_a_file_takes_the_sizes_of_the_command_line(tmp_path: Path) -> None:
+    for text, size in (("2GiB", 2 << 30), ("none", 0)):
+        (tmp_path / "node.toml").write_text(f'state_quota = "{text}"')
+        assert Config.from_toml(tmp_path / "node.toml").state_quota == size
 
 
 def test_a_file_means_the_same_however_an_editor_has_saved_it(tmp_path: Path) -> None:
