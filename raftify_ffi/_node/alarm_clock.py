@@ -100,13 +100,11 @@ def _when(
     alarms, own = part.alarms, part._own_alarms()
     left, when = alarms.next(), None
     if own is not None and (own_left := own.next()) is not None:
-        if alarms.term != term:
-            return now  # remaining times are estimated from the last report, which may precede a long outage
         left = own_left if left is None else min(left, own_left)
     if left is not None:
-        when = min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left)) + (
-            alarms.told if alarms.term == term else 0.0
-        )
+        if alarms.term != term:
+            return now  # remaining times are estimated from the last report, which may precede a long outage
+        when = alarms.told + min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left))
     if alarms.fresh or (own is not None and own.fresh):
         delay = part._MAX_START_DELAY_S
         if len(alarms.fresh) >= MAX_ALARMS_PER_COMMAND:

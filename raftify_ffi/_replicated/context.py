@@ -21,8 +21,8 @@ class Moment:
     """The context of the current or most recent command. It is identical on every node and in every replay."""
 
     __slots__ = (
-        "_alarmed", "_changed", "_entry", "_format", "_prefix_lengths", "_random", "_strict", "_term", "index", "now",
-        "version",
+        "_alarmed", "_changed", "_entry", "_format", "_prefix_lengths", "_random", "_strict", "_term", "_term_start",
+        "index", "now", "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -44,6 +44,9 @@ class Moment:
         self._strict = True
         #: Set on this node when a command sets an alarm, or when a new state may contain alarms (`timed.py`).
         self._alarmed = asyncio.Event()
+        #: The term of the last time report that this node has applied, and when its leader started counting, by the
+        #: log's clock. It is only for estimates (`timed.py`).
+        self._term_start = -1, 0.0
         #: The queries that the command has reported as changed, with their arguments. None if this node has no watches
         #: (`watch_index.py`).
         self._changed: set[tuple[Any, ...]] | None = None

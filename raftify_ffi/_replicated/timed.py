@@ -62,7 +62,10 @@ class Alarms(Replicated):
     def _seconds(self, duration: Duration) -> float:
         if self.raft._format < 2 or not isinstance(duration, (str, timedelta)):
             return float(duration)  # type: ignore[arg-type]  # format 1 takes only numbers
-        if math.isnan(seconds := to_seconds(duration)):
+        seconds = to_seconds(duration)
+        if self.raft._format < 3 and isinstance(duration, str) and (words := duration.split()):
+            seconds = sum(map(to_seconds, words))  # format 2 reads any number without a unit as seconds
+        if math.isnan(seconds):
             raise ValueError(f"{duration!r} is not a valid duration for an alarm; use {DURATION_FORMS}")
         return seconds
 
@@ -95,6 +98,7 @@ class Alarms(Replicated):
             return  # another node leads now, and is counting the same time
         self.passed += max(0.0, at - (self.told if term == self.term else 0.0))
         self.term, self.told = term, at
+        self.raft._term_start = term, self.raft.now - at
         counting = []
         for name, (index, _) in self.fresh.items():
             if index > seen:
@@ -109,6 +113,17 @@ class Alarms(Replicated):
         """Returns the seconds from the leader's last report until the next alarm, or None if none is counting down."""
         first = self._due.first()
         return None if first is None else float(first[0] - self.passed)
+
+    def _estimate(self, name: str) -> float | None:
+        """Estimates when an alarm fires, by the log's clock. Nodes may disagree, so commands must not use it."""
+        if name in self.fresh:
+            return self.raft.now + self.fresh[name][1]
+        if name not in self.times:
+            return None
+        term, start = self.raft._term_start
+        # A node that has loaded a snapshot only knows that the report was no later than the last command.
+        reported = start + self.told if term == self.term else self.raft.now
+        return reported + self.times[name] - self.passed
 
     def ringing(self) -> str | None:
         """Removes the earliest alarm that is due, and returns its name."""

@@ -20,9 +20,13 @@ def _read_queues(part: Queues, overview: Overview, prefix: str) -> Iterator[None
     queues.count += totals.queues
     queues.totals.update({state: getattr(totals, state) for state in JOB_STATES})
     timers.count += totals.timers
+    pending = part.timer_page(None, MAX_NAMED_ROWS)
+    estimates = part.estimated_firings([one.name for one in pending])
     timers.rows += [
-        TimerRow(prefix + one.name, prefix + one.queue, f"{schedule_of(one)} {one.zone or ''}".strip(), one.next)
-        for one in part.timer_page(None, MAX_NAMED_ROWS)
+        TimerRow(
+            prefix + one.name, prefix + one.queue, f"{schedule_of(one)} {one.zone or ''}".strip(), estimate or one.next
+        )
+        for one, estimate in zip(pending, estimates, strict=True)
     ]
     after = None
     while len(queues.rows) < _MAX_QUEUES and (page := part.queue_page(after, _PAGE_QUEUES)):

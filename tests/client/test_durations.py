@@ -52,6 +52,7 @@ def test_every_public_time_parameter_is_annotated_as_a_duration():
         ("1m1ms", 60.001),
         ("1.5d", 129_600),
         ("90", 90),
+        ("1h 1m 30", 3690),
         ("-1m90s", -150),
     ],
 )
@@ -62,6 +63,21 @@ def test_a_string_is_the_sum_of_its_parts(text, seconds):
 @pytest.mark.parametrize("value", ["", "ms", "1h30", "1.2.3s", "1M", "5 m", "1hh", "1h-5m", "-s", b"5", True, None])
 def test_other_values_are_not_durations(value):
     assert math.isnan(to_seconds(value))
+
+
+@pytest.mark.parametrize("text", ["1h 30", "1d 12", "10 000", "1 500ms", "30 1h", "1s 500", "1m 500", "5ms 5", "1m x"])
+def test_a_number_without_a_clear_unit_is_not_a_duration(text):
+    assert math.isnan(to_seconds(text))
+
+
+def test_an_alarm_in_an_old_log_entry_keeps_its_duration():
+    timed = Timed()
+    timed.alarms.raft._format = 2
+    timed.alarms.set("old", "1h 30")
+    assert timed.alarms.fresh["old"][1] == 3630
+    timed.alarms.raft._format = 3
+    with pytest.raises(ValueError, match="'1h 30' is not a valid duration"):
+        timed.alarms.set("new", "1h 30")
 
 
 @pytest.mark.parametrize("settings", [Config, RaftConfig])

@@ -170,3 +170,17 @@ def test_timers_are_listed_by_page_and_a_date_that_has_fired_is_not() -> None:
     later(queues, 1)
     assert [timer.name for timer in queues.timer_page("a", 9, "b:")] == ["b:1", "b:2", "b:3"]
     assert queues.timer_named("b:0") is None and queues.queue_totals()[:2] == (2, 5)
+
+
+def test_the_next_firing_of_a_periodic_timer_is_estimated() -> None:
+    queues = Queues()
+    queues.raft.now = start = 4e9  # later than the local clock, so only this test advances it
+    queues.every("cleanup", HOUR, "jobs", b"")
+    queues.at("launch", start + 9 * HOUR, "jobs", b"")
+    assert queues.estimated_firings(["cleanup", "launch", "none"]) == [start + HOUR, None, None]
+    later(queues, 600)
+    queues.raft.now += 60  # other commands advance the log's clock between two time reports
+    assert queues.estimated_firings(["cleanup"]) == [start + HOUR]
+    queues.raft.now -= 60
+    later(queues, HOUR - 600)
+    assert fired(queues) == 1 and queues.estimated_firings(["cleanup"]) == [start + 2 * HOUR]

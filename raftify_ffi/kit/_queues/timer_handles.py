@@ -11,7 +11,7 @@ from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from .._common.namespace import Namespace
 from .._common.part import Place
-from .._common.upgrade import OLDER_RELEASE, after_upgrade
+from .._common.upgrade import OLDER_RELEASE, after_upgrade, is_older_release
 from .._common.values import text_of, time_of, value_of, written
 from .cron import text_of_times, times_of
 from .listing import by_name
@@ -31,7 +31,7 @@ class TimerInfo(NamedTuple):
     schedule: str
     #: The time zone of a cron schedule, or None for UTC.
     tz: str | None
-    #: When it fires next, in UTC. None for a periodic timer, which measures elapsed time.
+    #: When it fires next, in UTC. For a periodic timer it is an estimate, or None if the node runs an older release.
     next: datetime | None
     overlap: bool
     priority: int
@@ -147,7 +147,10 @@ class Timers:
     async def get(self, name: str) -> TimerInfo | None:
         """Returns a timer with its value, or None if no timer of this name will fire again."""
         found = await after_upgrade("timers.get()", self._place.call(Queues.timer_named, self._names.stored(name)))
-        return None if found is None else self._info_of(found[0])._replace(value=value_of(found[1]))
+        if found is None:
+            return None
+        (timer,) = await self._with_estimates([found[0]])
+        return self._info_of(timer)._replace(value=value_of(found[1]))
 
     async def page(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
@@ -159,7 +162,7 @@ class Timers:
             after: The name of the last timer on the previous page.
             limit: The size of the page, or None for all timers. A shorter page is the last.
         """
-        return [self._info_of(timer) for timer in await self._list(prefix, after, limit)]
+        return [self._info_of(timer) for timer in await self._with_estimates(await self._list(prefix, after, limit))]
 
     async def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""
@@ -176,6 +179,19 @@ class Timers:
         return await by_name(
             "listing timers by page", self._place, Queues.timer_page, self._names, prefix, after, limit
         )
+
+    async def _with_estimates(self, timers: list[Pending]) -> list[Pending]:
+        """Fills in when the periodic timers fire next."""
+        periodic = [timer.name for timer in timers if timer.seconds]
+        dates: dict[str, float | None] = {}
+        try:
+            for start in range(0, len(periodic), MAX_PAGE_ITEMS):
+                names = periodic[start : start + MAX_PAGE_ITEMS]
+                dates.update(zip(names, await self._place.call(Queues.estimated_firings, names), strict=True))
+        except Refused as error:
+            if not is_older_release(error):
+                raise
+        return [timer._replace(next=dates.get(timer.name, timer.next)) for timer in timers]
 
     def _info_of(self, timer: Pending) -> TimerInfo:
         name, queue = self._names.local(timer.name), self._names.local(timer.queue)

@@ -16,6 +16,7 @@ from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.context import RUNNING
 from ..._replicated.formats import Added, Derived, added_in
 from .._common.lengths import check_length
 from .._common.values import Seconds
@@ -34,8 +35,10 @@ DAY_S: Final = 86400.0
 #: The shortest interval of a timer. The leader checks alarms no more often than that.
 MIN_INTERVAL_S: Final = 0.01
 
-#: Seconds since 1970, up to the year 9999.
-Date = Annotated[float, Meta(ge=0, le=253402300799)]
+#: The end of the year 9999.
+_LAST_DATE: Final = 253402300799
+#: Seconds since 1970.
+Date = Annotated[float, Meta(ge=0, le=_LAST_DATE)]
 Attempts = Annotated[int, Meta(ge=1, le=1_000_000)]
 #: The number of items in one page of a listing.
 MAX_PAGE_ITEMS: Final = 1000
@@ -339,6 +342,17 @@ class Timers(Timed):
         """Returns a timer that will fire again, with its payload."""
         timer = self.timers.get(name)
         return (self._pending(name), timer.data) if timer is not None and is_pending(timer) else None
+
+    @query
+    def estimated_firings(self, names: list[str]) -> list[float | None]:
+        """Estimates when these periodic timers fire next, in seconds since 1970. Other names get None.
+
+        Nodes may give different estimates, so a command gets only None.
+        """
+        if self.raft._entry is not None and not RUNNING.asks:
+            return [None] * len(names)
+        dates = (self.alarms._estimate(_PERIODIC_ALARM_PREFIX + name) for name in names)
+        return [date if date is not None and date <= _LAST_DATE else None for date in dates]
 
     def _pending(self, name: str) -> Pending:
         zone = self._zone_of(name)
