@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from . import _progress, _render
 from ._exit import CliError, ExitCode
+from ._temporary import temporary_directory
 
 
 def write_to_stdout(save: Callable[[str], object]) -> None:
@@ -56,5 +56,5 @@ def as_file(file: str) -> Iterator[str]:
 
 @contextmanager
 def _temporary_path() -> Iterator[str]:
-    with tempfile.TemporaryDirectory(prefix="raftify-") as directory:
+    with temporary_directory() as directory:
         yield os.path.join(directory, "backup")

@@ -8,7 +8,6 @@ values by the types of the class.
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -377,7 +376,7 @@ def plain(value: Any) -> Any:
     if isinstance(value, bytes):
         return _decode.plain(value)
     if isinstance(value, float):
-        return value if math.isfinite(value) else None
+        return _decode.number(value)
     if value is None or isinstance(value, (bool, int, str)):
         return value
     if isinstance(value, Mapping):

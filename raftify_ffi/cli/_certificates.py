@@ -99,6 +99,11 @@ def _write(path: Path, data: bytes, mode: int) -> None:
         raise
 
 
+def _read_pem(path: Path) -> bytes:
+    """PEM is ASCII, so keeping only those bytes drops byte order marks and decodes UTF-16, as the nodes do."""
+    return bytes(byte for byte in path.read_bytes() if 0 < byte < 0x80).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+
+
 class Authority:
     """The CA of one cluster, in a directory."""
 
@@ -124,9 +129,12 @@ class Authority:
         path = self.directory / f"{name}-key.pem"
         if path.exists():
             try:
-                key = serialization.load_pem_private_key(path.read_bytes(), None)
+                key = serialization.load_pem_private_key(_read_pem(path), None)
             except (TypeError, ValueError) as error:
-                raise CliError(f"{path}: cannot be read as an unencrypted private key: {error}") from error
+                raise CliError(
+                    f"{path}: cannot be read as an unencrypted private key in PEM format; restore the file, or remove "
+                    "its passphrase with openssl pkey"
+                ) from error
             if not isinstance(key, ec.EllipticCurvePrivateKey):
                 raise CliError(f"{path}: not an EC key; create the certificates with the tool that created this key")
             return key, False
@@ -144,9 +152,11 @@ class Authority:
         if not path.exists():
             return None
         try:
-            return x509.load_pem_x509_certificate(path.read_bytes())
+            return x509.load_pem_x509_certificate(_read_pem(path))
         except ValueError as error:
-            raise CliError(f"{path}: not a valid certificate: {error}") from error
+            raise CliError(
+                f"{path}: not a valid certificate in PEM format; restore the file, or convert it with openssl x509"
+            ) from error
 
     def _issue(
         self, name: str, hosts: Sequence[str], role: str | None, key: ec.EllipticCurvePrivateKey

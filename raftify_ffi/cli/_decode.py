@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import importlib
+import math
 import os
 import sys
 from collections.abc import Callable, Mapping
@@ -64,6 +65,13 @@ def plain(data: bytes) -> object:
     return {"base64": base64.b64encode(data).decode("ascii")}
 
 
+def number(value: float) -> object:
+    """Returns a float as JSON can hold it. JSON has no infinity or NaN, so they get a key of their own, like bytes."""
+    if math.isfinite(value):
+        return value
+    return {"float": "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"}
+
+
 def decoded(data: bytes, decoder: Decoder | None) -> object:
     """Returns the value to show for one command. If the decoder raises, that is shown beside the
     raw value, so that one bad entry does not hide the others."""
@@ -78,8 +86,10 @@ def decoded(data: bytes, decoder: Decoder | None) -> object:
 def jsonable(value: object, depth: int = 0) -> object:
     """Returns an object as JSON can hold it: the public attributes of objects, and `str` for
     anything else."""
-    if value is None or isinstance(value, (bool, int, float, str)):
+    if value is None or isinstance(value, (bool, int, str)):
         return value
+    if isinstance(value, float):
+        return number(value)
     if isinstance(value, (bytes, bytearray, memoryview)):
         return plain(bytes(value))
     if depth > 8:

@@ -68,7 +68,9 @@ def print_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str], output: s
     if _render.wants_json(output):
         _render.print_json(rows)
     else:
-        _render.console().print(_render.table(None, columns, [[row[name] for name in columns] for row in rows]))
+        # A plain dash stands for no value.
+        cells = [['"-"' if row[name] == "-" else row[name] for name in columns] for row in rows]
+        _render.console().print(_render.table(None, columns, cells))
 
 
 def print_records(records: Sequence[Any], headings: Sequence[str], output: str | None) -> None:

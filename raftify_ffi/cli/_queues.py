@@ -124,7 +124,9 @@ def _work(addr: str, name: str, program: tuple[str, ...], lease: str) -> None:
 
 
 def _input_of(value: Any) -> bytes:
-    return value if isinstance(value, bytes) else (value if isinstance(value, str) else json.dumps(value)).encode()
+    if isinstance(value, bytes):
+        return value
+    return (value if isinstance(value, str) else json.dumps(_calls.plain(value))).encode()
 
 
 @_queue.command("show", short_help="Show the number of jobs in each queue.")
@@ -279,7 +281,22 @@ def _delete(addr: str, name: str, output: str) -> None:
 @_options.any_node
 def _timers(addr: str) -> None:
     """Show the timers that put jobs into queues, and when each fires next, as JSON."""
-    _render.print_json(_service.ask(addr, lambda shared: shared.timers.all()))
+    from ..kit._common.upgrade import OLDER_RELEASE
+
+    async def describe(shared: Shared) -> dict[str, str]:
+        texts = await shared.timers.all()
+        try:
+            timers = await shared.timers.page(limit=None)
+        except Refused as error:
+            if error.code != OLDER_RELEASE:
+                raise
+            timers = []
+        for timer in timers:
+            if timer.name in texts and timer.next and timer.schedule.startswith("every"):
+                texts[timer.name] += f", next at {timer.next:%Y-%m-%d %H:%M:%S} UTC"
+        return texts
+
+    _render.print_json(_service.ask(addr, describe))
 
 
 @click.group("timer")
@@ -295,7 +312,7 @@ def _fields_of(timer: TimerInfo) -> dict[str, Any]:
 @_options.any_node
 @_paging.options
 def _list_timers(addr: str, prefix: str, after: str | None, limit: int, output: str | None) -> None:
-    """List the timers that will fire again, by name. `next` is in UTC, and is empty for a periodic timer."""
+    """List the timers that will fire again, by name. `next` is in UTC, and is an estimate for a periodic timer."""
     with _paging.page(addr, limit, lambda shared, most: shared.timers.page(prefix, after=after, limit=most)) as timers:
         rows = [{name: field for name, field in _fields_of(timer).items() if name != "value"} for timer in timers]
         _paging.print_rows(rows, ("name", "queue", "schedule", "tz", "next"), output)

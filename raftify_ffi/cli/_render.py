@@ -93,6 +93,8 @@ def whole(value: object) -> str:
         text = value
     elif isinstance(value, Mapping) and set(value) == {"base64"}:
         text = f"base64:{value['base64']}"
+    elif isinstance(value, Mapping) and value in ({"float": "Infinity"}, {"float": "-Infinity"}, {"float": "NaN"}):
+        text = value["float"]
     else:
         text = json.dumps(value, ensure_ascii=False)
     return printable(" ".join(text.split()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 from rich.measure import Measurement
+from rich.text import Text
 
 from .._errors import Refused
 from .._model.url import duration_option
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
 
 #: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
 _MIN_COLUMN_CHARS: Final = 12
+#: Text that a table puts in quotes, because it would look like a value of another type, or like such quoted text.
+_AMBIGUOUS_TEXT: Final = re.compile(r"[\s']*(NULL|-?Infinity|base64:\S*)[\s']*")
 
 
 def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
@@ -106,10 +110,17 @@ def _plain(rows: Rows) -> Any:
     return _calls.plain(rows.dicts()) if rows.columns else {"changed": rows.rowcount}
 
 
+def _cell(value: object) -> object:
+    if value is None:
+        return Text("NULL", style="dim")
+    shown = _calls.plain(value)
+    return f"'{shown}'" if isinstance(shown, str) and _AMBIGUOUS_TEXT.fullmatch(shown) else shown
+
+
 def _print(rows: Rows) -> None:
     """Prints the rows of a statement for people."""
     console = _render.console()
-    plain = [_calls.plain(row) for row in rows]
+    plain = [[_cell(value) for value in row] for row in rows]
     table = _render.table(None, rows.columns, plain)
     whole = Measurement.get(console, console.options.update(max_width=1 << 20), table).maximum
     if plain and whole > console.width and len(rows.columns) * _MIN_COLUMN_CHARS > console.width:

@@ -27,6 +27,7 @@ from ..kit._sqlite.sessions import BlockingSession
 from ..kit._sqlite.syntax import Kind, classify
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line
+from ._temporary import temporary_directory
 
 _DATABASE_HEADER: Final = b"SQLite format 3\0"
 _NO_FOREIGN_KEYS: Final = "PRAGMA foreign_keys=OFF;"
@@ -145,7 +146,7 @@ def import_source(session: BlockingSession, source: Source) -> int:
         return _import_dump(session, source.lines(), source.size())
     if source.path is not None and source.size() is not None:
         return _import_database(session, Path(source.path))
-    with tempfile.TemporaryDirectory() as directory:
+    with temporary_directory() as directory:
         path = Path(directory, "stdin.db")
         with path.open("wb") as file:
             source.copy_to(file)

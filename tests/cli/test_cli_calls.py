@@ -30,7 +30,7 @@ from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.description import MethodDescription, description_of
 from raftify_ffi._replicated.replicated import interface_of
-from raftify_ffi.cli import _calls
+from raftify_ffi.cli import _calls, _decode, _queues
 from raftify_ffi.cli._exit import CliError, ExitCode
 from raftify_ffi.testing import RaftClusters
 
@@ -200,7 +200,7 @@ def test_a_result_is_json_whatever_is_in_it() -> None:
     assert shown == {
         '[1,"a"]': {"base64": "/w=="},
         "2026-01-02": [3],
-        "n": None,
+        "n": {"float": "NaN"},
         "p": {"x": 1, "label": None},
         "5": "1.10",
     }
@@ -289,3 +289,9 @@ def test_dates_are_read_with_their_zone() -> None:
     given = ["2026-01-02T03:04:05+01:00", "1", "red", "[]", "", "1", "1", "{}"]
     when = _calls.values_of(methods()["echo"], given, None)["when"]
     assert when == datetime(2026, 1, 2, 2, 4, 5, tzinfo=timezone.utc)
+
+
+def test_infinities_stay_apart_from_none_and_from_text() -> None:
+    values = [float("inf"), float("-inf"), float("nan"), None, "Infinity", 1.5]
+    expected = [{"float": "Infinity"}, {"float": "-Infinity"}, {"float": "NaN"}, None, "Infinity", 1.5]
+    assert _calls.plain(values) == _decode.jsonable(values) == json.loads(_queues._input_of(values)) == expected

@@ -184,3 +184,22 @@ def test_serve_without_peers_does_not_start_on_the_data_of_a_member(
     # A node that already has the default address passes. Tests cannot rely on the real default port being free.
     monkeypatch.setattr(_serve, "_DEFAULT_PEERS", peers)
     _serve._check_default_peers(str(tmp_path / "logs"), node_id)
+
+
+def test_serve_takes_its_id_from_the_file_and_stops_gracefully_on_sighup(tmp_path: Path) -> None:
+    (tmp_path / "node.toml").write_text(f'raft.id = 2\ninitial_peers.2 = "127.0.0.1:{free_ports(1)[0]}"')
+    command = ["env", "--default-signal=HUP", *CLI, "serve", "--config", "node.toml"]
+    with Process(command, tmp_path, ENVIRONMENT) as node:
+        node.wait_for_line("node 2 serves at", PATIENCE)
+        node.interrupt(signal.SIGHUP)
+        node.wait_for_line("node 2 is shutting down after SIGHUP", PATIENCE)
+        assert node.wait(PATIENCE) == 0
+
+
+def test_a_signal_leaves_no_temporary_copy_behind(tmp_path: Path) -> None:
+    program = (
+        "import signal; from raftify_ffi.cli._temporary import temporary_directory\n"
+        "with temporary_directory() as path: open(f'{path}/backup', 'w'); signal.raise_signal(signal.SIGTERM)"
+    )
+    done = run_command([sys.executable, "-c", program], tmp_path, {**ENVIRONMENT, "TMPDIR": str(tmp_path)})
+    assert (done.returncode, [*tmp_path.glob("raftify-*")]) == (-signal.SIGTERM, [])

@@ -7,6 +7,7 @@ import json
 import os
 import socket
 from collections.abc import Callable
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
 
@@ -99,6 +100,7 @@ async def test_queues_jobs_and_timers_are_listed_inspected_and_deleted(
         numbers = [await shared.queue("mail").put(value, attempts=1) for value in ("ann", b"\xff", {"to": "eve"}, 4)]
         await (await shared.queue("mail").take()).fail("no such address")
         await shared.timers.cron("report", "0 9 * * *", queue="reports", value=[1], tz="Asia/Tokyo")
+        before = datetime.now(timezone.utc)
         await shared.timers.every("sync", "1h", queue="mail")
     mail, reports = await run.says("queue", "list", url)
     assert (mail["name"], mail["waiting"], mail["dead"], reports["age"]) == ("mail", 3, 1, None) and mail["age"] >= 0
@@ -119,6 +121,9 @@ async def test_queues_jobs_and_timers_are_listed_inspected_and_deleted(
     assert timer["next"].endswith("T00:00:00+00:00") and "every 1:00:00" in await run.says(
         "timer", "list", "-o", "table", url
     )
+    due = datetime.fromisoformat((await run.says("timer", "show", url, "sync"))["next"])
+    assert before + timedelta(hours=1) <= due <= datetime.now(timezone.utc) + timedelta(hours=1)
+    assert (await run.says("queue", "timers", url))["sync"].startswith("every 1:00:00, into mail, next at 2")
     assert await run.says("timer", "delete", url, "sync") == "the timer sync was deleted"
     assert "there is no timer" in await run.fails(ExitCode.FAILURE, "timer", "show", url, "sync")
     assert await run.says("queue", "delete", url, "mail") == "the queue mail was deleted"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 import shutil
 import sqlite3
 import subprocess
@@ -213,3 +214,11 @@ def test_serve_starts_on_a_restored_backup(sql: Sql, addr: str, tmp_path: Path) 
     assert _app.execute(["snapshot", "restore", backup, "--peers", f"1={new}", "--into", str(tmp_path / "logs")]) == 0
     with node(tmp_path, 1, [new]), closing(dbapi.connect(f"raftify://{new}", timeout=60)) as db:
         assert db.execute("SELECT v FROM t").fetchall() == [(7,)]
+
+
+def test_null_and_infinity_differ_from_any_text(sql: Sql) -> None:
+    query = "VALUES (NULL), ('-'), ('NULL'), (9e999), (-9e999), ('Infinity')"
+    cells = [line.strip("│ ") for line in sql(query, options=("-o", "table"))[1].splitlines() if line.startswith("│")]
+    assert cells == ["NULL", "-", "'NULL'", "Infinity", "-Infinity", "'Infinity'"]
+    values = [row["column1"] for row in json.loads(sql(query)[1])]
+    assert values == [None, "-", "NULL", {"float": "Infinity"}, {"float": "-Infinity"}, "Infinity"]

@@ -195,6 +195,26 @@ def test_main_is_cancelled_while_the_node_still_serves(tmp_path: Path) -> None:
     assert (signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)) == before
 
 
+@pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.SIG_IGN, lambda *_: None], ids=["default", "nohup", "own"])
+def test_sighup_stops_the_node_only_if_it_would_kill_the_process(tmp_path: Path, handler: Any) -> None:
+    answers = []
+
+    async def main(raft: Raft[KeyValue]) -> None:
+        assert signal.getsignal(signal.SIGHUP) is not signal.SIG_DFL
+        signal.raise_signal(signal.SIGHUP)
+        if handler is signal.SIG_DFL:
+            await asyncio.Event().wait()
+        answers.append(await raft.propose(b"a=1"))
+        await raft.close()
+
+    before = signal.signal(signal.SIGHUP, handler)
+    try:
+        run_here(tmp_path, main)
+    finally:
+        assert signal.signal(signal.SIGHUP, before) is handler
+    assert answers == ([] if handler is signal.SIG_DFL else [b""])
+
+
 def test_the_node_outlives_main_until_it_is_closed(tmp_path: Path) -> None:
     answers = []
     tasks = []
