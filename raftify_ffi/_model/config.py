@@ -7,7 +7,9 @@ import importlib
 import inspect
 import logging
 import os
+import re
 import sys
+import unicodedata
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -331,7 +333,7 @@ class Config:
         except UnicodeDecodeError as error:
             raise InvalidConfig(f"{os.fspath(path)}: the file must be saved as UTF-8: {error}") from error
         except toml.TOMLDecodeError as error:
-            raise InvalidConfig(f"{os.fspath(path)}: invalid TOML: {error}") from error
+            raise InvalidConfig(f"{os.fspath(path)}: invalid TOML: {error}{_lookalike_hint(text, error)}") from error
         return cls.from_dict(settings)
 
 
@@ -426,6 +428,16 @@ def _peer(key: object, given: object) -> Any:
     except (KeyError, ValueError) as error:
         reason = "addr is missing" if isinstance(error, KeyError) else str(error)
         raise invalid(f"initial_peers.{key}", dict(given), f"is not a valid member: {reason}") from None
+
+
+def _lookalike_hint(text: str, error: Exception) -> str:
+    """Names the character at the position of a syntax error, if an editor would hide it or show it like another."""
+    if position := re.search(r"line (\d+), column (\d+)", str(error)):
+        line, column = map(int, position.groups())
+        found = text.split("\n")[line - 1][column - 1 : column]
+        if not found.isascii():
+            return f"; retype the character U+{ord(found):04X} ({unicodedata.name(found, 'unnamed').lower()}) in ASCII"
+    return ""
 
 
 def _toml_reader(path: str | os.PathLike[str]) -> Any:

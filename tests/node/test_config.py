@@ -243,6 +243,15 @@ def test_a_file_takes_the_sizes_of_the_command_line(tmp_path: Path) -> None:
         assert Config.from_toml(tmp_path / "node.toml").state_quota == size
 
 
+@pytest.mark.parametrize(
+    ("line", "name"), [("log_dir =\xa0'a'", "no-break space"), ("log_dir = \u201ca\u201d", "quotation mark")]
+)
+def test_a_character_that_was_pasted_from_a_web_page_is_named(tmp_path: Path, line: str, name: str) -> None:
+    (tmp_path / "node.toml").write_text(f"# settings\n{line}\n", "utf-8", newline="\r\n")
+    with pytest.raises(InvalidConfig, match=f"line 2.*retype .*{name}"):
+        Config.from_toml(tmp_path / "node.toml")
+
+
 def test_a_file_means_the_same_however_an_editor_has_saved_it(tmp_path: Path) -> None:
     path, text = tmp_path / "node.toml", 'log_dir = "Ablage für Köln"\n[raft]\nelection_tick = 20\n'
     path.write_bytes(text.encode())
