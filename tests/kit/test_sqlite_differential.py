@@ -23,6 +23,13 @@ from raftify_ffi.testing import RaftClusters
 TIMEOUT_S = 120.0
 TABLES = ("users", "orders", "items")
 Statement = tuple[str, list[Any]]
+#: Stands for the rows of an `EXPLAIN`, which depend on the file.
+EXPLAINED = object()
+OBSERVERS = (
+    "SELECT changes(), last_insert_rowid()",
+    "INSERT INTO log VALUES (changes(), last_insert_rowid())",
+    "INSERT INTO log SELECT 'missed', 0 WHERE changes() = 0",
+)
 
 
 class Generator:
@@ -45,6 +52,7 @@ class Generator:
         name = self.pick("first", "second", "third")
         body = self.pick(
             "INSERT INTO log VALUES (new.id, new.a)",
+            "INSERT INTO log VALUES (changes(), last_insert_rowid())",
             "INSERT INTO search (words) VALUES ('word' || new.a)",
             f"UPDATE {other} SET a = a + 1 WHERE id = new.a",
             f"SELECT RAISE({self.pick('ABORT', 'FAIL', 'ROLLBACK')}, 'no') WHERE new.a = 3",
@@ -86,6 +94,30 @@ class Generator:
             return f"{self.pick('SAVEPOINT', 'SAVEPOINT', 'RELEASE', 'ROLLBACK TO')} {self.pick('x', 'y')}", []
         return self.statement()
 
+    def observed(self, statements: list[Statement]) -> list[Statement]:
+        """Adds statements that depend on the state of the connection, and some that explain others."""
+        found: list[Statement] = []
+        for statement in statements:
+            found.append(statement)
+            if self.random.random() < 0.1:
+                sql, parameters = self.dml()
+                found.append((f"EXPLAIN {self.pick('', 'QUERY PLAN')} {sql}", parameters))
+            if self.random.random() < 0.6:
+                found.append((self.pick(*OBSERVERS), []))
+        return found
+
+
+def begin(plain: sqlite3.Connection) -> None:
+    """Begins a transaction as a cluster does: `changes()` is 1, and `last_insert_rowid()` is 0."""
+    plain.execute("BEGIN")
+    plain.execute("REPLACE INTO temp.start (rowid) VALUES (0)")
+
+
+def flush(plain: sqlite3.Connection) -> None:
+    """Flushes full-text indexes, as a cluster does after each call. Their writes can affect `changes()`."""
+    plain.execute("SAVEPOINT flush")
+    plain.execute("RELEASE flush")
+
 
 def expected_of(plain: sqlite3.Connection, sql: str, parameters: Any = ()) -> Any:
     try:
@@ -93,6 +125,8 @@ def expected_of(plain: sqlite3.Connection, sql: str, parameters: Any = ()) -> An
         rows = cursor.fetchall()
     except sqlite3.Error as error:
         return f"sqlite3.{type(error).__name__}: {error}"
+    if sql.startswith("EXPLAIN"):
+        return EXPLAINED
     is_dml = sql.startswith(("INSERT", "UPDATE", "DELETE", "WITH"))
     count = plain.execute("SELECT changes()").fetchone()[0] if is_dml else 0
     row_id = cursor.lastrowid if count and sql.startswith("INSERT") and "DO UPDATE" not in sql else None
@@ -100,6 +134,8 @@ def expected_of(plain: sqlite3.Connection, sql: str, parameters: Any = ()) -> An
 
 
 def described(rows: Rows, sql: str) -> Any:
+    if sql.startswith("EXPLAIN"):
+        return EXPLAINED if rows.columns else None
     return list(rows), list(rows.columns) if rows else [], rows.rowcount, None if "DO UPDATE" in sql else rows.lastrowid
 
 
@@ -111,7 +147,7 @@ async def outcome_of(call: Awaitable[Any]) -> Any:
 
 
 async def compare_command(db: Database, plain: sqlite3.Connection, statements: list[Statement]) -> None:
-    plain.execute("BEGIN")
+    begin(plain)
     expected: Any = []
     for statement in (*statements, ("COMMIT", [])):
         expected.append(expected_of(plain, *statement))
@@ -129,15 +165,15 @@ async def compare_command(db: Database, plain: sqlite3.Connection, statements: l
 async def compare_transaction(db: Database, plain: sqlite3.Connection, generator: Generator) -> None:
     foreign_keys = generator.pick(True, True, False)
     plain.execute(f"PRAGMA foreign_keys = {foreign_keys}")
-    plain.execute("BEGIN")
+    begin(plain)
     tx = await db.begin(foreign_keys=foreign_keys, timeout=TIMEOUT_S)
-    for _ in range(generator.pick(1, 4, 10)):
-        sql, parameters = generator.step()
+    for sql, parameters in generator.observed([generator.step() for _ in range(generator.pick(1, 4, 10))]):
         found = await outcome_of(tx.execute(sql, parameters, timeout=TIMEOUT_S))
         assert (found if isinstance(found, str) else described(found, sql)) == expected_of(plain, sql, parameters), sql
         assert tx.active == plain.in_transaction, sql
         if not tx.active:
             break
+        flush(plain)
     if tx.active and generator.pick(True, True, True, False):
         expected = expected_of(plain, "COMMIT")
         assert await outcome_of(tx.commit()) == (expected if isinstance(expected, str) else None)
@@ -162,6 +198,7 @@ async def test_a_cluster_agrees_with_plain_sqlite(raft_cluster: RaftClusters, tm
     cluster = await raft_cluster(stores(tmp_path), trailing_entries=0, verify_results=True)
     with closing(sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)) as plain:
         plain.execute("PRAGMA foreign_keys = ON")
+        plain.execute("CREATE TABLE temp.start (unused)")
         async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
             db = SqliteStore.on(client)
             search = f"{'VIRTUAL ' if seed % 2 else ''}TABLE search {'USING ' + generator.pick('fts4', 'fts5') if seed % 2 else ''}"
@@ -171,7 +208,9 @@ async def test_a_cluster_agrees_with_plain_sqlite(raft_cluster: RaftClusters, tm
                 if generator.random.random() < 0.25:
                     await compare_transaction(db, plain, generator)
                 else:
-                    await compare_command(db, plain, [generator.statement() for _ in range(generator.pick(1, 1, 3))])
+                    statements = generator.observed([generator.statement() for _ in range(generator.pick(1, 1, 3))])
+                    for _ in range(generator.pick(1, 1, 1, 3)):  # a node treats a repeated statement differently
+                        await compare_command(db, plain, statements)
                 node = generator.pick(*cluster.nodes)
                 if number % 40 == 10:
                     await node.restart()

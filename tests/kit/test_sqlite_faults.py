@@ -105,9 +105,11 @@ async def test_leading_whitespace_does_not_change_a_result(db: Alone) -> None:
 
 @pytest.mark.parametrize("sql", ["EXPLAIN SELECT * FROM f", "EXPLAIN QUERY PLAN PRAGMA recursive_triggers = ON"])
 async def test_an_explain_that_depends_on_the_node_is_not_logged(db: Alone, sql: str) -> None:
-    _, result, setting = await db.run("CREATE VIRTUAL TABLE f USING fts5(v)", sql, "PRAGMA recursive_triggers")
-    assert isinstance(result, Refused) and "query()" in str(result)
-    assert setting == [(0,)]
+    await db.run("CREATE VIRTUAL TABLE f USING fts5(v)")
+    _, beside_a_write = await db.run(sql, ["INSERT INTO f VALUES ('a')", sql])
+    assert isinstance(beside_a_write, Refused) and "query()" in str(beside_a_write)
+    assert len(db.log) == 1
+    assert await db.run("PRAGMA recursive_triggers") == [[(0,)]]
 
 
 @pytest.mark.parametrize("format", [1, 2])

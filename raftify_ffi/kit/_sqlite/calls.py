@@ -23,7 +23,8 @@ from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout, milliseconds, seconds
 from .._common.batcher import ByName
-from .format import NOT_PREPARED, Begin, Rows, joined, read_answers, with_header
+from .format import NOT_PREPARED, Begin, Rows, joined, read_answers, read_command, with_header
+from .syntax import is_leader_only
 from .transactions import SqlTransaction, default_timeout
 from .write_gate import WriteGate, remaining
 
@@ -101,13 +102,32 @@ class SqlCalls:
         try:
             return read_answers(await self._propose(cluster, with_header(command, count), timeout), 1)
         except Refused as error:
-            if error.code != NOT_PREPARED:
-                if isinstance(error.data, dict) and "statement" in error.data:
-                    error.data["statement"] -= 1  # the header
+            needs_leader = False
+            if isinstance(error.data, dict) and "statement" in error.data:
+                error.data["statement"] -= 1  # the header
+                if error.code == "sqlite3.NotSupportedError" and 0 <= error.data["statement"] < count:
+                    needs_leader = is_leader_only(read_command(command)[error.data["statement"]][0])
+            if error.code != NOT_PREPARED and not needs_leader:
                 raise
-        return await self._run_alone(
-            cluster, command, count, remaining(seconds(timeout, default_timeout(cluster)), begun)
-        )
+        limit = remaining(seconds(timeout, default_timeout(cluster)), begun)
+        if needs_leader:
+            return await self._run_one_by_one(cluster, command, limit)
+        return await self._run_alone(cluster, command, count, limit)
+
+    async def _run_one_by_one(self, cluster: Cluster, command: bytes, limit: float | None) -> list[Rows]:
+        """Runs a command as an interactive transaction, whose reads are not logged. `EXPLAIN` needs that."""
+        begun = time.monotonic()
+        results: list[Rows] = []
+        async with SqlTransaction(cluster, self.gate, Begin(), limit) as tx:
+            for sql, *rows in read_command(command):
+                try:
+                    results.append(await tx.executemany(sql, rows, timeout=remaining(limit, begun)))
+                except Refused as error:
+                    if isinstance(error.data, dict) and "statement" in error.data:
+                        error.data["statement"] = len(results)
+                    raise
+            await tx.commit(timeout=remaining(limit, begun))
+        return results
 
     async def _propose(self, cluster: Cluster, command: bytes, timeout: Timeout) -> bytes:
         gate = self.gate

@@ -107,8 +107,6 @@ class DatabaseFile:
         #: The version of the store in which that command was applied.
         self.version = max(versions)
         self._versions = versions
-        #: Whether the connection has run no write since `place`.
-        self.is_reset = False
         #: SQLite's `data_version`, which changes when another connection writes to the file.
         self._data_version = 0
         try:
@@ -203,7 +201,7 @@ class DatabaseFile:
             self.db.execute("ROLLBACK")  # close() keeps the lock for as long as a cursor is referenced
             on_failure.pop_all()
         self.db.close()
-        self.db, self._data_version, self.is_reset = db, data_version, False
+        self.db, self._data_version = db, data_version
         self.begin()
 
     def set_foreign_keys(self, enforced: bool) -> None:
@@ -248,13 +246,15 @@ class DatabaseFile:
         """Records the applied index in the open transaction. This also resets the connection's last row id to 0 and its
         number of changes to 1, so it runs before every command that can read them."""
         self.db.execute(_RECORD_INDEX, (index, version, self._versions[version]))
-        self.is_reset = True
 
     def set_last_row_id(self, row_id: int) -> None:
         """Sets the connection's `last_insert_rowid()` to a value other than 0."""
         self.db.execute(f"INSERT INTO {PLACE} (id) VALUES (?)", (row_id,))
         self.db.execute(f"DELETE FROM {PLACE} WHERE id = ?", (row_id,))
-        self.is_reset = False
+
+    def zero_changes(self) -> None:
+        """Sets the connection's `changes()` to 0."""
+        self.db.execute(f"DELETE FROM {PLACE} WHERE 0")
 
     def commit(self, index: int, version: int) -> None:
         """Commits the open transaction, in which everything up to this index was applied."""

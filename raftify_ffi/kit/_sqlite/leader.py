@@ -39,12 +39,13 @@ from .format import (
     read_request,
     refusal_of,
     stale_snapshot,
+    write_command,
     write_entry,
 )
 from .limits import Budget, LimitExceeded, WriteLimits, stopping_functions
 from .plans import LOOP_TIME_LIMIT_S
 from .statements import LeftChanges, Statements
-from .syntax import Kind, classify
+from .syntax import Kind, as_query_plan, classify, is_leader_only
 from .writer import MAX_LOOP_BATCH_BYTES, Writer
 
 #: A batch takes no more writes after this long, so that the earlier ones are not delayed.
@@ -212,10 +213,10 @@ class Leader:
 
     # ---- running SQL -------------------------------------------------------------------------------------------------
 
-    def _run(self, statements: Statements, command: list[list[Any]], call: Call) -> bytes:
+    def _run(self, statements: Statements, command: list[list[Any]], call: Call, *, logged: bool = True) -> bytes:
         self._writer.limit_values(self._limits.max_value_bytes)
         statements.begin_write()
-        return statements.run(command, call.time, call.seed)
+        return statements.run(command, call.time, call.seed, logged=logged)
 
     def _entry(self, statements: Statements, calls: list[Call]) -> Entry:
         return Entry(calls, statements.check, self._limits.max_value_bytes)
@@ -284,7 +285,10 @@ class Leader:
         writer = self._writer
         try:
             command = read_command(proposal.command)
-            is_plain = all(classify(sql).kind in (Kind.READ, Kind.WRITE) for sql in {one[0] for one in command})
+            texts = {one[0] for one in command}
+            kinds = {classify(sql).kind for sql in texts}
+            is_logged = kinds != {Kind.READ} or not any(map(is_leader_only, texts))
+            is_plain = is_logged and kinds <= {Kind.READ, Kind.WRITE}
             foreign_keys = is_plain or check_command(command)
         except Refused as error:
             return error, False
@@ -299,10 +303,13 @@ class Leader:
             db.execute("SAVEPOINT raftify_write")
         try:
             with self._within(Budget(self._limits, self._wal, proposal.deadline), is_crowded):
-                result = self._run(statements, command, call)
+                result = self._run(statements, command, call, logged=is_logged)
                 statements.position = -1
-                if statements.defers or not is_plain:
+                if is_logged and (statements.defers or not is_plain):
                     writer.check_commit()
+            if not is_logged:
+                writer.roll_back()
+                return Reply(result), False
             entry = self._entry(statements, [call])
             entry.foreign_keys, entry.is_alone = foreign_keys, not is_plain or statements.changed_schema
             if is_crowded and statements.may_be_random:
@@ -392,19 +399,13 @@ class Leader:
                 if batch.full and not _frees_space(command):
                     self._abort("the database has reached its quota")
                     return FULL
-                tx.size += len(request.command) + _CALL_OVERHEAD_BYTES
-                if tx.size > self._limits.max_transaction_size:
-                    raise LimitExceeded(
-                        "the transaction was rolled back, because its statements and parameters exceed "
-                        f"max_transaction_size={self._limits.max_transaction_size} bytes; split it"
-                    )
-                call = Call(request.command, batch.time, _seeds.getrandbits(63))
-                tx.calls.append(call)
+                call = self._add_call(tx, request.command, batch.time)
             tx.budget = Budget(self._limits, self._wal, proposal.deadline, tx.budget)
             with self._within(tx.budget):
+                if call is not None:
+                    return Reply(statements.run(command, call.time, call.seed))
                 if request.action is Action.RUN:
-                    seed = _seeds.getrandbits(63) if call is None else call.seed
-                    return Reply(statements.run(command, batch.time, seed, logged=call is not None))
+                    return Reply(self._read(tx, command, batch.time))
                 if statements.defers or statements.changed_schema:
                     writer.check_commit()
             if not tx.calls:
@@ -426,6 +427,44 @@ class Leader:
             return self._rejection(statements, error, self._open is not None)
         self._end("its commit did not reach the log")
         return self._accept(entry, NO_RESULTS)
+
+    def _add_call(self, tx: OpenTransaction, command: bytes, now: float) -> Call:
+        """Adds a command to the transaction's log entry."""
+        tx.size += len(command) + _CALL_OVERHEAD_BYTES
+        if tx.size > self._limits.max_transaction_size:
+            raise LimitExceeded(
+                "the transaction was rolled back, because its statements and parameters exceed "
+                f"max_transaction_size={self._limits.max_transaction_size} bytes; split it"
+            )
+        tx.calls.append(Call(command, now, _seeds.getrandbits(63)))
+        return tx.calls[-1]
+
+    def _read(self, tx: OpenTransaction, command: list[list[Any]], now: float) -> bytes:
+        """Runs reads, which are not logged. `EXPLAIN` of DML sets `changes()` to 0, so the followers get its
+        `EXPLAIN QUERY PLAN`, which does the same."""
+        statements, before = tx.statements, tx.statements.changes()
+        try:
+            return statements.run(command, now, _seeds.getrandbits(63), logged=False)
+        except _SQL_ERRORS:
+            command = command[: statements.position]
+            raise
+        finally:
+            if self._writer.file.db.in_transaction and statements.changes() != before:
+                self._log_query_plans(tx, command, now)
+
+    def _log_query_plans(self, tx: OpenTransaction, command: list[list[Any]], now: float) -> None:
+        statements, position = tx.statements, tx.statements.position
+        if plans := [(plan, rows[:1]) for sql, *rows in command if rows and (plan := as_query_plan(sql))]:
+            call = self._add_call(tx, write_command(plans), now)
+            with contextlib.suppress(*_SQL_ERRORS):
+                statements.run(call.statements(), call.time, call.seed)
+                statements.position = position
+                return
+        raise LeftChanges(
+            "the transaction was rolled back, because this statement resets changes() and the other nodes cannot "
+            "repeat it; run it outside the transaction",
+            code="sqlite3.NotSupportedError",
+        )
 
 
 def _frees_space(command: list[list[Any]]) -> bool:

@@ -1,4 +1,8 @@
-"""Runs the statements of a write in the open transaction. The leader and the followers use the same code."""
+"""Runs the statements of a write in the open transaction. The leader and the followers use the same code.
+
+What a node has cached differs between nodes, so it must not affect `changes()` or `last_insert_rowid()`. Within a
+write, only plain reads may depend on it. `EXPLAIN` of DML is not one, because it sets `changes()` to 0.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,8 @@ import re
 import sqlite3
 import zlib
 from collections import OrderedDict
-from itertools import groupby, islice, repeat
+from collections.abc import Container
+from itertools import groupby, repeat
 from operator import itemgetter
 from typing import Any, Final
 
@@ -25,6 +30,7 @@ from .syntax import (
     Kind,
     Syntax,
     classify,
+    is_leader_only,
     selects_from,
     with_numbered_parameters,
     words_of,
@@ -102,6 +108,8 @@ class Statements:
         self.position = 0
         #: The checksum of the write's results so far.
         self.check = 0
+        #: The statements of the running call that have run before, but were not inspected yet, with their parameters.
+        self._repeated: dict[str, Any] = {}
         #: Whether the write may have made SQLite choose a row id at random.
         self.may_be_random = False
         self._read_schema()
@@ -119,6 +127,15 @@ class Statements:
     @property
     def has_virtual_tables(self) -> bool:
         return bool(self._virtual)
+
+    @property
+    def schema_reads_changes(self) -> bool:
+        """Whether a trigger, view or default may call `changes()`."""
+        return not self._may_share and any("changes" in sql for sql in self._definitions.values())
+
+    def changes(self) -> int:
+        """Returns the value of `changes()`."""
+        return int(self._db.execute("SELECT changes()").fetchone()[0])
 
     def forget(self) -> None:
         """Drops what is known about statements, after SQLite has expired them."""
@@ -138,14 +155,17 @@ class Statements:
 
     def begin_write(self, *, is_interactive: bool = False, last_row_id: int = 0) -> None:
         """Resets `last_insert_rowid()`, `changes()` and the checksum."""
-        if not self._file.is_reset:
-            self._file.place(self._file.applied, self._file.version)
+        self._file.place(self._file.applied, self._file.version)
         if last_row_id:
             self._file.set_last_row_id(last_row_id)
         self.check, self.may_be_random, self._is_interactive = 0, False, is_interactive
 
-    def run(self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True) -> bytes:
-        """Runs the statements of one call, and returns their encoded results."""
+    def run(
+        self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True, zeroed: Container[int] = ()
+    ) -> bytes:
+        """Runs the statements of one call, and returns their encoded results. `zeroed` has the positions before which
+        `changes()` is set to 0 (`zeroed_changes.py`)."""
+        self._repeated.clear()
         self.functions.begin(time, seed)
         self.rules.refused, self.rules.is_unlogged = "", not logged
         first = statements[0][0] if statements else None
@@ -155,12 +175,14 @@ class Statements:
         try:
             for text, same in groupby(statements, _TEXT_OF):
                 self.position = len(answers)
+                if self.position in zeroed:
+                    self._file.zero_changes()
                 if not answers and (text == HEADER or (is_shared and self._may_share)):
                     answers += [_NO_ANSWER for _ in same]
                 else:
                     self._run_group(text, list(same), answers, is_shared)
         finally:
-            self.rules.effects, self._file.is_reset = None, False
+            self.rules.effects = None
             if logged and self._db.in_transaction:
                 self._end_call()
             elif not logged and self._db.total_changes != changes:
@@ -172,7 +194,19 @@ class Statements:
         if logged:
             self._add_to_check(0 if self._virtual else self._db.total_changes - changes)
             self.check = zlib.crc32(result, self.check)
+        if not self._is_interactive:
+            self._inspect_repeated()
         return result
+
+    def _inspect_repeated(self) -> None:
+        """Decides which statements may run on the event loop. This resets `changes()`, so the write must have ended."""
+        for text, row in self._repeated.items():
+            if (known := self._known.get(text)) is not None and not self.changed_schema:
+                sql = known.sql if type(row) is dict else known.for_sequence
+                is_plain = known.syntax.kind in (Kind.WRITE, Kind.READ) and known.syntax.verb != "PRAGMA"
+                known.effects.is_quick = is_plain and plan_of(self._db, sql, row).is_quick
+                known.appends = known.effects.is_quick and self._appends_one_row(known)
+        self._repeated.clear()
 
     def run_single_write(self, statements: list[list[Any]]) -> bytes | None:
         """A shortcut for `begin_write` and `run`, with the same result and checksum. It takes the most common command:
@@ -188,7 +222,7 @@ class Statements:
         if known is None or not known.is_counted or (known.updates and known.effects.inserts_into):
             return None
         db, before = self._db, self._db.total_changes
-        self.check, self.may_be_random, self._file.is_reset = 0, False, False
+        self.check, self.may_be_random = 0, False
         self.written |= known.effects.tables
         cursor = db.execute(known.sql if type(parameters) is dict or not parameters else known.for_sequence, parameters)
         count, changes = cursor.rowcount, db.total_changes - before
@@ -221,7 +255,7 @@ class Statements:
             return known, True
         if (selects_from(text, PLACE) and classify(text).kind is not Kind.SKIPPED) or CHECK_SCHEMA in text.lower():
             raise Refused(NO_OWN_TABLE, code="sqlite3.NotSupportedError")  # a whole-table copy skips the authorizer
-        if classify(text).verb == "EXPLAIN" and not _is_query_plan(text):
+        if classify(text).verb == "EXPLAIN" and is_leader_only(text):
             raise Refused("EXPLAIN differs between nodes; run it with query()", code="sqlite3.NotSupportedError")
         if classify(text).verb == "VACUUM":
             raise Refused(_NO_VACUUM, code="sqlite3.NotSupportedError")
@@ -268,11 +302,7 @@ class Statements:
                 if not is_one_insert or answers[-1][3] in (None, MAX_ROW_ID):
                     self._check_row_ids(known, changes)
         if has_run and effects.is_quick is None:
-            row = group[0][1] if len(group[0]) > 1 else ()
-            sql = known.sql if type(row) is dict else known.for_sequence
-            is_plain = kind in (Kind.WRITE, Kind.READ) and known.syntax.verb != "PRAGMA"
-            effects.is_quick = is_plain and plan_of(self._db, sql, row).is_quick
-            known.appends = effects.is_quick and self._appends_one_row(known)
+            self._repeated[text] = group[0][1] if len(group[0]) > 1 else ()
 
     def _run_one(self, known: Known, statement: list[Any]) -> Answer:
         """Runs a statement for each row of its parameters."""
@@ -296,7 +326,7 @@ class Statements:
             known.is_counted = changed >= 0
             if changed < 0:  # `sqlite3` counts only if it recognizes the first word, and no rows are returned
                 rules.effects = None
-                changed = db.execute("SELECT changes()").fetchone()[0]
+                changed = self.changes()
             elif number == 1 and len(statement) > 2 and len(set(map(type, statement))) == 2:
                 count = changed + db.executemany(sql, statement[2:]).rowcount
                 break
@@ -400,12 +430,6 @@ class Statements:
                         raise
             self._max_row_id_queries[table] = query
         return self._max_row_id_queries[table]
-
-
-def _is_query_plan(sql: str) -> bool:
-    """Returns whether an `EXPLAIN` is safe to log. Bytecode has memory addresses, and a pragma takes effect anyway."""
-    words = list(islice(words_of(sql), 4))
-    return "QUERY" in words[1:2] and "PRAGMA" not in words
 
 
 def _quoted(name: str) -> str:

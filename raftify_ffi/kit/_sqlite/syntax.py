@@ -20,6 +20,8 @@ _QUOTES: Final = "'\"`[]"
 _NAMED_PARAMETER: Final = re.compile(r"[:@$]\w")
 #: Longer statements contain their data, and rarely repeat.
 _MAX_CACHED_SQL_LENGTH: Final = 4096
+_CHANGES_OR_TOKEN: Final = re.compile(rf"(changes\s*\(\s*\))|{_TOKENS.pattern}", re.DOTALL | re.IGNORECASE)
+_PINNED_CHANGES: Final = re.compile(r"coalesce\(\d+, (changes\s*\(\s*\))\)", re.IGNORECASE)
 
 _DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
 #: The pragmas that are stored in the database, and the pragmas that last until the transaction ends.
@@ -135,6 +137,26 @@ def is_write(sql: str) -> bool:
     return classify(sql).kind is not Kind.READ
 
 
+def as_query_plan(sql: str) -> str:
+    """Returns the `EXPLAIN QUERY PLAN` form of an `EXPLAIN` that may reset `changes()`, or an empty string."""
+    tokens = (token for token in _TOKENS.finditer(sql) if not token[0].startswith(_BLANK))
+    for token in islice(tokens, 4) if classify(sql).verb == "EXPLAIN" else ():
+        if token[0].upper() not in ("EXPLAIN", "QUERY", "PLAN"):
+            explained = sql[token.start() :]
+            return f"EXPLAIN QUERY PLAN {explained}" if classify(explained).verb in (*_DML, "DROP") else ""
+    return ""
+
+
+def is_leader_only(sql: str) -> bool:
+    """Returns whether a statement is a read that a command may contain, but a log entry may not. Bytecode has memory
+    addresses, an explained pragma takes effect anyway, and two pragmas describe one node's file."""
+    verb = classify(sql).verb
+    words = list(islice(words_of(sql), 5)) if verb in ("EXPLAIN", "PRAGMA") else []
+    if verb == "PRAGMA":
+        return len(words) in (2, 4) and words[-1].strip(_QUOTES) in ("PAGE_SIZE", "DATA_VERSION")
+    return verb == "EXPLAIN" and ("QUERY" not in words[1:2] or "PRAGMA" in words[:4])
+
+
 def selects_from(sql: str, table: str) -> bool:
     """Returns whether the table directly follows a `FROM`."""
     if table not in sql.lower():
@@ -142,6 +164,18 @@ def selects_from(sql: str, table: str) -> bool:
     names = [word.strip(_QUOTES).lower() for word in words_of(sql) if word not in ("(", ".")]
     names = [name for name in names if name != "main"]
     return ("from", table) in pairwise(names)
+
+
+def pin_changes(sql: str, count: int) -> str:
+    """Rewrites a statement so that its calls of `changes()` return `count`."""
+    if "changes" not in sql.lower():
+        return sql
+    return _CHANGES_OR_TOKEN.sub(lambda token: f"coalesce({count}, {token[1]})" if token[1] else token[0], sql)
+
+
+def unpin_changes(column: str) -> str:
+    """Returns the name that a result column would have had without `pin_changes`."""
+    return _PINNED_CHANGES.sub(r"\1", column)
 
 
 def with_numbered_parameters(sql: str) -> str:

@@ -3,7 +3,7 @@
 Invariants:
 - Only committed entries are committed to the file, together with their index.
 - An entry has succeeded on the leader, so a failure to apply it is a local fault. A different result is not: it becomes
-  the entry's outcome, which the nodes compare (S17).
+  the entry's outcome, which the nodes compare (S17). Before either, `zeroed_changes.py` may explain the difference.
 - In format 2, a command that is not an `Entry` is rejected without running. Only a leader of an older release logs one.
 - Each write begins with the same state of the connection. A connection caches the schema and the planner's statistics,
   so it is replaced after every attempt to change them.
@@ -16,7 +16,7 @@ import contextlib
 import sqlite3
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final, TypeVar
@@ -33,6 +33,7 @@ from .limits import MAX_VALUE_BYTES, Watchdog, limit_values
 from .plans import LOOP_TIME_LIMIT_S, limit_time
 from .statements import Statements
 from .workers import Workers
+from .zeroed_changes import Position, guesses
 
 T = TypeVar("T")
 Command = tuple[bytes, Applied]
@@ -43,6 +44,7 @@ Outcomes = Callable[[bytes], bytes]
 #: Larger batches go to a thread.
 MAX_LOOP_BATCH_BYTES: Final = 256 << 10
 _MEASURE_INTERVAL_S: Final = 0.5
+_STATEMENT_ERRORS: Final = (sqlite3.Error, sqlite3.Warning, Refused, ValueError)
 _DATA_OF: Final = itemgetter(0)
 _RESULT_OF: Final = itemgetter(1)
 
@@ -321,25 +323,64 @@ class Writer:
         for run in _transactions(commands):
             if not run:
                 outcomes.append(_not_prepared())
-                continue
-            statements = self.begin(run[0][0].foreign_keys)
-            with self._interruptible():
-                found = [self.replay(statements, entry) for entry, _ in run]
-            self._commit(run[-1][1])
-            outcomes += found
+            elif len(run) > 1 and (found := self._commit_if_equal(run)):
+                outcomes += found
+            else:
+                for one in run:
+                    outcomes += self._replay_alone(one)
 
-    def replay(self, statements: Statements, entry: Entry, decoded: list[list[Any]] | None = None) -> Outcome:
+    def _replay_alone(self, one: tuple[Entry, Applied]) -> list[Outcome]:
+        entry, applied = one
+        if found := self._commit_if_equal([one]):
+            return found
+        for zeroed in guesses(entry, self.begin(entry.foreign_keys).schema_reads_changes):
+            if found := self._commit_if_equal([one], zeroed):
+                return found
+        found = self._replay_run([one])
+        self._commit(applied)
+        return found
+
+    def _replay_run(self, run: list[tuple[Entry, Applied]], zeroed: Collection[Position] = ()) -> list[Outcome]:
+        statements = self.begin(run[0][0].foreign_keys)
+        with self._interruptible():
+            return [self.replay(statements, entry, zeroed=zeroed) for entry, _ in run]
+
+    def _commit_if_equal(self, run: list[tuple[Entry, Applied]], zeroed: Collection[Position] = ()) -> list[Outcome]:
+        """Commits entries if they have the leader's results. Otherwise rolls them back, and returns no outcomes."""
+        try:
+            found = self._replay_run(run, zeroed)
+            if all(isinstance(outcome, bytes) for outcome in found):
+                self._commit(run[-1][1])
+                return found
+        except _STATEMENT_ERRORS as error:
+            if is_of_this_node(error):
+                raise
+        self.roll_back()
+        return []
+
+    def replay(
+        self,
+        statements: Statements,
+        entry: Entry,
+        decoded: list[list[Any]] | None = None,
+        *,
+        zeroed: Collection[Position] = (),
+    ) -> Outcome:
         """Runs an entry in the open transaction, and returns its outcome. `decoded` is its command, if that is quick."""
         self.limit_values(entry.max_value_bytes)
         if decoded and (result := statements.run_single_write(decoded)):
             return result if statements.check == entry.check else _result_differs()
         statements.begin_write(is_interactive=entry.is_interactive, last_row_id=entry.last_row_id)
         result, differs = b"", False
-        for call in entry.calls:
+        positions: dict[int, set[int]] = {}
+        for number, position in zeroed:
+            positions.setdefault(number, set()).add(position)
+        for number, call in enumerate(entry.calls):
             try:
-                result = statements.run(decoded or call.statements(), call.time, call.seed)
+                command = decoded or call.statements()
+                result = statements.run(command, call.time, call.seed, zeroed=positions.get(number, ()))
                 differs |= call.fails
-            except (sqlite3.Error, sqlite3.Warning, Refused, ValueError) as error:
+            except _STATEMENT_ERRORS as error:
                 if not call.fails or is_of_this_node(error) or not self.file.db.in_transaction:
                     raise
         if differs or statements.check != entry.check:
