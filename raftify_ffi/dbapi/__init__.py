@@ -35,7 +35,7 @@ from sqlite3 import (
     sqlite_version_info,
 )
 
-from ._connection import Connection, Cursor, connect
+from ._connection import LEGACY_TRANSACTION_CONTROL, Connection, Cursor, connect
 
 apilevel = "2.0"
 #: Threads may share the module and connections, but not cursors.
@@ -46,8 +46,9 @@ paramstyle = "qmark"
 STRING, BINARY, NUMBER, DATETIME, ROWID = str, bytes, float, Timestamp, int
 
 __all__ = [
-    "BINARY", "DATETIME", "NUMBER", "ROWID", "STRING", "Binary", "Connection", "Cursor", "DataError", "DatabaseError",
-    "Date", "DateFromTicks", "Error", "IntegrityError", "InterfaceError", "InternalError", "NotSupportedError",
-    "OperationalError", "ProgrammingError", "Row", "Time", "TimeFromTicks", "Timestamp", "TimestampFromTicks", "Warning",
-    "apilevel", "connect", "paramstyle", "register_adapter", "sqlite_version", "sqlite_version_info", "threadsafety",
+    "BINARY", "DATETIME", "LEGACY_TRANSACTION_CONTROL", "NUMBER", "ROWID", "STRING", "Binary", "Connection", "Cursor",
+    "DataError", "DatabaseError", "Date", "DateFromTicks", "Error", "IntegrityError", "InterfaceError", "InternalError",
+    "NotSupportedError", "OperationalError", "ProgrammingError", "Row", "Time", "TimeFromTicks", "Timestamp",
+    "TimestampFromTicks", "Warning", "apilevel", "connect", "paramstyle", "register_adapter", "sqlite_version",
+    "sqlite_version_info", "threadsafety",
 ]  # fmt: skip

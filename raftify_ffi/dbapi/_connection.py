@@ -15,10 +15,14 @@ from ..kit._sqlite.format import Parameters, Rows
 from ..kit._sqlite.scripts import statements_of
 from ..kit._sqlite.sessions import BlockingSession, Session
 from ..kit._sqlite.syntax import Kind, classify
+from ._unsupported import rejecting_unsupported
 from ._url import parse_url
 
 T = TypeVar("T")
 RowFactory = Callable[[Any, tuple[Any, ...]], Any]
+
+#: The default of `Connection.autocommit`, with the value that `sqlite3` has had since Python 3.12.
+LEGACY_TRANSACTION_CONTROL: Final = -1
 
 CLOSED: Final = "Cannot operate on a closed database."
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
@@ -47,7 +51,12 @@ def sqlite_errors() -> Iterator[None]:
 
 
 def connect(
-    url: str, timeout: Duration | None = None, *, isolation_level: str | None = "", check_same_thread: bool = False
+    url: str,
+    timeout: Duration | None = None,
+    *,
+    isolation_level: str | None = "",
+    check_same_thread: bool = False,
+    autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
 ) -> Connection:
     """Connects to a cluster of `SqliteStore`s.
 
@@ -57,15 +66,17 @@ def connect(
             which defaults to 5.
         isolation_level: None for autocommit. Otherwise `INSERT`, `UPDATE`, `DELETE` and `REPLACE` begin a transaction.
         check_same_thread: Ignored, because any thread may use the connection.
+        autocommit: True or False to override `isolation_level`. See `Connection.autocommit`.
 
     Raises:
         ProgrammingError: The URL is invalid.
         OperationalError: The cluster did not answer.
     """
     with sqlite_errors():
-        return Connection(BlockingSession(parse_url(url, timeout)), isolation_level)
+        return Connection(BlockingSession(parse_url(url, timeout)), isolation_level, autocommit)
 
 
+@rejecting_unsupported
 class Connection:
     """A connection, like `sqlite3.Connection`. Create one with `connect`.
 
@@ -77,13 +88,23 @@ class Connection:
     IntegrityError, InternalError = sqlite3.IntegrityError, sqlite3.InternalError
     ProgrammingError, NotSupportedError = sqlite3.ProgrammingError, sqlite3.NotSupportedError
 
-    def __init__(self, runner: BlockingSession, isolation_level: str | None = "") -> None:
+    #: Converts the UTF-8 bytes of each `TEXT` value in a result. `str` decodes them.
+    text_factory: Any = str
+
+    def __init__(
+        self,
+        runner: BlockingSession,
+        isolation_level: str | None = "",
+        autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
+    ) -> None:
         self._runner = runner
         self._closed = False
+        self._autocommit: bool | int = LEGACY_TRANSACTION_CONTROL
         #: The default `row_factory` of new cursors, such as `sqlite3.Row`.
         self.row_factory: RowFactory | None = None
         try:
             self.isolation_level = isolation_level
+            self.autocommit = autocommit
             timeout = max(runner.session.settings.lock_timeout, 5.0)
             found = self._call(lambda session: session.db.query("SELECT sqlite_version()", timeout=timeout))
         except BaseException:
@@ -108,8 +129,39 @@ class Connection:
         return self._runner.session.in_transaction
 
     @property
+    def autocommit(self) -> bool | int:
+        """How transactions begin, as in `sqlite3` since Python 3.12.
+
+        - True: only `BEGIN` begins one, and `commit` and `rollback` do nothing. Setting it commits the open one.
+        - False: one is always open. `commit` and `rollback` begin the next.
+        - `LEGACY_TRANSACTION_CONTROL`: `isolation_level` decides.
+        """
+        self._check_open()
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, mode: bool | int) -> None:
+        if not isinstance(mode, bool) and not (isinstance(mode, int) and mode == LEGACY_TRANSACTION_CONTROL):
+            raise ValueError(f"autocommit={mode!r}: it must be True, False or LEGACY_TRANSACTION_CONTROL")
+        was_open = self.in_transaction
+        self._autocommit, self._runner.session.settings.starts_in_transaction = mode, mode is False
+        if mode is True and was_open:
+            self._call(Session.commit)
+        elif mode is False and not was_open:
+            self._call(lambda session: session.execute("BEGIN"))
+
+    @property
+    def _is_legacy(self) -> bool:
+        return self._autocommit == LEGACY_TRANSACTION_CONTROL
+
+    @property
+    def _dml_begins(self) -> bool:
+        """Whether `INSERT`, `UPDATE`, `DELETE` and `REPLACE` begin a transaction."""
+        return self._is_legacy and self.isolation_level is not None
+
+    @property
     def isolation_level(self) -> str | None:
-        """None for autocommit. Setting it to None commits the open transaction."""
+        """None for autocommit. Setting it to None calls `commit`. It has no other effect once you set `autocommit`."""
         return self._isolation_level
 
     @isolation_level.setter
@@ -139,13 +191,17 @@ class Connection:
 
     def commit(self) -> None:
         """Commits the open transaction, if there is one. If this raises, the error's `committed` is the outcome."""
-        if self.in_transaction:
-            self._call(Session.commit)
+        self._end_transaction("COMMIT")
 
     def rollback(self) -> None:
         """Rolls back the open transaction, if there is one."""
-        if self.in_transaction:
-            self._call(Session.rollback)
+        self._end_transaction("ROLLBACK")
+
+    def _end_transaction(self, sql: str) -> None:
+        if self.autocommit is False:
+            self._call(lambda session: session.end_and_begin(sql))
+        elif self._is_legacy and self.in_transaction:
+            self._call(Session.commit if sql == "COMMIT" else Session.rollback)
 
     def close(self) -> None:
         """Rolls back the open transaction, and closes the connection. Closing is idempotent."""
@@ -167,13 +223,16 @@ class Connection:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None:
+            return self.rollback()
         try:
-            if kind is None:
-                self.commit()
-        finally:
+            self.commit()
+        except BaseException:
             self.rollback()
+            raise
 
 
+@rejecting_unsupported
 class Cursor:
     """A cursor, like `sqlite3.Cursor`. `execute` receives all rows, so fetching them never waits."""
 
@@ -210,7 +269,7 @@ class Cursor:
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Runs one statement, with a sequence or a mapping of parameters."""
         _kind(sql)
-        self._run(sql, [parameters], begins=self.connection.isolation_level is not None)
+        self._run(sql, [parameters], begins=self.connection._dml_begins)
         self.lastrowid = self.connection._runner.session.last_row_id
         return self
 
@@ -218,15 +277,19 @@ class Cursor:
         """Runs a DML statement once for each row of parameters."""
         if _kind(sql) is not Kind.WRITE:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        self._run(sql, rows, begins=self.connection.isolation_level is not None)
+        self._run(sql, rows, begins=self.connection._dml_begins)
         return self
 
     def executescript(self, script: str, /) -> Cursor:
-        """Commits the open transaction, and runs the statements one by one. Use `BEGIN` and `COMMIT` to group them."""
+        """Runs the statements one by one. Use `BEGIN` and `COMMIT` to group them.
+
+        It first commits the open transaction, unless you have set the connection's `autocommit`.
+        """
         self._check_open()
         with sqlite_errors():
             statements = statements_of(script)
-        self.connection.commit()
+        if self.connection._is_legacy:
+            self.connection.commit()
         for sql in statements:
             self._run(sql, [()], begins=False)
         self._set_result(Rows(), -1)
@@ -238,6 +301,8 @@ class Cursor:
     def __next__(self) -> Any:
         self._check_open()
         row, factory = next(self._rows), self.row_factory
+        if (convert := self.connection.text_factory) is not str:
+            row = tuple(convert(value.encode()) if type(value) is str else value for value in row)
         if factory is None:
             return row
         is_row = isinstance(factory, type) and issubclass(factory, sqlite3.Row)

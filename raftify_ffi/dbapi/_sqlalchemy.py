@@ -99,6 +99,7 @@ class AsyncRaftifyDialect(RaftifyDialect):
         timeout: Duration | None = None,
         isolation_level: str | None = "",
         check_same_thread: bool = False,
+        autocommit: bool | int = dbapi.LEGACY_TRANSACTION_CONTROL,
     ) -> Any:
         with sqlite_errors():
-            return _AsyncConnection(_GreenletSession(parse_url(url, timeout)), isolation_level)
+            return _AsyncConnection(_GreenletSession(parse_url(url, timeout)), isolation_level, autocommit)

@@ -6,8 +6,11 @@ import datetime
 import os
 import random
 import sqlite3
+import sys
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
+from operator import methodcaller
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -44,13 +47,16 @@ STEPS = [
     *["SELECT * FROM t", "SELECT * FROM child", "SELECT * FROM missing", "CREATE TABLE other{n} (a)"],
     *["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK", "commit()", "commit()", "rollback()"],
     *["SAVEPOINT {s}", "SAVEPOINT {s}", "RELEASE {s}", "RELEASE SAVEPOINT {s}", "ROLLBACK TO {s}"],
+    *["SELECT CHANGES(), 'changes()'", "INSERT INTO t (v) SELECT changes() WHERE changes() < 2"] * 2,
     *["PRAGMA foreign_keys = ON", "PRAGMA foreign_keys = 0", "PRAGMA foreign_keys"],
 ]
 
 
-def outcome(db: Any, step: str) -> object:
+def outcome(db: Any, step: Any) -> object:
     try:
-        if step.endswith("()"):
+        if callable(step):
+            return step(db) and None, db.in_transaction
+        if step in ("commit()", "rollback()"):
             return getattr(db, step[:-2])(), db.in_transaction
         cursor = db.execute(step)
         row_id = cursor.lastrowid if step.startswith(("INSERT", "REPLACE")) else None
@@ -71,6 +77,94 @@ def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection,
             if "OR FAIL" in step and model.isolation_level is None and not model.in_transaction:
                 continue  # a documented difference: a call that fails is never committed
             assert outcome(db, step) == outcome(model, step), steps[:number]
+            if "OR FAIL" in step:  # another one: `changes()` of a failed statement does not outlive its transaction
+                assert outcome(db, "DELETE FROM t WHERE 0") == outcome(model, "DELETE FROM t WHERE 0")
+
+
+def insert_in_block(db: Any, value: str) -> None:
+    with db:
+        db.execute("INSERT INTO t (v) VALUES ('block')")
+        db.execute(f"INSERT INTO child VALUES ({value})")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no autocommit attribute")
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int) -> None:
+    choose = random.Random(seed).choice
+    calls = [
+        *(methodcaller("__setattr__", "autocommit", mode) for mode in (True, False, False, -1)),
+        *(methodcaller("__setattr__", "isolation_level", level) for level in (None, "")),
+        *(partial(insert_in_block, value=value) for value in ("NULL", "999", "missing")),
+        methodcaller("executescript", "INSERT INTO t (v) VALUES ('script')"),
+        methodcaller("executemany", "INSERT INTO t (v) VALUES (?)", [[1], [2]]),
+    ]
+    with closing(sqlite3.connect(":memory:")) as model:
+        model.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+        steps: list[Any] = ["CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED)"]
+        steps += ["PRAGMA foreign_keys = ON"]
+        statements = [step for step in STEPS if "OR FAIL" not in step]
+        for _ in range(200):
+            statement = choose(statements).format(n=choose(range(1, 7)), s=choose("ab"))
+            steps.append(choose([statement, statement, choose(calls)]))
+        for number, step in enumerate(steps, start=1):
+            assert outcome(db, step) == outcome(model, step), steps[:number]
+            assert db.autocommit == model.autocommit
+
+
+def test_autocommit_decides_what_survives_close(db: dbapi.Connection, addr: str) -> None:
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=60, autocommit=True)) as other:
+        other.execute("INSERT INTO t (v) VALUES ('on its own')")
+        other.rollback()
+        other.autocommit = False
+        other.execute("INSERT INTO t (v) VALUES ('committed')")
+        other.commit()
+        assert other.in_transaction
+        other.executescript("DROP TABLE t")
+        other.rollback()
+        other.execute("INSERT INTO t (v) VALUES ('by the setter')")
+        other.autocommit = True
+        other.execute("BEGIN")
+        other.execute("DELETE FROM t")
+        other.commit()
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=60, isolation_level=None, autocommit=False)) as other:
+        other.execute("DELETE FROM t")
+    assert db.execute("SELECT v FROM t").fetchall() == [("on its own",), ("committed",), ("by the setter",)]
+    assert db.autocommit == dbapi.LEGACY_TRANSACTION_CONTROL
+    for invalid in (0, 1, None, "on", -1.0):
+        with pytest.raises(ValueError, match="True, False or"):
+            db.autocommit = invalid
+
+
+def test_a_failed_commit_does_not_switch_autocommit_on(db: dbapi.Connection, addr: str) -> None:
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=60, autocommit=False)) as other:
+        other.execute("INSERT INTO t VALUES (1, 1)")
+        with pytest.raises(sqlite3.NotSupportedError, match="last row id"):  # the cluster ends the transaction
+            other.execute("INSERT INTO t VALUES (?, 1)", [2**63 - 1])
+        with pytest.raises(sqlite3.OperationalError):
+            other.commit()
+        other.execute("INSERT INTO t VALUES (2, 2)")
+        other.rollback()
+    assert db.execute("SELECT * FROM t").fetchall() == []
+
+
+def test_an_upsert_works_when_each_statement_commits(db: dbapi.Connection) -> None:
+    for _ in range(3):
+        db.executescript("UPDATE t SET v = v + 1 WHERE id = 7; INSERT INTO t SELECT 7, 1 WHERE changes() = 0")
+    assert db.execute("SELECT *, changes() FROM t").fetchall() == [(7, 3, 0)]
+
+
+def test_every_attribute_of_sqlite3_works_or_is_rejected(db: dbapi.Connection) -> None:
+    cursor = db.cursor()
+    for ours, theirs in ((db, sqlite3.Connection), (cursor, sqlite3.Cursor)):
+        for name in dir(theirs):
+            if not name.startswith("_") and not hasattr(ours, name):
+                with pytest.raises(sqlite3.NotSupportedError, match=name):
+                    setattr(ours, name, None)
+        ours.tenant = "an attribute of the application"
+    with pytest.raises(AttributeError, match=r"cursor\.connection\.autocommit"):
+        cursor.autocommit = True
+    db.text_factory = bytes
+    assert cursor.execute("SELECT 'é', x'00', 1").fetchall() == [("é".encode(), b"\0", 1)]
 
 
 def test_the_write_lock_is_taken_at_the_first_write(db: dbapi.Connection, addr: str) -> None:

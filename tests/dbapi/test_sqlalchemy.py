@@ -60,6 +60,20 @@ def url(addr: str) -> str:
     return f"sqlite+raftify://{addr}?timeout=60"
 
 
+async def test_autocommit_false_makes_ddl_transactional(url: str) -> None:
+    engine = sa.create_engine(url, connect_args={"autocommit": False})
+    with engine.connect() as connection:
+        Base.metadata.create_all(connection)
+    assert sa.inspect(engine).get_table_names() == []
+    async_engine = create_async_engine(url, connect_args={"autocommit": False})
+    for block, tables in ((async_engine.connect, []), (async_engine.begin, ["accounts", "transfers"])):
+        async with block() as connection:
+            await connection.run_sync(Base.metadata.create_all)
+        assert sa.inspect(engine).get_table_names() == tables
+    await async_engine.dispose()
+    engine.dispose()
+
+
 def test_a_batch_migration_keeps_child_rows(url: str) -> None:
     engine = sa.create_engine(url)
     Base.metadata.create_all(engine)

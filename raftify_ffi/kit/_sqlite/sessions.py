@@ -7,6 +7,7 @@ The DB-API module and the SQL shell pass every statement through a `Session`, in
   cannot write once that snapshot is out of date, so it is serializable.
 - If the cluster ends a transaction, every statement fails until the caller ends it too. The rest of its statements can
   therefore never commit on their own.
+- The nodes know `changes()` only within a transaction. Until its first write, statements get the session's value.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from .format import (
     write_query,
     write_session_query,
 )
-from .syntax import SETTING_PRAGMAS, Kind, classify, words_of
+from .syntax import SETTING_PRAGMAS, Kind, classify, pin_changes, unpin_changes, words_of
 from .transactions import SqlTransaction, cancel_sql
 
 T = TypeVar("T")
@@ -73,6 +74,8 @@ class Settings:
     statement_timeout: float = 60.0
     #: The boolean pragmas that are on.
     flags: set[str] = field(default_factory=set)
+    #: Whether a new session has an open transaction.
+    starts_in_transaction: bool = False
 
 
 def _error(message: str, kind: str = "OperationalError") -> Refused:
@@ -86,8 +89,11 @@ class Session:
         self.settings = settings
         self._client = RaftServiceClient(*settings.addrs, tls=settings.tls)
         self.db = Database(self._client)
-        self.in_transaction = False
+        self.in_transaction = settings.starts_in_transaction
         self.last_row_id = 0
+        #: The number of rows that the latest DML changed, and whether it ran in the open transaction.
+        self._changes = 0
+        self._has_written = False
         #: The open transaction, once it has the write lock.
         self._tx: SqlTransaction | None = None
         #: The id and log index of the snapshot that it reads until then.
@@ -117,17 +123,34 @@ class Session:
                 return answer
             if kind is Kind.SAVEPOINT:
                 return await self._savepoint(sql, verb)
-            # Only the write connection can have this session's last row id.
-            if kind is Kind.READ and self._tx is None and "last_insert_rowid" not in sql.lower():
-                return await self._query(sql, rows[0])
-            if self.in_transaction or (begins and kind is Kind.WRITE):
-                return await self._run(sql, rows)
-            try:
-                result = await self._run(sql, rows)
-                await self._commit()
-                return result
-            finally:
-                await self._rollback()
+            is_pinned = kind in (Kind.READ, Kind.WRITE) and len(rows) == 1 and not self._has_written
+            sent = pin_changes(sql, self._changes) if is_pinned else sql
+            result = await self._statement(sent, rows, kind, begins)
+            if sent != sql:
+                result.columns = tuple(map(unpin_changes, result.columns))
+            return result
+
+    async def _statement(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
+        # Only the write connection can have this session's last row id.
+        if kind is Kind.READ and self._tx is None and "last_insert_rowid" not in sql.lower():
+            return await self._query(sql, rows[0])
+        if self.in_transaction or (begins and kind is Kind.WRITE):
+            return await self._run(sql, rows)
+        try:
+            result = await self._run(sql, rows)
+            await self._commit()
+            return result
+        finally:
+            await self._rollback()
+
+    async def end_and_begin(self, sql: str) -> None:
+        """Runs `COMMIT` or `ROLLBACK`, and begins the next transaction. It does so after a failed commit too, so that
+        later statements never commit on their own."""
+        was_open = self.in_transaction
+        try:
+            await self.execute(sql)
+        finally:
+            self.in_transaction |= was_open
 
     async def commit(self) -> None:
         """Commits the open transaction, if there is one."""
@@ -192,13 +215,17 @@ class Session:
         return self._tx
 
     async def _run(self, sql: str, rows: Sequence[Parameters]) -> Rows:
-        tx = await self._locked()
+        tx, is_write = await self._locked(), classify(sql).kind is Kind.WRITE and bool(rows)
         try:
             result = await tx.executemany(sql, rows, timeout=self.settings.statement_timeout)
         except Refused as error:
-            if error.code == "sqlite3.IntegrityError" and not tx.active:  # the SQL asked for it, with OR ROLLBACK
-                await self._rollback()
+            if error.code == "sqlite3.IntegrityError":
+                self._changes, self._has_written = 0, True
+                if not tx.active:  # the SQL asked for it, with OR ROLLBACK
+                    await self._rollback()
             raise
+        if is_write:  # only the total of several runs is known
+            self._changes, self._has_written = result.rowcount if len(rows) == 1 else min(result.rowcount, 1), True
         if result.lastrowid is not None:
             self.last_row_id = result.lastrowid
         return result
@@ -213,7 +240,7 @@ class Session:
 
     async def _rollback(self) -> None:
         tx, self._tx, self._savepoints, self.in_transaction = self._tx, None, [], False
-        self._began_with_savepoint = False
+        self._began_with_savepoint = self._has_written = False
         try:
             if tx is not None:
                 self.settings.flags.discard("defer_foreign_keys")
