@@ -84,8 +84,8 @@ fn said(first: &str, mut cause: Option<&(dyn std::error::Error + 'static)>) -> S
 }
 
 impl Unreachable {
-    fn at(addr: &str, error: &std::io::Error) -> Self {
-        match handshake(error, Side::Dialled) {
+    fn at(addr: &str, error: &std::io::Error, tls: Option<&Dialling>) -> Self {
+        match handshake(error, Side::Dialled, tls.map(|tls| tls.cert.as_path())) {
             Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}"), refused: false },
             None => format!("{addr}: {}", chain(error)).into(),
         }
@@ -136,7 +136,7 @@ async fn open_socket(
     let tcp = Tcp::new(connected.into_inner());
     let Some(tls) = tls else { return Ok(Socket::plain(tcp)) };
     let shaken = TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp).await;
-    let stream = shaken.map_err(|e| Unreachable::at(addr, &e))?;
+    let stream = shaken.map_err(|e| Unreachable::at(addr, &e, Some(tls)))?;
     tls.check_role(addr, stream.get_ref().1.peer_certificates())?;
     Ok(Socket::secured(stream))
 }
@@ -171,12 +171,13 @@ pub async fn connect(
     // including during the minute of TIME_WAIT after the connection closes.
     tcp.set_reuse_address(true);
     tcp.set_connect_timeout(Some(patience.connect));
-    let to = addr.to_owned();
+    let (to, secure) = (addr.to_owned(), tls.clone());
     let hears = Arc::new(Mutex::new(None));
     let heard = Arc::clone(&hears);
     let once = Arc::new(AtomicBool::new(true));
     let connector = tower::service_fn(move |uri| {
-        let (tcp, to, tls, hears, once) = (tcp.clone(), to.clone(), tls.clone(), Arc::clone(&hears), Arc::clone(&once));
+        let (tcp, to, tls, hears, once) =
+            (tcp.clone(), to.clone(), secure.clone(), Arc::clone(&hears), Arc::clone(&once));
         async move {
             // Allow the channel to connect only once. An automatic reconnect would reuse the original certificates
             // and would not wait for the other side's first bytes, so a request that was never accepted would get
@@ -198,7 +199,7 @@ pub async fn connect(
         let heard = lock(&heard).take();
         if let Some(heard) = heard {
             if let Ok(Err(e)) = heard.await {
-                return Err(Unreachable::at(addr, &e));
+                return Err(Unreachable::at(addr, &e, tls.as_ref()));
             }
         }
         Ok(SanitizedChannel(channel))

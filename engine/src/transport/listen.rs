@@ -113,13 +113,14 @@ async fn secure(
 ) -> Result<(), String> {
     let mut stop = shared.stop.clone();
     let patience = shared.config.hello_timeout;
+    let own = shared.config.tls.as_ref().map(|tls| tls.cert_path());
     let shake_hands = async {
         let Some(config) = shared.taking().await else { return Ok(None) };
         match timeout(patience, TlsAcceptor::from(config).accept(tcp)).await {
             Ok(Ok(stream)) => Ok(Some(stream)),
             // A caller that disconnects before the handshake was only checking whether the port is open.
-            Ok(Err(e)) => handshake(&e, Side::Taken).map_or(Ok(None), Err),
-            Err(_) => Err(format!("it presented no certificate within {patience:?}")),
+            Ok(Err(e)) => handshake(&e, Side::Taken, own).map_or(Ok(None), Err),
+            Err(_) => Err(format!("it presented no certificate within {patience:?}; check that it uses TLS")),
         }
     };
     let stream = tokio::select! {

@@ -136,7 +136,8 @@ impl TransportShared {
     }
 
     pub(super) fn report_expiry(&self) {
-        let _ = self.incoming.send(Incoming::CertificateExpiry(self.config.tls.as_ref().and_then(|tls| tls.expires())));
+        let chain = self.config.tls.as_ref().map(|tls| tls.expiries()).unwrap_or_default();
+        let _ = self.incoming.send(Incoming::CertificateExpiry(chain.iter().map(|one| one.expires).min()));
     }
 
     fn tell(&self, news: Option<News>) {

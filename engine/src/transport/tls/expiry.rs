@@ -3,12 +3,40 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use x509_parser::parse_x509_certificate;
+
 use crate::transport::service::TransportShared;
 
-const DAY_S: u64 = 24 * 60 * 60;
-const WARNING_DAYS: u64 = 30;
+const HOUR_S: u64 = 60 * 60;
+const DAY_S: u64 = 24 * HOUR_S;
+const MAX_WARNING_S: u64 = 30 * DAY_S;
 /// A node that makes no new connections notices renewed files only through this check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The end of one certificate's validity, in seconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub struct Expiry {
+    pub expires: u64,
+    /// When the warnings begin.
+    pub renewal_due: u64,
+}
+
+impl Expiry {
+    pub fn of(der: &CertificateDer<'_>) -> Option<Expiry> {
+        let (_, certificate) = parse_x509_certificate(der).ok()?;
+        let validity = certificate.validity();
+        let [from, until] =
+            [validity.not_before, validity.not_after].map(|time| u64::try_from(time.timestamp()).unwrap_or(0));
+        Some(Expiry::new(from, until))
+    }
+
+    /// Automatic renewal usually happens with a third of the lifetime left, so a warning at a quarter means that it
+    /// has failed.
+    fn new(valid_from: u64, expires: u64) -> Expiry {
+        Expiry { expires, renewal_due: expires - MAX_WARNING_S.min(expires.saturating_sub(valid_from) / 4) }
+    }
+}
 
 /// Runs until the node stops, and logs at most one warning for each number of days left.
 pub(in crate::transport) async fn watch(shared: Arc<TransportShared>) {
@@ -18,7 +46,7 @@ pub(in crate::transport) async fn watch(shared: Arc<TransportShared>) {
     shared.report_expiry();
     loop {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        let warning = tls.expires().and_then(|expires| warning(expires, now));
+        let warning = warning(&tls.expiries(), now);
         if let Some(text) = warning.as_ref().filter(|_| warning != warned) {
             let path = tls.files.cert.display();
             let message = format!("the certificate {path} {text}; renew it, because new connections fail without it");
@@ -32,12 +60,16 @@ pub(in crate::transport) async fn watch(shared: Arc<TransportShared>) {
     }
 }
 
-fn warning(expires: u64, now: u64) -> Option<String> {
-    match expires.checked_sub(now).map(|left| left.div_ceil(DAY_S)) {
-        None => Some("has expired".into()),
-        Some(0 | 1) => Some("expires within a day".into()),
-        Some(days) => (days <= WARNING_DAYS).then(|| format!("expires within {days} days")),
-    }
+fn warning(chain: &[Expiry], now: u64) -> Option<String> {
+    let due = chain.iter().enumerate().filter(|(_, one)| one.renewal_due <= now);
+    let (position, first) = due.min_by_key(|(_, one)| one.expires)?;
+    let when = match first.expires.checked_sub(now) {
+        None => "has expired".into(),
+        Some(0..=HOUR_S) => "expires within an hour".into(),
+        Some(left) if left <= DAY_S => "expires within a day".into(),
+        Some(left) => format!("expires within {} days", left.div_ceil(DAY_S)),
+    };
+    Some(if position == 0 { when } else { format!("has an intermediate that {when}") })
 }
 
 #[cfg(test)]
@@ -45,9 +77,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_warning_starts_thirty_days_ahead() {
-        let texts = [30 * DAY_S + 1, 30 * DAY_S, DAY_S].map(|left| warning(100 + left, 100));
-        assert_eq!(texts, [None, Some("expires within 30 days".into()), Some("expires within a day".into())]);
-        assert_eq!(warning(99, 100).as_deref(), Some("has expired"));
+    fn the_warning_starts_with_a_quarter_of_the_lifetime_left_and_at_most_thirty_days_ahead() {
+        let cases = [
+            (365 * DAY_S, 30 * DAY_S, "expires within 30 days"),
+            (4 * DAY_S, DAY_S, "expires within a day"),
+            (HOUR_S, HOUR_S / 4, "expires within an hour"),
+        ];
+        for (lifetime, left, text) in cases {
+            let chain = [Expiry::new(0, lifetime)];
+            assert_eq!(warning(&chain, lifetime - left - 1), None);
+            assert_eq!(warning(&chain, lifetime - left).as_deref(), Some(text));
+            assert_eq!(warning(&chain, lifetime + 1).as_deref(), Some("has expired"));
+        }
+    }
+
+    #[test]
+    fn a_fresh_certificate_does_not_hide_an_old_intermediate() {
+        let now = 355 * DAY_S;
+        let chain = [Expiry::new(now, now + HOUR_S), Expiry::new(0, 365 * DAY_S)];
+        assert_eq!(warning(&chain, now).as_deref(), Some("has an intermediate that expires within 10 days"));
     }
 }

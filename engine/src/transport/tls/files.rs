@@ -8,14 +8,16 @@ use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::{ring, CryptoProvider};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{Error as PemError, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 
-use super::identity::{earliest_expiry, Identity};
+use super::expiry::Expiry;
+use super::identity::Identity;
+use super::pem;
 use super::reason::{certificate, KINDS};
 use crate::config::{Config, TlsFiles};
 use crate::error::{Error, ErrorCode, Result};
@@ -29,7 +31,7 @@ const H2: &[u8] = b"h2";
 pub struct Loaded {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
-    pub expires: Option<u64>,
+    pub expiries: Vec<Expiry>,
 }
 
 fn of_file(field: &str, path: &Path, what: impl std::fmt::Display) -> Error {
@@ -75,10 +77,11 @@ pub fn check(files: &TlsFiles) -> Result<()> {
 pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
     let provider = Arc::new(ring::default_provider());
     let chain = certificates("tls_cert", &files.cert)?;
-    let (key, expires) = (key(files)?, earliest_expiry(&chain));
+    let (key, expiries) = (key(files)?, chain.iter().filter_map(Expiry::of).collect());
     let mut roots = RootCertStore::empty();
-    for root in certificates("tls_ca", &files.ca)? {
-        roots.add(root).map_err(|e| of_file("tls_ca", &files.ca, format_args!("not a CA certificate: {e}")))?;
+    for (number, root) in (1..).zip(certificates("tls_ca", &files.ca)?) {
+        let unusable = |e| of_file("tls_ca", &files.ca, format_args!("certificate {number} {}", certificate(&e)));
+        roots.add(root).map_err(unusable)?;
     }
     let roots = Arc::new(roots);
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
@@ -96,7 +99,8 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
                 files.cert.display()
             ),
         ),
-        other => of_file("tls_key", &files.key, format_args!("cannot be used ({other}): {KINDS}")),
+        rustls::Error::InvalidCertificate(_) => of_file("tls_cert", &files.cert, certificate(&e)),
+        _ => of_file("tls_key", &files.key, format_args!("is damaged, or of an unsupported type: {KINDS}")),
     };
     let versions = |e: rustls::Error| Error::not_done(ErrorCode::Internal, format!("TLS cannot be set up: {e}"));
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -118,18 +122,23 @@ pub fn load(files: &TlsFiles, own: Option<&ServerName<'_>>) -> Result<Loaded> {
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     client.resumption = Resumption::disabled();
-    Ok(Loaded { server: Arc::new(server), client: Arc::new(client), expires })
+    Ok(Loaded { server: Arc::new(server), client: Arc::new(client), expiries })
 }
 
 fn key(files: &TlsFiles) -> Result<PrivateKeyDer<'static>> {
     let bytes = read("tls_key", &files.key)?;
-    let why = if bytes.windows(9).any(|w| w == b"ENCRYPTED") {
+    let is_encrypted = bytes.windows(9).any(|w| w == b"ENCRYPTED");
+    let why = if is_encrypted {
         "the key is encrypted; provide it without a passphrase, in a file that only this application's user \
          can read"
     } else {
-        "contains no private key in PEM format (PRIVATE KEY)"
+        "contains no private key in PEM format (PRIVATE KEY); check the path, or convert the key with openssl pkey"
     };
-    PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| of_file("tls_key", &files.key, why))
+    PrivateKeyDer::from_pem_slice(&bytes).map_err(|e| match e {
+        PemError::NoItemsFound => of_file("tls_key", &files.key, why),
+        _ if is_encrypted => of_file("tls_key", &files.key, why),
+        _ => of_file("tls_key", &files.key, pem::damage(&e)),
+    })
 }
 
 /// Verifies this node's certificate as the other members will, so that any problem is reported on the node that has
@@ -161,16 +170,17 @@ fn read(field: &str, path: &Path) -> Result<Vec<u8>> {
     File::open(path)
         .and_then(|file| file.take(MAX_FILE).read_to_end(&mut bytes))
         .map_err(|e| of_file(field, path, format_args!("cannot be read: {e}; check the path and its permissions")))?;
-    Ok(bytes)
+    Ok(pem::normalized(&bytes))
 }
 
 fn certificates(field: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let bytes = read(field, path)?;
     let all: Vec<_> = CertificateDer::pem_slice_iter(&bytes)
         .collect::<Result<_, _>>()
-        .map_err(|e| of_file(field, path, format_args!("is not in PEM format: {e}")))?;
+        .map_err(|e| of_file(field, path, pem::damage(&e)))?;
     if all.is_empty() {
-        return Err(of_file(field, path, "contains no certificate in PEM format (CERTIFICATE)"));
+        let why = "contains no certificate in PEM format (CERTIFICATE); check the path, or convert the file with openssl x509";
+        return Err(of_file(field, path, why));
     }
     Ok(all)
 }

@@ -1,8 +1,10 @@
-//! Reads the name, the role and the expiry time from a certificate (S32, roles).
+//! Reads the name and the role from a certificate (S32, roles).
 
 use std::fmt;
+use std::net::IpAddr;
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
@@ -42,7 +44,7 @@ impl fmt::Display for Role {
 /// The owner of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The subject's common name, or the whole subject if it has none.
+    /// The first that the certificate has of: a common name, a subject alternative name, a subject, a serial number.
     pub name: String,
     /// The role that the certificate grants, or the reason why it grants nothing. The reason completes the phrase
     /// "the certificate".
@@ -53,11 +55,9 @@ impl Identity {
     /// Reads the first certificate of a chain. One without a role has all rights, unless `require_role` is set.
     pub fn of(chain: Option<&[CertificateDer<'_>]>, require_role: bool) -> Identity {
         let Some(Ok((_, certificate))) = chain.and_then(<[_]>::first).map(|leaf| parse_x509_certificate(leaf)) else {
-            return Identity { name: String::new(), role: Err("cannot be parsed; issue a new one".into()) };
+            return Identity { name: "unknown".into(), role: Err("cannot be parsed; issue a new one".into()) };
         };
-        let subject = certificate.subject();
-        let common_name = subject.iter_common_name().find_map(|name| name.as_str().ok());
-        let name = shortened(&common_name.map_or_else(|| subject.to_string(), str::to_owned));
+        let name = shortened(&name_of(&certificate));
         let role = match certificate.subject_alternative_name() {
             Ok(names) => role_in(names.map_or(&[], |names| &names.value.general_names), require_role),
             Err(_) => Err("has malformed subject alternative names; issue a new one".into()),
@@ -72,6 +72,25 @@ impl Identity {
             role => Err(format!("has the role {role}, but a node needs one with {ROLE_SCHEME}:node")),
         }
     }
+}
+
+fn name_of(certificate: &X509Certificate<'_>) -> String {
+    let subject = certificate.subject();
+    let common_names = subject.iter_common_name().filter_map(|name| name.as_str().ok().map(str::to_owned));
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    let alternatives = extension.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
+        GeneralName::URI(uri) if resembles_role(&uri.to_ascii_lowercase()) => None,
+        GeneralName::DNSName(text) | GeneralName::RFC822Name(text) | GeneralName::URI(text) => Some((*text).to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok().map(|ip| ip.to_string())
+        }
+        _ => None,
+    });
+    let mut names = common_names.chain(alternatives).chain([subject.to_string()]);
+    names
+        .find(|name| !name.trim().is_empty())
+        .unwrap_or_else(|| format!("serial {}", certificate.raw_serial_as_string()))
 }
 
 /// A misspelt role must not count as a missing one, which has all rights. So any URI that resembles a role has to be
@@ -102,15 +121,39 @@ fn shortened(text: &str) -> String {
     text.chars().take(MAX_SHOWN).collect()
 }
 
-/// Returns when the first certificate of the chain expires, in seconds since 1970.
-pub fn earliest_expiry(chain: &[CertificateDer<'_>]) -> Option<u64> {
-    let parsed = chain.iter().filter_map(|der| parse_x509_certificate(der).ok());
-    parsed.map(|(_, certificate)| u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0)).min()
-}
-
 #[cfg(test)]
 mod tests {
+    use rcgen::{DistinguishedName, DnType, SanType};
+    use tokio_rustls::rustls::pki_types::pem::PemObject;
+
+    use super::super::test_ca::Ca;
     use super::*;
+
+    #[test]
+    fn every_certificate_has_a_name() {
+        let uri = |text: &str| SanType::URI(text.try_into().unwrap());
+        let dns = || SanType::DnsName("a.example".try_into().unwrap());
+        let role = || uri("Raftify-Role:admin");
+        let cases = [
+            (Some((DnType::CommonName, "web")), vec![dns()], "web"),
+            (Some((DnType::CommonName, " ")), vec![dns()], "a.example"),
+            (Some((DnType::OrganizationName, "Shop")), vec![dns()], "a.example"),
+            (Some((DnType::OrganizationName, "Shop")), vec![role()], "O=Shop"),
+            (None, vec![role(), uri("spiffe://shop/web")], "spiffe://shop/web"),
+            (None, vec![SanType::Rfc822Name("ann@a.example".try_into().unwrap())], "ann@a.example"),
+            (None, vec![SanType::IpAddress("::1".parse().unwrap())], "::1"),
+            (None, vec![role()], "serial 12:34"),
+        ];
+        for (subject, names, expected) in cases {
+            let pair = Ca::new("ours").issue(|p| {
+                p.distinguished_name = DistinguishedName::new();
+                subject.into_iter().for_each(|(kind, text)| p.distinguished_name.push(kind, text));
+                (p.subject_alt_names, p.serial_number) = (names, Some(vec![0x12, 0x34].into()));
+            });
+            let chain = [CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap()];
+            assert_eq!(Identity::of(Some(&chain), false).name, expected);
+        }
+    }
 
     fn role(uris: &[&str], require_role: bool) -> Result<Role, String> {
         role_in(&uris.iter().map(|uri| GeneralName::URI(uri)).collect::<Vec<_>>(), require_role)

@@ -9,6 +9,7 @@
 pub(super) mod expiry;
 pub(super) mod files;
 pub(super) mod identity;
+mod pem;
 pub(super) mod reason;
 #[cfg(test)]
 pub(crate) mod test_ca;
@@ -16,6 +17,7 @@ pub(crate) mod test_ca;
 mod tests;
 
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -29,6 +31,7 @@ use crate::address;
 use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
+use expiry::Expiry;
 use files::{check, load, server_name, Loaded};
 use identity::Identity;
 
@@ -82,6 +85,8 @@ impl std::fmt::Debug for Tls {
 #[derive(Clone, Debug)]
 pub struct Dialling {
     pub config: Arc<ClientConfig>,
+    /// The file of this side's certificate, for error messages.
+    pub cert: PathBuf,
     name: Option<ServerName<'static>>,
     require_role: bool,
 }
@@ -191,7 +196,15 @@ impl Tls {
     pub async fn dialling(self: &Arc<Self>) -> (Dialling, Option<News>) {
         let (loaded, news) = self.current().await;
         let name = server_name(&self.files.server_name);
-        (Dialling { config: loaded.client, name, require_role: self.files.require_role }, news)
+        (
+            Dialling {
+                config: loaded.client,
+                cert: self.files.cert.clone(),
+                name,
+                require_role: self.files.require_role,
+            },
+            news,
+        )
     }
 
     /// Returns the owner of a verified certificate.
@@ -199,9 +212,13 @@ impl Tls {
         Identity::of(chain, self.files.require_role)
     }
 
-    /// When the active certificate or one of its intermediates expires, in seconds since 1970.
-    pub(super) fn expires(&self) -> Option<u64> {
-        lock(&self.present).loaded.expires
+    pub(super) fn cert_path(&self) -> &Path {
+        &self.files.cert
+    }
+
+    /// Returns the expiry of the active certificate, followed by those of its intermediates.
+    pub(super) fn expiries(&self) -> Vec<Expiry> {
+        lock(&self.present).loaded.expiries.clone()
     }
 
     pub async fn taking(self: &Arc<Self>) -> (Arc<ServerConfig>, Option<News>) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rcgen::{date_time_ymd, ExtendedKeyUsagePurpose, SanType};
+use rcgen::{date_time_ymd, BasicConstraints, CustomExtension, ExtendedKeyUsagePurpose, IsCa, SanType};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -64,8 +64,12 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
         key: "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n".into(),
         ..good()
     };
+    let namesake = Ca::new("ours");
+    let damaged = format!("{}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", ca.pem);
+    let mut critical = CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+    critical.set_criticality(true);
     let only = |purpose| ca.issue(|p| p.extended_key_usages = vec![purpose]);
-    let cases: [(&str, Pair, &str, &str, &str); 12] = [
+    let cases: [(&str, Pair, &str, &str, &str); 17] = [
         ("not PEM", Pair { cert: "hello".into(), ..good() }, &ca.pem, "tls_cert", "contains no certificate"),
         (
             "a key for a certificate",
@@ -81,7 +85,24 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
         ("another's CA", good(), &other.pem, "tls_cert", "is not signed by a CA in tls_ca"),
         ("expired", ca.issue(|p| p.not_after = date_time_ymd(2020, 1, 1)), &ca.pem, "tls_cert", "has expired"),
         ("too early", ca.issue(|p| p.not_before = date_time_ymd(4000, 1, 1)), &ca.pem, "tls_cert", "is not valid yet"),
-        ("another host", named("a.example"), &ca.pem, "tls_cert", "a.example\"), not 127.0.0.1"),
+        ("another host", named("a.example"), &ca.pem, "tls_cert", "is valid for a.example, not 127.0.0.1"),
+        ("no host", ca.issue(|p| p.subject_alt_names.clear()), &ca.pem, "tls_cert", "the common name does not count"),
+        (
+            "a CA's",
+            ca.issue(|p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
+            &ca.pem,
+            "tls_cert",
+            "is a CA certificate; use",
+        ),
+        ("a namesake's CA", good(), &namesake.pem, "tls_cert", "although one has its issuer's name"),
+        (
+            "a critical extension",
+            ca.issue(|p| p.custom_extensions = vec![critical]),
+            &ca.pem,
+            "tls_cert",
+            "unsupported critical extension; issue",
+        ),
+        ("a damaged CA", good(), &damaged, "tls_ca", "certificate 2 is not a valid X.509 certificate"),
         ("a client's", only(ExtendedKeyUsagePurpose::ClientAuth), &ca.pem, "tls_cert", "serverAuth"),
         (
             "a server's",
@@ -171,7 +192,7 @@ fn who_has_no_good_certificate_gets_nowhere_and_both_sides_say_why() {
         // the text that the other node logs.
         let cases = [
             (None, "Tls", "requires TLS; set tls_cert", "it does not use TLS"),
-            (Some((&strange, &ca.pem)), "Tls", "rejected this side's certificate", "is not signed by a CA in tls_ca"),
+            (Some((&strange, &ca.pem)), "Tls", "cert.pem to its tls_ca", "is not signed by a CA in tls_ca"),
             (
                 Some((&strange, &other.pem)),
                 "Tls",
