@@ -44,6 +44,7 @@ pub fn all(scenario: Scenario, bound: usize) {
 }
 
 /// Whether the scenario fails within the given number of schedules, which are chosen from a fixed seed.
+#[cfg(feature = "mistakes")]
 pub fn finds(scenario: Scenario, schedules: usize) -> bool {
     let failed = |scheduler: Box<dyn FnOnce() + Send>| std::thread::spawn(scheduler).join().is_err();
     let half = schedules / 2;

@@ -14,7 +14,7 @@ mod system;
 
 include!(concat!(env!("OUT_DIR"), "/worlds.rs"));
 
-use explore::{all, finds, sample};
+use explore::{all, sample};
 
 /// Checks that the schedules have produced each of these outcomes. A race that always ends the same way tests
 /// nothing.
@@ -107,7 +107,7 @@ macro_rules! found {
             $(#[cfg($mistake)]
             #[test]
             fn $mistake() {
-                assert!(super::finds(super::$mistake::$scenario::$test, 10_000), "{} was not found", stringify!($mistake));
+                assert!(super::explore::finds(super::$mistake::$scenario::$test, 10_000), "{} was not found", stringify!($mistake));
             })*
         }
 
