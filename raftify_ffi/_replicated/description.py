@@ -9,7 +9,8 @@ from typing import Any, Literal
 import msgspec
 from msgspec import msgpack
 
-from .codec.additions import strip
+from .codec.additions import Default, strip
+from .codec.annotations import Kind, kind_at
 from .formats import NEWEST_FORMAT
 from .layout import Layout, Part
 from .methods import Query
@@ -27,6 +28,10 @@ class ParameterDescription(msgspec.Struct, omit_defaults=True):
     default: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     #: Whether the parameter is keyword-only.
     by_name: bool = False
+    #: If records within the type have gained fields: its text in the earlier versions, newest first, and the defaults
+    #: that complete such a value.
+    older_types: list[str] = []
+    added: list[Default] = []
 
 
 class MethodDescription(msgspec.Struct, omit_defaults=True):
@@ -74,7 +79,14 @@ def query_at(method: object, version: int) -> Signature | None:
     """Returns the signature of a query in a class version, or None if `method` is not a query of that version."""
     if not isinstance(method, Query) or (method.since or 0) > version:
         return None
-    return signature_of(method).for_queries(version)
+    signature = signature_of(method)
+    return _for_queries(signature, version) if signature.marks else signature
+
+
+@functools.cache
+def _for_queries(signature: Signature, version: int) -> Signature:
+    """Returns the signature in a class version, which also runs the queries of older callers."""
+    return signature.at(version).accepting(one.default for one in signature.additions if one.version <= version)
 
 
 def description_of(interface: Interface) -> Description:
@@ -106,15 +118,18 @@ def _methods(commands: dict[str, Signature], queries: dict[str, Signature]) -> l
 
 
 def describe_method(name: str, kind: Literal["command", "query"], signature: Signature) -> MethodDescription:
-    parameters = [
-        ParameterDescription(
-            name,
-            signature.kinds[name].text,
-            msgspec.UNSET
-            if one.default is one.empty
-            else msgspec.Raw(strip(msgpack.encode(one.default), signature.kinds[name].hidden)),
-            one.kind is inspect.Parameter.KEYWORD_ONLY,
-        )
-        for name, one in signature.parameters.items()
-    ]
-    return MethodDescription(name, kind, parameters, signature.result_text)
+    parameters = [_describe_parameter(one, signature.kinds[one.name]) for one in signature.parameters.values()]
+    return MethodDescription(name, kind, parameters, signature.result_kind.text)
+
+
+def _describe_parameter(parameter: inspect.Parameter, kind: Kind) -> ParameterDescription:
+    has_default = parameter.default is not parameter.empty
+    added = [one.default for one in kind.additions if one not in kind.hidden]
+    return ParameterDescription(
+        parameter.name,
+        kind.text,
+        msgspec.Raw(strip(msgpack.encode(parameter.default), kind.hidden)) if has_default else msgspec.UNSET,
+        parameter.kind is inspect.Parameter.KEYWORD_ONLY,
+        [kind_at(kind, version - 1).text for version in sorted({one.version for one in added}, reverse=True)],
+        added,
+    )

@@ -122,6 +122,6 @@ def _read(signature: Signature, answer: bytes) -> Any:
         return signature.result(answer)
     except (ValueError, msgspec.MsgspecError) as error:
         raise RaftError(
-            f"{signature.where}: the result does not match the type {signature.result_text} that this application "
+            f"{signature.where}: the result does not match the type {signature.result_kind.text} that this application "
             f"declares ({error}); use the same class definition as the nodes"
         ) from None

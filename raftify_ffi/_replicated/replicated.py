@@ -76,7 +76,7 @@ class Interface:
     @property
     def digest(self) -> bytes:
         """A hash of the version. Members compare it, so that no version is activated on which they disagree."""
-        return hashlib.sha256(msgpack.encode(self.in_format(1).described())).digest()[:16]
+        return hash_of(self.in_format(1).described())
 
     def beginning(self, command: str, version: int | None = None) -> bytes:
         """Returns the prefix of every encoded call of the command: a four-element array, up to the arguments."""
@@ -98,6 +98,10 @@ class Interface:
             "fields": dict(sorted(fields.items())),
             "commands": {name: signature.text for name, signature in sorted(commands.items())},
         }
+
+
+def hash_of(description: dict[str, Any]) -> bytes:
+    return hashlib.sha256(msgpack.encode(description)).digest()[:16]
 
 
 class Declared(NamedTuple):
@@ -194,16 +198,15 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             raise TypeError(f"{where} is both a field and a {method.what}; rename one of them")
         types_here = {} if method.home is None else given.get(method.home, {})
         annotations = method_hints(method.function, method.home or cls, names)
-        method.signature = Signature(
-            where, method.function, {name: filled(one, types_here) for name, one in annotations.items()}
-        )
+        annotations = {name: filled(one, types_here) for name, one in annotations.items()}
+        frees_space = isinstance(method, Command) and method.frees_space
+        method.signature = Signature.declare(where, method.function, annotations, frees_space)
         declared = (method.changed, None if isinstance(method, Command) else method.since)
         marks |= {mark: where for mark in (*method.signature.marks, *declared) if mark is not None}
         if isinstance(method, Command):
             if method.name in commands:
                 raise TypeError(f"{where}: another command already uses the name {method.name!r} in the log")
             commands[method.name] = method.signature
-            method.signature.frees_space = method.frees_space
             if method.since is not None:
                 since[method.name] = method.since
             if method.formats is not None:

@@ -1,80 +1,80 @@
-"""Encodes and decodes the arguments and result of a command or query. Every argument is always sent, by name."""
+"""The signature of a command or query in one class version: it encodes calls, runs them, and decodes their results."""
 
 from __future__ import annotations
 
 import copy
+import dataclasses
 import functools
 import inspect
 from collections.abc import Callable, Iterable, Mapping
+from types import MappingProxyType
 from typing import Any, Final
 
 import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument, Refused
-from .._ffi.logs import raft_log
-from .._util.canonical import ordered
+from .arguments import ArgumentCodec
 from .codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
-from .codec.annotations import kind_at, look
-from .codec.compare import identical, loss
-from .codec.validation import check_shape
-from .codec.values import Codec, answering, has_offsets, is_exact
+from .codec.annotations import Kind, kind_at, look
+from .codec.values import Codec, answering
 from .context import RUNNING
+from .query_check import QueryCheck
 
 _encode: Final = msgpack.Encoder().encode
 _NONE: Final = _encode(None)
-_values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter
 _SUPPORTED_PARAMETER_KINDS: Final = (
     _Parameter.POSITIONAL_ONLY,
     _Parameter.POSITIONAL_OR_KEYWORD,
     _Parameter.KEYWORD_ONLY,
 )
-#: How many calls of a query are checked for changes to the state.
-_MAX_CHECKED_CALLS: Final = 100
-#: The types of fields that grow and shrink in place.
-_RESIZABLE_TYPES: Final = frozenset((dict, list, set))
 
 
+@dataclasses.dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Signature:
-    """The signature of a command or query. It is built when the class is defined, and raises `TypeError` if the method
-    cannot be called remotely.
-    """
+    """An immutable signature. `declare` builds that of the newest version, and `at` derives the others from it."""
 
-    def __init__(self, where: str, function: Callable[..., Any], hints: Mapping[str, Any]) -> None:
-        self.where = where
-        self.function = function
-        #: Whether the command is accepted above the state quota, or a function that decides it for each call.
-        self.frees_space: bool | Callable[..., object] = False
-        if (
-            inspect.iscoroutinefunction(function)
-            or inspect.isasyncgenfunction(function)
-            or inspect.isgeneratorfunction(function)
-        ):
-            raise TypeError(
-                f"{where} must not be {'a generator' if inspect.isgeneratorfunction(function) else 'async'}, because "
-                "other calls could see a partly updated state; make it a regular method, and await any I/O before or "
-                "after the call"
-            )
-        self._signature = inspect.signature(function)
-        _, *parameters = self._signature.parameters.values()
-        for one in parameters:
-            if one.kind not in _SUPPORTED_PARAMETER_KINDS:
-                raise TypeError(
-                    f"{where}: {one} is not supported, because arguments are sent by name; declare each parameter, or "
-                    "accept a list or a dict"
-                )
-            if one.name not in hints:
-                raise TypeError(f"{where}: {one.name} needs a type annotation, which determines how it is serialized")
-        if "return" not in hints:
-            raise TypeError(f"{where}: a return annotation is required; write `-> None` if the method returns nothing")
+    where: str
+    function: Callable[..., Any]
+    #: Whether the command is accepted above the state quota, or a function that decides it for each call.
+    frees_space: bool | Callable[..., object]
+    #: The parameters and their type information, by name.
+    parameters: Mapping[str, inspect.Parameter]
+    kinds: Mapping[str, Kind]
+    result_kind: Kind
+    #: Decodes a result.
+    result: Callable[[Any], Any]
+    #: The arguments, and the record fields within them, that are marked with `Since`, oldest first.
+    additions: tuple[Addition, ...]
+    #: The versions that added something to the arguments or the result.
+    marks: frozenset[int]
+    _arguments: ArgumentCodec
+    _answer: Callable[..., bytes]
+    _may_return_none: bool
+    _query_check: QueryCheck
+    #: For a derived signature: the declared one, the class version if it is older, and the defaults added to each call.
+    _origin: Signature | None = None
+    _version: int | None = None
+    _defaults: tuple[Default, ...] = ()
+
+    @classmethod
+    def declare(
+        cls,
+        where: str,
+        function: Callable[..., Any],
+        hints: Mapping[str, Any],
+        frees_space: bool | Callable[..., object],
+    ) -> Signature:
+        """Inspects a method. Raises `TypeError` if it cannot be called remotely."""
+        signature = inspect.signature(function)
+        _, *parameters = signature.parameters.values()
+        _check_method(where, function, parameters, hints)
         markers = {one.name: split_marker(hints[one.name]) for one in parameters}
-        hints = {**hints, **{name: annotation for name, (annotation, _) in markers.items()}}
-        #: The type information of each parameter.
-        self.kinds = kinds = {one.name: look_at(f"{where}: {one.name}", hints[one.name]) for one in parameters}
+        kinds = {name: look_at(f"{where}: {name}", annotation) for name, (annotation, _) in markers.items()}
         for one in parameters:
             if one.default is not _Parameter.empty:
-                _check_default(f"{where}: {one}", one.default, hints[one.name])
+                _check_default(f"{where}: {one}", one.default, kinds[one.name].annotation)
         result = look_at(f"{where}: return type", hints["return"])
         additions: list[Addition] = []
         for one in parameters:
@@ -85,89 +85,67 @@ class Signature:
                 factory = None if one.default is one.empty else functools.partial(copy.copy, one.default)
                 inner = kinds[one.name].additions
                 additions += added(f"{where}({one.name})", one.name, marker.version, annotation, factory, inner)
-        #: The arguments, and the dataclass fields within them, that are marked with `Since`, oldest first.
-        self.additions = sorted(additions, key=lambda one: one.version)
-        #: The versions that added something to the arguments or the result.
-        self.marks = {one.version for one in (*additions, *result.additions)}
-        #: The signature as declared. `at` and `accepting` return copies of it.
-        self.declared = self
-        self._at: dict[int, Signature] = {}
-        #: The class version of such a copy, and the defaults that it adds to each call.
-        self._version: int | None = None
-        self._defaults: tuple[Default, ...] = ()
-        self.result_kind = result
-        #: The `inspect.Parameter` objects, by name.
-        self.parameters = {one.name: one for one in parameters}
-        self._describe()
-        #: Whether every parameter is positional-or-keyword. With keyword-only parameters among the others, msgspec's
-        #: constructor would accept arguments that Python rejects.
-        self._plain = all(one.kind is _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
-        self._named = [one.name for one in parameters if one.kind is _Parameter.KEYWORD_ONLY]
-        self._arguments = msgspec.defstruct(
-            "Arguments", [(name, kind.annotation) for name, kind in kinds.items()], forbid_unknown_fields=True
+        return cls(
+            where=where,
+            function=function,
+            frees_space=frees_space,
+            parameters=MappingProxyType({one.name: one for one in parameters}),
+            kinds=MappingProxyType(kinds),
+            result_kind=result,
+            result=Codec(result).read_result,
+            additions=tuple(sorted(additions, key=lambda one: one.version)),
+            marks=frozenset(one.version for one in (*additions, *result.additions)),
+            _arguments=ArgumentCodec(signature, kinds),
+            _answer=answering(result),
+            _may_return_none=type(None) in result.exact,
+            _query_check=QueryCheck(where),
         )
-        if self._plain:
-            self._call = msgspec.defstruct("Call", [_with_default(one, hints[one.name]) for one in parameters])
-        self._decode = msgpack.Decoder(self._arguments).decode
-        #: Whether the codec may accept arguments that are encoded differently than Python would encode them.
-        self._exactly = any(kind.loose or kind.dates for kind in kinds.values())
-        #: Whether the decoded arguments may differ even if they are encoded as Python would encode them.
-        self._closely = any(kind.sparse or kind.dates for kind in kinds.values())
-        #: The positions of the arguments that decoding could change. All others are plain scalars.
-        self._compared = [number for number, kind in enumerate(kinds.values()) if not kind.scalar]
-        self._dates = any(kind.dates for kind in kinds.values())
-        self._unassigned = any(kind.unassigned for kind in kinds.values())
-        self._answer = answering(result)
-        self._may_return_none = type(None) in result.exact
-        #: Decodes a result.
-        self.result = Codec(result).read_result
-        #: How many more calls are checked for state changes when it runs as a query.
-        self._looks_left = _MAX_CHECKED_CALLS
 
-    def _describe(self) -> None:
-        named = [f"{name}: {kind.text}" for name, kind in self.kinds.items()]
-        self.result_text = result = self.result_kind.text
-        #: The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter.
-        self.text = f"({', '.join(sorted(named))}) -> {result}"
-        #: The method as shown in messages.
-        self._shown = f"{self.where}({', '.join(named)}) -> {result}"
+    @property
+    def declared(self) -> Signature:
+        """The signature as declared, which all versions of one method have in common."""
+        return self._origin or self
+
+    @property
+    def text(self) -> str:
+        """The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter."""
+        return f"({', '.join(sorted(self._typed_names()))}) -> {self.result_kind.text}"
+
+    @property
+    def _shown(self) -> str:
+        """The method as shown in messages."""
+        return f"{self.where}({', '.join(self._typed_names())}) -> {self.result_kind.text}"
+
+    def _typed_names(self) -> list[str]:
+        return [f"{name}: {kind.text}" for name, kind in self.kinds.items()]
 
     # ---- versions ----------------------------------------------------------------------------------------------------
 
     def at(self, version: int) -> Signature:
-        """Returns the signature in a class version, without the arguments and dataclass fields that were added later."""
+        """Returns the signature in a class version, without the arguments and record fields that were added later."""
+        declared = self.declared
         if version >= max(self.marks, default=0):
-            return self
-        if version not in self._at:
-            hidden = [one for one in self.additions if one.version > version]
-            older = self.accepting([one.default for one in hidden])
-            older._version = version
-            absent = {one.name for one in hidden if not one.default.path}
-            older.kinds = {name: kind_at(kind, version) for name, kind in self.kinds.items() if name not in absent}
-            older.parameters = {name: self.parameters[name] for name in older.kinds}
-            older.result_kind = kind_at(self.result_kind, version)
-            older._describe()
-            if older.result_kind.hidden:
-                older._answer = functools.partial(_older_answer, self._answer, older.result_kind.hidden)
-            self._at[version] = older
-        return self._at[version]
+            return declared
+        hidden = [one for one in self.additions if one.version > version]
+        absent = {one.name for one in hidden if not one.default.path}
+        kinds = {name: kind_at(kind, version) for name, kind in declared.kinds.items() if name not in absent}
+        result, answer = kind_at(declared.result_kind, version), declared._answer
+        return dataclasses.replace(
+            declared,
+            parameters=MappingProxyType({name: declared.parameters[name] for name in kinds}),
+            kinds=MappingProxyType(kinds),
+            result_kind=result,
+            _answer=functools.partial(_older_answer, answer, result.hidden) if result.hidden else answer,
+            _origin=declared,
+            _version=version,
+            _defaults=tuple(one.default for one in hidden),
+        )
 
     def accepting(self, defaults: Iterable[Default]) -> Signature:
         """Returns a signature that also runs the calls of older callers, which lack these arguments and fields."""
         if not (defaults := tuple(defaults)):
             return self
-        other = copy.copy(self)
-        vars(other).pop("ask", None)  # it may be bound to this signature
-        other._defaults = (*defaults, *self._defaults)
-        return other
-
-    def for_queries(self, version: int) -> Signature:
-        """Like `at`, but also runs the queries of older callers."""
-        if -version not in self._at:
-            self._at[-version] = self.at(version).accepting(
-                one.default for one in self.additions if one.version <= version
-            )
-        return self._at[-version]
+        return dataclasses.replace(self, _origin=self.declared, _defaults=(*defaults, *self._defaults))
 
     def write_oldest(self, arguments: tuple[Any, ...], named: dict[str, Any], version: int) -> tuple[int, bytes]:
         """Encodes a call in the oldest version, from `version` on, that can express it. Returns that version too."""
@@ -188,22 +166,12 @@ class Signature:
         if self._version is not None:
             return self._write_older(arguments, named, self._version)
         try:
-            if self._plain:
-                call = self._call(*arguments, **named)
-            else:
-                bound = self._signature.bind(None, *arguments, **named)
-                bound.apply_defaults()
-                call = self._arguments(*list(bound.arguments.values())[1:])
-            if self._compared:
-                return self._write_compared(call)
-            data = _encode(call)
-            self._decode(data)
+            return self._arguments.write(arguments, named)
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             hint = ""
             if "timeout" in named and "timeout" not in self.kinds:
                 hint = f"; to set a timeout, write within({named['timeout']!r}).call(…)"
             raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
-        return data
 
     def _write_older(self, arguments: tuple[Any, ...], named: dict[str, Any], active: int) -> bytes:
         data = self.declared.write(arguments, named)
@@ -218,56 +186,27 @@ class Signature:
                 data={"version": active},
             ).of_the_library() from None
 
-    def _write_compared(self, call: Any) -> bytes:
-        """Encodes the arguments, and raises if one of them would lose data on its way to the nodes."""
-        # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require every field.
-        data = _encode(ordered(call, offsets=True)) if self._unassigned else self._encode(call)
-        read = self._decode(data)
-        sent, received = _values_of(call), _values_of(read)
-        for number in self._compared:
-            if not identical(sent[number], received[number]):
-                break
-        else:
-            return data
-        for (name, kind), value, decoded in zip(self.kinds.items(), sent, received):
-            if lost := loss(value, decoded):
-                hint = (
-                    "; __post_init__ runs again on each node and must leave the fields unchanged" if kind.hooks else ""
-                )
-                raise TypeError(f"{name} contains {lost}{hint}")
-        return _encode(ordered(read, offsets=True)) if self._exactly else data
-
-    def _encode(self, call: Any) -> bytes:
-        return _encode(ordered(call, offsets=True) if self._dates and has_offsets(call) else call)
-
     def values(self, data: msgspec.Raw) -> tuple[Any, ...]:
         """Decodes the arguments of a call. Raises `ValueError` if the codec accepts several encodings of them."""
-        if self._exactly:
+        if self._arguments.is_ambiguous:
             raise ValueError(f"the arguments of {self.where} have more than one possible encoding")
-        return _values_of(self._decode(data))
+        return self._arguments.read(data, None)
 
     def run(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
     ) -> bytes:
-        """Runs the method on a node and returns its encoded result. The types are checked again, because the caller is
-        not trusted. `ended` is called after the method returns and before the result is encoded.
+        """Runs the method on a node and returns its encoded result. `ended` is called after the method returns and
+        before the result is encoded.
         """
         try:
             if self._defaults:
                 data = fill(data, self._defaults, self._version)
-            read = self._decode(data)
-            if self._exactly:
-                again = self._encode(read) if self._dates and is_exact(state) else _encode(read)
-                if self._closely or bytes(data) != again:
-                    check_shape(data, read, again)
-                    if not is_exact(state):
-                        read = self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
+            arguments = self._arguments.read(data, state)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise Refused(f"{self._shown}: {error}", code="raftify.wrong_call") from None
-        arguments = _values_of(read)
-        if self._named:
-            split = len(arguments) - len(self._named)
-            value = self.function(state, *arguments[:split], **dict(zip(self._named, arguments[split:])))
+        if named := self._arguments.keyword_only:
+            split = len(arguments) - len(named)
+            value = self.function(state, *arguments[:split], **dict(zip(named, arguments[split:])))
         else:
             value = self.function(state, *arguments)
         if ended is not None:
@@ -284,30 +223,16 @@ class Signature:
 
     def test(self, condition: Callable[..., object], state: object, data: bytes | msgspec.Raw) -> bool:
         """Calls `condition` in place of the method, with the same arguments."""
-        probe = copy.copy(self)
-        probe.function, probe._answer = condition, lambda value, _: b"true" if value else b""
+        probe = dataclasses.replace(self, function=condition, _answer=lambda value, _: b"true" if value else b"")
         return probe.run(state, data) == b"true"
 
     def ask(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
     ) -> bytes:
-        """Runs the method as a query, and logs an error if it changes the state, which would affect only this node. The
-        check costs more than most queries, so only the first calls are checked.
-        """
-        self._looks_left -= 1
-        if self._looks_left <= 0:
-            self.ask = self.run  # type: ignore[method-assign]
-        before = [(name, one, _size(one)) for name, one in list(vars(state).items())]
-        answer = self.run(state, data, ended)
-        now = vars(state)
-        changed = [name for name, one, size in before if now.get(name) is not one or _size(one) != size]
-        if changed:
-            self.ask = self.run  # type: ignore[method-assign]
-            raft_log.error(
-                "%s is a query, but it changed %s on this node only, so the nodes have diverged; mark it with @command",
-                self.where, ", ".join(changed), extra={"node_id": None, "term": None},
-            )  # fmt: skip
-        return answer
+        """Runs the method as a query."""
+        if self._query_check.calls_left > 0:
+            return self._query_check.run(state, functools.partial(self.run, state, data, ended))
+        return self.run(state, data, ended)
 
 
 def _older_answer(answer: Callable[..., bytes], hidden: Iterable[Addition], value: Any, state: Any) -> bytes:
@@ -319,9 +244,29 @@ def _older_answer(answer: Callable[..., bytes], hidden: Iterable[Addition], valu
         RUNNING.drafts = drafts
 
 
-def _size(field: Any) -> int:
-    """Returns the length of a field that is a collection, otherwise 0."""
-    return len(field) if type(field) in _RESIZABLE_TYPES else 0
+def _check_method(
+    where: str, function: Callable[..., Any], parameters: list[inspect.Parameter], hints: Mapping[str, Any]
+) -> None:
+    if (
+        inspect.iscoroutinefunction(function)
+        or inspect.isasyncgenfunction(function)
+        or inspect.isgeneratorfunction(function)
+    ):
+        raise TypeError(
+            f"{where} must not be {'a generator' if inspect.isgeneratorfunction(function) else 'async'}, because "
+            "other calls could see a partly updated state; make it a regular method, and await any I/O before or "
+            "after the call"
+        )
+    for one in parameters:
+        if one.kind not in _SUPPORTED_PARAMETER_KINDS:
+            raise TypeError(
+                f"{where}: {one} is not supported, because arguments are sent by name; declare each parameter, or "
+                "accept a list or a dict"
+            )
+        if one.name not in hints:
+            raise TypeError(f"{where}: {one.name} needs a type annotation, which determines how it is serialized")
+    if "return" not in hints:
+        raise TypeError(f"{where}: a return annotation is required; write `-> None` if the method returns nothing")
 
 
 def _check_default(where: str, default: object, annotation: Any) -> None:
@@ -334,15 +279,8 @@ def _check_default(where: str, default: object, annotation: Any) -> None:
         raise TypeError(f"{where}: the default value does not match the annotation: {error}") from None
 
 
-def look_at(where: str, annotation: Any) -> Any:
+def look_at(where: str, annotation: Any) -> Kind:
     try:
         return look(annotation)
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
-
-
-def _with_default(parameter: inspect.Parameter, annotation: Any) -> Any:
-    if parameter.default is _Parameter.empty:
-        return parameter.name, annotation
-    default = parameter.default
-    return parameter.name, annotation, msgspec.field(default_factory=lambda: default)

@@ -26,6 +26,7 @@ from .replicated import Interface, in_format, versions_of
 from .snapshot_chunks import ROW, Job, capture, chunks_of, row
 from .snapshot_loader import Filling
 from .upgrades import cure
+from .version_hashes import read_description, written_description
 from .versions import Versions
 
 _MAGIC: Final = "raftify"
@@ -41,7 +42,7 @@ _END_MARKER: Final = row(msgpack.encode(None))
 
 def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
     place = {"index": index, "time": round(now * 1e6)}
-    facts = {**interface.described(), **place, **versions.head()}
+    facts = {**written_description(interface), **place, **versions.head()}
     if enums := enums_of(interface):
         facts["enums"] = enums
     return row(msgpack.encode([_MAGIC, interface.format, facts]))
@@ -194,7 +195,7 @@ class Reading:
                 )
             self.interface = self._interfaces[version]
         self.interface = self.interface.in_format(theirs["format"])
-        mine = self.interface.described()
+        mine, theirs = self.interface.described(), read_description(theirs, self.interface)
         if found := _difference(mine, theirs):
             advice = cure(kind, mine, theirs, self.interface.version + 1)
             raise WrongDirectory(

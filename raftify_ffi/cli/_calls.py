@@ -11,6 +11,7 @@ import asyncio
 import os
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
@@ -18,6 +19,7 @@ import msgspec
 from msgspec import inspect, json, msgpack
 
 from .._errors import ApplyError, InvalidArgument, Refused
+from .._replicated.codec.additions import fill
 from .._replicated.codec.type_text import type_of
 from .._replicated.description import Description, MethodDescription, ParameterDescription
 from .._util.escape import escape_json
@@ -327,7 +329,7 @@ def _wrong(method: MethodDescription, reason: str) -> CliError:
 def _value(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:
     """Returns the value for an argument that was typed. Where text is taken, it stays as it is. Everything
     else is JSON, or the text of a date, a Decimal, a UUID and the like."""
-    kind = type_of(parameter.type)
+    kind = type_of(parameter.type, exact_keys=True)
     parts = {type(part) for part in _parts(kind)}
     if inspect.StrType in parts:
         return _checked(method, parameter, kind, text)
@@ -335,7 +337,7 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
         return _checked(method, parameter, kind, os.fsencode(text))
     text = text.removeprefix("\ufeff").strip()  # a file may have a byte order mark and a final newline
     try:
-        return json.decode(text, type=kind)
+        return _decoded(parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         try:
             return msgspec.convert(text, kind)
@@ -360,9 +362,21 @@ def _checked(method: MethodDescription, parameter: ParameterDescription, kind: A
         raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {value!r}: {error}") from None
 
 
+def _decoded(parameter: ParameterDescription, text: str) -> Any:
+    """Decodes JSON. A value that was written for an earlier class version gets the defaults of the added fields."""
+    try:
+        return json.decode(text, type=type_of(parameter.type, exact_keys=True))
+    except msgspec.ValidationError:
+        for older in parameter.older_types:
+            with suppress(msgspec.ValidationError):
+                value = json.decode(text, type=type_of(older, exact_keys=True))
+                return msgspec.Raw(fill(msgpack.encode(value), parameter.added))
+        raise
+
+
 def _from_json(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:
     try:
-        return json.decode(text, type=type_of(parameter.type))
+        return _decoded(parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {text}: {error}") from None
 

@@ -43,8 +43,9 @@ _value_at: Final = json.JSONDecoder().raw_decode
 class _Reader:
     """A recursive descent parser for the text of a type."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, exact_keys: bool) -> None:
         self.text = text
+        self.exact_keys = exact_keys
         self.at = 0
 
     def next_is(self, part: str) -> bool:
@@ -128,8 +129,8 @@ class _Reader:
                 optional.add(name)
             self.expect(": ")
             fields[name] = self.union()
-        if tag is not None:
-            return _tagged(fields, *tag, ordered=end == ")")
+        if tag is not None or (self.exact_keys and end == "}"):
+            return _struct(fields, optional, tag, ordered=end == ")")
         if end == ")":
             return tuple[tuple(fields.values())]  # type: ignore[misc]
         kind = typed_dict("Record", fields)
@@ -137,24 +138,26 @@ class _Reader:
         return kind
 
 
-def _tagged(fields: dict[str, Any], tag_field: str, tag: Any, *, ordered: bool) -> Any:
+def _struct(fields: dict[str, Any], optional: set[str], tag: tuple[str, Any] | None, *, ordered: bool) -> Any:
+    tag_field, value = tag or (None, None)
     names = {f"field_{number}": name for number, name in enumerate(fields)}
     return msgspec.defstruct(
         "Record",
-        list(zip(names, fields.values())),
+        [(one, fields[name], msgspec.UNSET if name in optional else msgspec.NODEFAULT) for one, name in names.items()],
         rename=names,
         tag_field=tag_field,
-        tag=tag,
+        tag=value,
+        kw_only=True,
         array_like=ordered,
         forbid_unknown_fields=True,
     )
 
 
-def type_of(text: str) -> Any:
+def type_of(text: str, *, exact_keys: bool = False) -> Any:
     """Returns a msgspec type with the same encoding as the type that `text` describes. Raises `ValueError` if this
-    release cannot parse the text.
+    release cannot parse the text. With `exact_keys`, records reject unknown keys instead of dropping them.
     """
-    reader = _Reader(text)
+    reader = _Reader(text, exact_keys)
     kind = reader.union()
     if reader.at != len(text):
         raise ValueError(f"{text!r} is not a valid type: unexpected text at position {reader.at}")
