@@ -5,8 +5,8 @@ constants. It does not cover the standard library, installed packages other than
 changes are tied to library formats.
 
 The hash of the syntax tree ignores layout, comments, docstrings, annotations and the names of local variables, functions
-and classes, and is the same on every Python version. The hash of the bytecode is the fallback for code without source,
-and can only be compared within one Python version.
+and classes, and can be compared across Python versions (`python_quirks.py`). The hash of the bytecode is the fallback
+for code without source, and can only be compared within one Python version.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ import sysconfig
 import types
 import typing
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
@@ -32,6 +32,7 @@ from typing import Any, Final
 import msgspec
 
 from .methods import Command, Method
+from .python_quirks import ALL_QUIRKS, OWN_QUIRKS, Quirks
 from .replicated import Interface, layout_of
 from .upgrades import has_upgrade
 
@@ -54,6 +55,13 @@ class Body(msgspec.Struct, frozen=True, array_like=True):
     bytecode: str
     #: The newest class version whose additions the command uses, or that it declares with `changed=`.
     uses: int = 0
+    #: The value of `source` for each of `ALL_QUIRKS`. Empty if they are all the same, and in release 0.2.0.
+    variants: tuple[str, ...] = ()
+
+    def has_same_source(self, other: Body) -> bool:
+        if self.variants and other.variants:
+            return self.variants == other.variants
+        return self.source in (other.source, *other.variants) or other.source in self.variants
 
 
 class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
@@ -73,7 +81,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         for name in sorted(mine.keys() & theirs.keys()):
             one, its = mine[name], theirs[name]
             if one.source and its.source:
-                differs = one.source != its.source
+                differs = not one.has_same_source(its)
             else:
                 differs = self.python == other.python and one.bytecode != its.bytecode
             if differs:
@@ -98,9 +106,16 @@ def _merged(bodies: dict[str, Body], kept: int) -> dict[str, Body]:
     if not (rest := [bodies[name] for name in names[kept:]]):
         return bodies
     source = _hash([one.source for one in rest]) if all(one.source for one in rest) else ""
-    merged = Body(source, _hash([one.bytecode for one in rest]), max(one.uses for one in rest))
+    columns = zip(*(one.variants or (one.source,) * len(ALL_QUIRKS) for one in rest))
+    variants = _if_distinct(_hash(list(column)) for column in columns) if source else ()
+    merged = Body(source, _hash([one.bytecode for one in rest]), max(one.uses for one in rest), variants)
     label = f"one of the {len(rest)} commands from {names[kept][:50]} on ({_hash(names[kept:])[:6]})"
     return {**{name: bodies[name] for name in names[:kept]}, label: merged}
+
+
+def _if_distinct(hashes: Iterable[str]) -> tuple[str, ...]:
+    variants = tuple(hashes)
+    return variants if len(set(variants)) > 1 else ()
 
 
 def command_name(kind: str, name: str) -> str:
@@ -221,6 +236,9 @@ class _Walk:
         self._has_source = True
         self._uses = 0
         self._constants: set[tuple[int, str]] = set()
+        self._quirks = OWN_QUIRKS
+        #: Whether the description depends on `_quirks`.
+        self._has_variants = False
 
     def refer(self, value: Any, owner: type[Any] | None) -> str | None:
         """Returns the number of a function or class of the application, and None for anything else."""
@@ -233,7 +251,7 @@ class _Walk:
         elif isinstance(value, (functools.partial, functools.cached_property)):
             return self.refer(value.func, owner)
         module: str | None
-        if isinstance(value, type):
+        if self._is_class(value):
             module, owner = value.__module__, value
         elif isinstance(value, types.FunctionType):
             module = value.__globals__.get("__name__")
@@ -256,17 +274,36 @@ class _Walk:
 
     def body(self, uses: int) -> Body:
         roots = list(self.found)
-        hashes = []
-        for describe in (self._source_of, self._bytecode_of):
-            self.found, self._constants = list(roots), set()
-            texts = []
-            for value, owner in self.found:  # it grows meanwhile
-                texts.append(self._class(value) if isinstance(value, type) else describe(value, owner))
-            hashes.append(_hash(texts))
-        return Body(hashes[0] if self._has_source else "", hashes[1], max(uses, self._uses))
+        source, bytecode = (self._hash_of(roots, one, OWN_QUIRKS) for one in (self._source_of, self._bytecode_of))
+        if not self._has_source:
+            return Body("", bytecode, max(uses, self._uses))
+        variants = [self._hash_of(roots, self._source_of, one) for one in ALL_QUIRKS if self._has_variants]
+        return Body(source, bytecode, max(uses, self._uses), _if_distinct(variants))
 
-    def _class(self, cls: type[Any]) -> str:
+    def _hash_of(self, roots: list[tuple[Any, Any]], describe: Callable[[Any, Any], str], quirks: Quirks) -> str:
+        self.found, self._constants, self._quirks = list(roots), set(), quirks
+        texts = []
+        for value, owner in self.found:  # it grows meanwhile
+            texts.append(describe(value, owner) if isinstance(value, types.FunctionType) else self._class(value))
+        return _hash(texts)
+
+    def _is_class(self, value: Any) -> bool:
+        if type(value) is not types.GenericAlias:
+            return isinstance(value, type)
+        self._has_variants = True
+        return self._quirks.alias_is_class
+
+    def _own_attribute(self, cls: type[Any], name: str) -> Any:
+        """Returns an attribute that the class itself defines, or `_MISSING`."""
+        if not (issubclass(cls, enum.Enum) and name in cls.__members__):
+            return vars(cls).get(name, _MISSING)
+        self._has_variants = True
+        return cls.__members__[name] if self._quirks.shows_member(cls, name) else _MISSING
+
+    def _class(self, cls: Any) -> str:
         """Describes what a class does without being called by name: its special methods and its defaults."""
+        if type(cls) is types.GenericAlias:
+            return ""
         if issubclass(cls, enum.Enum):
             return "enum"
         texts = []
@@ -290,8 +327,10 @@ class _Walk:
             if "__raftify__" in vars(cls):
                 is_field = any(name in layout.attributes for layout in cls.__raftify__.layouts)
             for base in () if is_field else cls.__mro__:
-                if name in vars(base) and self._application.owns(base.__module__):
-                    value = vars(base)[name]
+                if (
+                    self._application.owns(base.__module__)
+                    and (value := self._own_attribute(base, name)) is not _MISSING
+                ):
                     constant = _constant(value) if name.isupper() or isinstance(value, _SCALARS) else None
                     texts.append(self.refer(value, cls) or constant or "")
         return " ".join(filter(None, texts))
@@ -369,7 +408,7 @@ class _Walk:
             return f"{self._tree(node.value, scope)}.{node.attr}"
         is_self = isinstance(node.value, ast.Name) and node.value.id in ("self", "cls")
         is_super = isinstance(node.value, ast.Call) and getattr(node.value.func, "id", "") == "super"
-        if isinstance(parent, type) and self._application.owns(parent.__module__):
+        if self._is_class(parent) and self._application.owns(parent.__module__):
             return f"class.{self._attribute(node.attr, parent)}"
         owner = (scope.owner or self._cls) if is_self or is_super else None
         return f"{self._tree(node.value, scope)}.{self._attribute(node.attr, owner)}"

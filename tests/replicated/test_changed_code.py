@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import bisect
 import subprocess
 import sys
 import types
@@ -192,6 +193,40 @@ def test_only_changes_that_a_command_reaches_count(fingerprint: Callable[[str], 
 def test_the_hash_is_the_same_on_every_python_version(fingerprint: Callable[[str], Fingerprint]) -> None:
     ((_, _, bodies),) = fingerprint(SOURCE).classes
     assert bodies["Shop.buy"].source == "4be1ca09c01a"
+
+
+QUIRKS = """
+import enum
+from raftify_ffi import Replicated, command
+class Order(str, enum.Enum):
+    title = "title"
+    date = "date"
+class Bag(dict): ...
+Counts = Bag[str, int]
+class Shop(Replicated):
+    order: Order
+    @command
+    def rename(self, text: str) -> str:
+        return text.title() if self.order is Order.date else str(Counts())
+"""
+#: The hashes that release 0.2.0 computes on Python 3.10.13, 3.11.2, 3.11.7, and 3.12 to 3.14.
+HASHES_IN_0_2_0 = ("19dc7e7fd494", "6476e5b332c6", "6476e5b332c6", "670fa6f86096")
+
+
+@pytest.mark.parametrize("fingerprint", ["source"], indirect=True)
+def test_code_that_each_python_shows_differently_agrees_with_all_of_them(
+    fingerprint: Callable[[str], Fingerprint],
+) -> None:
+    mine, changed = fingerprint(QUIRKS), fingerprint(QUIRKS.replace("text.title()", "text.upper()"))
+    body = mine.classes[0][2]["Shop.rename"]
+    assert body.variants == HASHES_IN_0_2_0
+    assert body.source == HASHES_IN_0_2_0[bisect.bisect([(3, 11), (3, 11, 3), (3, 12)], sys.version_info[:3])]
+    for source in HASHES_IN_0_2_0:
+        for variants in ((), body.variants):
+            other = Fingerprint("another Python", [(1, 1, {"Shop.rename": Body(source, "", 0, variants)})])
+            assert mine.changes(other, 1) == other.changes(mine, 1) == mine.within(0).changes(other.within(0), 1) == {}
+            assert changed.changes(other, 1) == other.changes(changed, 1) == {"Shop.rename": False}
+    assert fingerprint(QUIRKS.replace('= "title"', '= "name"')).changes(mine, 1) == {"Shop.rename": False}
 
 
 def test_the_kit_has_no_fingerprint() -> None:
