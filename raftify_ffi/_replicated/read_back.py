@@ -40,10 +40,14 @@ class ReadBack:
     def encode(self, field: Field, codec: Codec, value: Any, check: bool) -> bytes:
         """Encodes a field or a piece of one, and verifies it if `check` is set. Raises a `TypeError` that names the field."""
         try:
+            # In the other modes, older releases must be able to read the result.
+            zoned = codec.encode_zones(value) if self._mode == "strict" else None
             if not check:
-                return codec.encode(value)
+                return zoned or codec.encode(value)
             data, restored = codec.round_trip(value, keep_ints=True)
-            if self._mode == "initial":
+            if zoned is not None:
+                data, restored = zoned, codec.restore(zoned)
+            elif self._mode == "initial":
                 restored = codec.read(data)
             changed = difference(value, restored)
             if not changed:

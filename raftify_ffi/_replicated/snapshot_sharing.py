@@ -91,7 +91,7 @@ class _SharingColumns(Columns):
     def _scalars(self, kind: type, values: Sequence[Any], path: str) -> Build:
         if kind is Decimal or kind is datetime:
             # Equal values of these types can differ in precision or time zone.
-            shared: Sequence[Any] = tuple(map(self._in_row[kind].setdefault, map(str, values), values))
+            shared: Sequence[Any] = tuple(map(self._in_row[kind].setdefault, map(repr, values), values))
         elif kind not in _SHARED_TYPES or (kind is float and _NEGATIVE_ZERO in msgpack.encode(values)):
             shared = values
         else:

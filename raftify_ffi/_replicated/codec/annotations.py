@@ -82,6 +82,8 @@ class Kind(NamedTuple):
     sparse: bool
     #: Whether it contains a `datetime`. Encoding converts its time zone to UTC.
     dates: bool
+    #: Whether it contains a `datetime` or a `time`, which may have a time zone.
+    times: bool
     #: Whether it contains a class with `__post_init__`, which msgspec calls on each object that it decodes.
     hooks: bool
     #: Whether it contains a dataclass field with `init=False`. msgspec leaves out such a field while only the class
@@ -116,7 +118,7 @@ class _Look:
 
     def __init__(self, version: int | None = None) -> None:
         self._version = version
-        self.has_additions = self.named_tuples = False
+        self.has_additions = self.named_tuples = self.times = False
         self.fixed = True
         self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = (
             self.unassigned
@@ -133,6 +135,7 @@ class _Look:
             self.floats |= isinstance(kind, seen.FloatType)
             self.nans |= isinstance(kind, (seen.FloatType, seen.DecimalType))
             self.dates |= isinstance(kind, seen.DateTimeType)
+            self.times |= isinstance(kind, (seen.DateTimeType, seen.TimeType))
             return name + _limits(kind)
         if (name := _COLLECTION_NAMES.get(type(kind))) is not None:
             self.sets |= not isinstance(kind, seen.ListType)
@@ -313,6 +316,7 @@ def look(annotation: Any, version: int | None = None) -> Kind:
         loose=found.loose,
         sparse=found.sparse,
         dates=found.dates,
+        times=found.times,
         hooks=found.hooks,
         unassigned=found.unassigned,
         named_tuples=found.named_tuples,

@@ -241,8 +241,10 @@ def _clock(value: datetime | time, exact: bool) -> tuple[Any, ...]:
     reading = value.replace(tzinfo=None), value.utcoffset(), value.tzinfo is None
     if not exact:
         return reading
-    # `utcoffset(None)` is None for a zone whose offset depends on the date.
-    return *reading, value.fold, value.tzname(), value.tzinfo and value.tzinfo.utcoffset(None)
+    # This is None for a zone whose offset depends on the date.
+    fixed = None if value.tzinfo is None else value.tzinfo.utcoffset(None)
+    name = value.tzname() if fixed is None else value.tzname() or timezone(fixed).tzname(None)
+    return *reading, value.fold, name, fixed
 
 
 def _entries(value: Any) -> dict[Any, Any] | None:

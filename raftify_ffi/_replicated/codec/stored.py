@@ -38,7 +38,7 @@ class StoredDecoder:
     def __init__(self, annotation: Any, encode: Callable[[Any], bytes], keep_ints: bool) -> None:
         self._encode = encode
         self._keep_ints = keep_ints
-        stand_in = self._stand_in(seen.type_info(annotation))
+        self._type = stand_in = self._stand_in(seen.type_info(annotation))
         self._strict = msgpack.Decoder(stand_in).decode
         self._lenient = msgpack.Decoder(stand_in, strict=False).decode
 
@@ -47,6 +47,13 @@ class StoredDecoder:
             return self._build(self._strict(data))
         except msgspec.ValidationError:
             return self._build(self._lenient(data))  # an int beyond 64 bits is stored as text
+
+    def convert(self, plain: Any) -> Any:
+        """Like `decode`, for data that has been decoded without its type."""
+        try:
+            return self._build(msgspec.convert(plain, self._type))
+        except msgspec.ValidationError:
+            return self._build(msgspec.convert(plain, self._type, strict=False))
 
     def _stand_in(self, kind: seen.Type) -> Any:
         kind = bare(kind)

@@ -15,13 +15,14 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
-from ..._util.canonical import SETS, ordered
+from ..._util.canonical import SETS, encode, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
 from .compare import identical, loss
 from .stored import StoredDecoder
 from .validation import contents
+from .zones import decode_with_zones, has_zones, with_zone
 
 _encode: Final = msgpack.Encoder().encode
 
@@ -67,7 +68,13 @@ class Codec:
 
     def restore(self, data: Any) -> Any:
         """Decodes a piece of a snapshot to exactly the value that was encoded."""
-        return self._as_stored(data, self.read(data), keep_ints=True)
+        try:
+            decoded = self.read(data)
+        except msgspec.ValidationError:
+            if not (self._kind.times and has_zones(plain := decode_with_zones(data))):
+                raise
+            return self._stored_decoder(keep_ints=True).convert(plain)
+        return self._as_stored(data, decoded, keep_ints=True)
 
     def _read_stored(self, data: Any) -> Any:
         return self._as_stored(data, self.read(data), keep_ints=False)
@@ -79,9 +86,12 @@ class Codec:
         with suppress(TypeError):  # `__post_init__` may have stored something that cannot be encoded
             if self.encode(decoded) == bytes(data):
                 return decoded
+        return self._stored_decoder(keep_ints).decode(data)
+
+    def _stored_decoder(self, keep_ints: bool) -> StoredDecoder:
         if keep_ints not in self._stored:
             self._stored[keep_ints] = StoredDecoder(self._kind.annotation, self.encode, keep_ints)
-        return self._stored[keep_ints].decode(data)
+        return self._stored[keep_ints]
 
     def encode(self, value: Any) -> bytes:
         """Encodes a value without validating it. Large ints, UTC offsets and defaults are preserved."""
@@ -89,6 +99,12 @@ class Codec:
             with suppress(OverflowError):
                 return _encode(value)
         return _encode(ordered(value, digits=True, offsets=True))
+
+    def encode_zones(self, value: Any) -> bytes | None:
+        """Like `encode`, but also preserves time zones, which only `restore` can decode. None if there are none."""
+        if not (self._kind.times and has_zones(value)):
+            return None
+        return strip(encode(ordered(value, digits=True, offsets=True, times=with_zone)), self._kind.hidden)
 
     def round_trip(self, value: Any, keep_ints: bool) -> tuple[bytes, Any]:
         """Returns the encoded value, and what `restore` (with `keep_ints`) or `read_result` makes of it.

@@ -1,0 +1,129 @@
+"""Times in the state keep their zones across snapshots."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pytest
+from cluster import one_node, quick_config
+from machines import Replica, holder_of
+
+from raftify_ffi import Raft, Replicated, Since, command, query
+from raftify_ffi._replicated import snapshot_chunks
+from raftify_ffi._replicated.machine import Machine
+
+PARIS, BERLIN = ZoneInfo("Europe/Paris"), ZoneInfo("Europe/Berlin")
+TIMES = [
+    datetime(2024, 1, 1, 9, tzinfo=PARIS),
+    datetime(2024, 1, 1, 9, tzinfo=BERLIN),  # the same instant and offset
+    datetime(2024, 10, 27, 2, 30, tzinfo=PARIS),
+    datetime(2024, 10, 27, 2, 30, fold=1, tzinfo=PARIS),
+    datetime(2024, 3, 31, 2, 30, tzinfo=PARIS),  # the clocks skip it
+    datetime(1880, 1, 1, tzinfo=PARIS),  # its offset has seconds
+    datetime(2024, 1, 1, tzinfo=timezone(timedelta(hours=1), "CET")),
+    datetime(2024, 1, 1, tzinfo=timezone(timedelta(hours=1))),
+    datetime(2024, 1, 1, 0, 0, 0, 1, tzinfo=timezone.utc),
+    datetime(2024, 1, 1, fold=1),
+]
+
+
+@dataclass
+class Meeting:
+    at: datetime | None
+    price: float
+    amount: Decimal
+    data: bytes
+    count: int
+
+    def __post_init__(self) -> None:
+        self.count += 1
+
+
+class Slot(NamedTuple):
+    at: datetime
+    rooms: frozenset[str]
+
+
+class Shift(msgspec.Struct, tag=True, rename="upper"):
+    starts: time
+
+
+VALUES = [
+    (list[datetime], TIMES * 3),
+    (list[time], [one.timetz() for one in TIMES]),
+    (list[datetime | int], [1, *TIMES]),
+    (dict[datetime, int], {TIMES[0]: 1, TIMES[3]: 2}),
+    (dict[Slot, datetime], {Slot(TIMES[0], frozenset("a")): TIMES[1]}),
+    (frozenset[datetime], frozenset(TIMES[:1])),
+    (list[Meeting], [Meeting(one, 1, Decimal("1.50"), b"\xff", 1 << 70) for one in (*TIMES, None)]),
+    (tuple[Shift | None, ...], (Shift(time(9, tzinfo=PARIS)), None)),
+]
+
+
+@pytest.mark.parametrize("in_pieces", [False, True])
+@pytest.mark.parametrize(("annotation", "value"), VALUES, ids=[str(one) for one, _ in VALUES])
+async def test_a_restart_changes_no_time(annotation: Any, value: Any, in_pieces: bool, monkeypatch: Any) -> None:
+    if in_pieces:
+        monkeypatch.setattr(snapshot_chunks, "_SLOW_BATCH_OBJECTS", 4)
+        monkeypatch.setattr(snapshot_chunks, "MAX_CHUNK_BYTES", 64)
+    replica = Replica(holder_of(annotation))
+    replica.state.values["a"] = value
+    await replica.restart()
+    assert repr(replica.state.values["a"]) == repr(value)
+
+
+class OwnRules(tzinfo):
+    def utcoffset(self, when: datetime | None) -> timedelta | None:
+        return None if when is None else timedelta(hours=when.month)
+
+    def tzname(self, when: datetime | None) -> None: ...
+    def dst(self, when: datetime | None) -> None: ...
+
+
+async def test_a_zone_whose_rules_cannot_be_stored_fails_the_snapshot() -> None:
+    replica = Replica(holder_of(list[datetime]))
+    replica.state.values["a"] = [TIMES[0], datetime(2024, 1, 1, tzinfo=OwnRules())]
+    with pytest.raises(TypeError, match=r"Holder\.values holds .*OwnRules"):
+        await replica.snapshot()
+
+
+async def test_a_zone_that_the_machine_lacks_is_named() -> None:
+    replica = Replica(cls := holder_of(datetime))
+    replica.state.values["a"] = TIMES[0]
+    with pytest.raises(ValueError, match=r"'Europe/Pariz'.*tzdata"):
+        Machine(cls()).restore((await replica.snapshot()).replace(b"Paris", b"Pariz"))
+
+
+@dataclass
+class Event:
+    at: datetime
+    ends: Annotated[datetime | None, Since(2)] = None
+
+
+class Calendar(Replicated, version=2):
+    events: list[Event]
+
+    def __init__(self) -> None:
+        self.events = []
+
+    @command
+    def add(self, local: datetime, zone: str) -> None:
+        self.events.append(Event(local.replace(tzinfo=ZoneInfo(zone))))
+
+    @query
+    def in_summer(self) -> str:
+        return self.events[0].at.replace(month=7).isoformat()
+
+
+async def test_a_new_cluster_follows_daylight_saving_time_after_a_restart(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Calendar()) as raft:
+        await raft.within(30).call(Calendar.add, datetime(2024, 1, 1, 9), "Europe/Paris")
+        await raft.snapshot()
+    async with Raft.build(1, raft.addr, Calendar(), quick_config(tmp_path)) as again:
+        assert await again.within(30).call(Calendar.in_summer) == "2024-07-01T09:00:00+02:00"
