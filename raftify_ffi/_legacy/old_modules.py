@@ -3,20 +3,32 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from importlib import import_module
 from types import ModuleType
 from typing import Any, Final
 
-#: The modules of earlier releases that defined value types, and the modules that define them now.
+#: The modules of earlier releases that pickles name, and the modules that define their contents now.
 MOVED: Final = {
+    "_blocking": "_client.blocking",
+    "_client": "_client.client",
     "_config": "_model.config",
+    "_deserializers": "_legacy.deserializers",
     "_events": "_model.events",
     "_loggers": "_legacy.loggers",
     "_members": "_model.members",
+    "_node": "_node.raft",
+    "_objects": "_replicated",
+    "_objects._moment": "_replicated.context",
+    "_objects._random": "_replicated.random",
+    "_objects._replicated": "_replicated.replicated",
+    "_objects._timed": "_replicated.timed",
     "_peers": "_model.peers",
     "_raft_config": "_model.raft_config",
+    "_run": "_node.run",
     "_sql": "kit._sqlite",
     "_sql._format": "kit._sqlite.format",
+    "_sql._store": "kit._sqlite.store",
     "_status": "_model.status",
     "_store": "_model.store",
     "_ticket": "_model.ticket",
@@ -28,13 +40,14 @@ MOVED: Final = {
 }
 
 
-class _MovedModule(ModuleType):
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("__"):  # tools that scan `sys.modules` must not trigger an import
-            raise AttributeError(name)
-        return getattr(import_module(f"raftify_ffi.{MOVED[self.__name__.partition('.')[2]]}"), name)
+def _moved_attribute(module: str, name: str) -> Any:
+    if name.startswith("__"):  # tools that scan `sys.modules` must not trigger an import
+        raise AttributeError(name)
+    return getattr(import_module(f"raftify_ffi.{module}"), name)
 
 
 def register() -> None:
-    for name in MOVED:
-        sys.modules[f"raftify_ffi.{name}"] = _MovedModule(f"raftify_ffi.{name}")
+    """Makes the old names importable. Those that are packages now must have been imported."""
+    for old, new in MOVED.items():
+        module = sys.modules.setdefault(f"raftify_ffi.{old}", ModuleType(f"raftify_ffi.{old}"))
+        vars(module)["__getattr__"] = partial(_moved_attribute, new)

@@ -284,6 +284,10 @@ class Config:
 
     __hash__ = None  # type: ignore[assignment]
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Gives an older release's pickle the defaults of the settings that were added since."""
+        vars(self).update(vars(Config()) | state)
+
     @classmethod
     def from_dict(cls, settings: Mapping[str, Any]) -> Config:
         """Creates a `Config` from plain data, such as a parsed file.

@@ -77,6 +77,12 @@ class Moment:
         if self._changed is not None:
             self._changed.add(())
 
+    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
+        """Gives an older release's pickle the attributes that were added since."""
+        Moment.__init__(self)
+        for name, value in state[1].items():
+            setattr(self, name, value)
+
     def __deepcopy__(self, memo: dict[int, Any]) -> Moment:
         """Returns the running command's context if there is one, so that a part copied by a command shares it."""
         if RUNNING.moment is not None:

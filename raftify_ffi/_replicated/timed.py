@@ -134,6 +134,13 @@ class Alarms(Replicated):
         self.cancel(name)
         return name
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Also loads the pickles of release 0.1.0, which have the heap instead of the index."""
+        vars(self).update(state)
+        if vars(self).pop("heap", None) is not None:
+            for _ in self._finish_loading():
+                pass
+
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
         for rows in self._due.copies():
             yield map(list, (rows,))  # a sorted list is a valid heap
