@@ -58,6 +58,7 @@ class Opening:
         self._versions = ",".join(f"{number}:{hash}" if hash else str(number) for number, hash in methods.versions)
         self._activates = methods.activates
         self._format, self._activates_format = methods.format, methods.activates_format
+        self._requested_format = methods.requested_format
         self._reserved_prefix = methods.reserved_prefix
         self._prepare = "always" if methods.prepare else "quota" if methods.state_size else "never"
         self._in_memory = methods.in_memory
@@ -92,6 +93,8 @@ class Opening:
         }
         if self._in_memory and "state_quota" not in settings:
             settings["state_quota"], settings["enforce_state_quota"] = default_quota(), False
+        if self._requested_format is not None and self._requested_format < self._format:
+            settings["requested_format"] = self._requested_format
         if self._applied_index is not None:
             settings["applied_index"] = self._applied_index
         if self._versions:

@@ -164,6 +164,8 @@ class StoreMethods(NamedTuple):
     watched: WatchIndex | None = None
     #: The newest library format that the store supports. It must support all older ones too.
     format: int = 1
+    #: The newest library format that the store wants activated, if that is older than `format`.
+    requested_format: int | None = None
     #: Whether the node may raise the format of an existing cluster from the start. If not, the store
     #: turns on the setting `activate_format` once it has recognised the log as its own.
     activates_format: bool = True

@@ -1,7 +1,7 @@
 """The library format: the version of the library's own parts, such as `Timed` and the kit.
 
 Users' classes embed these parts, so the parts cannot use the class version. They use the cluster-wide
-library format instead, which rises once every member supports the next one. One class serves all formats:
+library format instead, which rises once every member requests the next one. One class serves all formats:
 
 - A field or a part is added with `Annotated[int, Added(2, int)]`. Snapshots in older formats leave it out, and loading
   one gives it its default. Commands must not change it in an older format, unless it replaces a removed field.
@@ -10,7 +10,11 @@ library format instead, which rises once every member supports the next one. One
 - An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed, and
   `_finish_loading` rebuilds it (`Converting`).
 - A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`.
-- A command that changes its behaviour branches on `self.raft._format`.
+- A command that changes its behaviour branches on `self.raft._format`, and its class is marked `@changed_in(2)`.
+
+A store supports every format up to `NEWEST_FORMAT`, but requests only the newest one that changes it, because a cluster
+cannot roll back past its format. A class requests the newest format that any of these markers names, in itself or in
+one of its parts (`requested_format.py`).
 
 A field that users mark with `Since` works the same way: in the versions that lack it, it counts as `Added(NO_FORMAT, …)`.
 
@@ -25,7 +29,13 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from .methods import Command
 
 C = TypeVar("C", bound=Command[Any, Any, Any])
+T = TypeVar("T", bound=type[Any])
 
+#: The newest format that changed every replicated class, such as the encoding of calls or snapshots.
+CLASS_FORMAT: Final = 2
+#: The newest format that changed `SqliteStore`.
+SQL_FORMAT: Final = 2
+#: The newest format that this release supports.
 NEWEST_FORMAT: Final = 2
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
@@ -76,9 +86,19 @@ class Converting(Protocol):
         """Builds `Derived` attributes in short steps, after the whole state has been read. Any class may define it."""
 
 
+def changed_in(format: int) -> Callable[[T], T]:
+    """Marks a class that behaves differently from this library format on."""
+
+    def mark(cls: T) -> T:
+        cls.__raftify_format__ = max(format, getattr(cls, "__raftify_format__", 1))
+        return cls
+
+    return mark
+
+
 def added_in(format: int) -> Callable[[C], C]:
     """Marks a command that older library formats reject as unknown."""
-    return _callable_in(range(format, NEWEST_FORMAT + 1))
+    return _callable_in(range(format, NO_FORMAT))
 
 
 def internal_from(format: int) -> Callable[[C], C]:

@@ -42,6 +42,7 @@ from .part_paths import PartMethod, Place, Recent
 from .queries import answer_query, run_query
 from .read_back import ReadBack
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
+from .requested_format import requested_format
 from .signature import Signature
 from .snapshot import Reading, captured, head_of, whole
 from .snapshot_chunks import ROW
@@ -170,6 +171,7 @@ class Machine:
             digest=self.digest,
             digest_version=DIGEST_VERSION,
             format=NEWEST_FORMAT,
+            requested_format=requested_format(type(self._own)),
             activates_format=False,
             reserved_prefix=INTERNAL_PREFIX,
             state_size=self.size.estimate,

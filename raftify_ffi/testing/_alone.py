@@ -28,8 +28,9 @@ class Alone:
         self._store = store
         self.machine = machine_of(store)
         self.methods = inspect_store(store) if self.machine is None else self.machine.methods()
+        self._requested_format = self.methods.requested_format or self.methods.format
         #: The active library format. It starts as that of a new cluster.
-        self.format = self.methods.format
+        self.format = self._requested_format
         self._version = version or (1 if self.machine is None else self.machine.interface.version)
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:
@@ -118,9 +119,8 @@ class Alone:
         """Activates the newest version, as a cluster running only this code would. Returns the reason if that fails."""
         assert self.machine is not None
         try:
-            await self.machine.upgrade(
-                max(self.machine.interfaces), self.machine.state.raft.index + 1, self.methods.format
-            )
+            format = max(self.format, self._requested_format)
+            await self.machine.upgrade(max(self.machine.interfaces), self.machine.state.raft.index + 1, format)
         except Exception as error:
             return text_of(error)
         return ""

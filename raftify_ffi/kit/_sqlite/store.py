@@ -19,7 +19,7 @@ from ..._model.native_config import checked
 from ..._model.paths import expand_path
 from ..._model.store import Applied, StoreMethods
 from ..._node.raft import Raft
-from ..._replicated.formats import NEWEST_FORMAT
+from ..._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
 from ..._util.threads import in_thread
 from .copies import Copy, remove_copies, restore
 from .database import BlockingDatabase, Database
@@ -186,6 +186,7 @@ class SqliteStore:
             versions=versions,
             activates=True,
             format=NEWEST_FORMAT,
+            requested_format=SQL_FORMAT,
             query=self.query,
             apply_all=lambda commands: now().apply_all(commands),
             prepare=lambda batch: now().leader.prepare(batch),

@@ -1,0 +1,109 @@
+"""A store requests only the library formats that change it."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated, Any
+
+import pytest
+
+import raftify_ffi
+from raftify_ffi import Replicated, Since, Timed, command
+from raftify_ffi._replicated.formats import (
+    CLASS_FORMAT,
+    NEWEST_FORMAT,
+    SQL_FORMAT,
+    Added,
+    Removed,
+    added_in,
+    changed_in,
+    internal_from,
+)
+from raftify_ffi._replicated.requested_format import requested_format
+from raftify_ffi.kit import SharedState
+
+NEXT = NEWEST_FORMAT + 1
+PACKAGE = Path(raftify_ffi.__file__).parent
+
+
+class Plain(Replicated):
+    value: int
+
+    def __init__(self) -> None:
+        self.value = 0
+
+    @command
+    def format(self) -> int:
+        return self.raft._format
+
+
+class AddsField(Plain):
+    _more: Annotated[int, Added(NEXT, int)]
+
+
+class RemovesField(Plain):
+    _less: Annotated[int, Removed(NEXT)]
+
+
+class AddsCommand(Plain):
+    @added_in(NEXT)
+    @command
+    def more(self) -> None: ...
+
+
+class HidesCommand(Plain):
+    @internal_from(NEXT)
+    @command
+    def less(self) -> None: ...
+
+
+@changed_in(NEXT)
+class Changes(Plain, name="Plain"):
+    pass
+
+
+@changed_in(2)
+class ChangedEarlier(Plain):
+    pass
+
+
+@pytest.mark.parametrize("part", [AddsField, RemovesField, AddsCommand, HidesCommand, Changes])
+def test_class_requests_the_format_of_a_marker_wherever_it_is(part: Any) -> None:
+    def holding(annotation: Any, **keywords: Any) -> type[Any]:
+        upgrade = {"upgrade": lambda self, old: None} if "before" in keywords else {}
+        return type("Holder", (Replicated,), {"__annotations__": {"held": annotation}, **upgrade}, **keywords)
+
+    subclass = type("Subclass", (ChangedEarlier, part), {})
+    later = holding(Annotated[dict[str, part], Since(2)], version=2)
+    earlier = holding(int, version=2, before=holding(part))
+    for cls in (part, subclass, holding(part), holding(dict[str, holding(subclass)]), later, earlier):
+        assert requested_format(cls) == NEXT
+    assert requested_format(holding(Plain)) == CLASS_FORMAT
+
+
+def compared_formats(path: Path) -> Iterator[int]:
+    """Yields the format in which each branch such as `self.raft._format >= 2` changes sides."""
+    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        match node:
+            case ast.Compare(left, [operator], [ast.Constant(int(number))]) if ast.unparse(left).endswith("format"):
+                yield number + isinstance(operator, (ast.Gt, ast.LtE))
+
+
+def test_no_code_depends_on_a_format_that_its_store_does_not_request() -> None:
+    class Alarms(Timed):
+        pass
+
+    requests = {
+        "kit/_sqlite": SQL_FORMAT,
+        "kit": requested_format(SharedState),
+        "_replicated/timed.py": requested_format(Alarms),
+        "_replicated": CLASS_FORMAT,
+    }
+    assert max(requests.values()) == NEWEST_FORMAT
+    for path in (*PACKAGE.glob("kit/**/*.py"), *PACKAGE.glob("_replicated/**/*.py")):
+        requested = next(format for place, format in requests.items() if path.is_relative_to(PACKAGE / place))
+        # A branch for a format that does not exist yet is never taken.
+        newest = max((format for format in compared_formats(path) if format <= NEWEST_FORMAT), default=1)
+        assert newest <= requested, f"{path}: use @changed_in, or see formats.py"
