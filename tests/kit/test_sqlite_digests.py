@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import queue
 import shutil
 import sqlite3
+import threading
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 from digest_passes import differences
+from sqlite_store import opened
 
 from raftify_ffi.kit._sqlite.digests import SqlDigests
 
@@ -87,3 +91,23 @@ async def test_a_pass_ends_while_a_table_grows_faster_than_it_is_read(copies: li
             run(path, "INSERT INTO users (name) SELECT name FROM users LIMIT 1000")
 
     assert await compare(copies, write) == ["table users, rowid 4400"]
+
+
+async def test_a_cancelled_digest_closes_its_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    connections: queue.Queue[sqlite3.Connection] = queue.Queue()
+    may_continue = threading.Event()
+
+    def connect(path: Path) -> sqlite3.Connection:
+        connections.put(db := sqlite3.connect(path, isolation_level=None, check_same_thread=False))
+        may_continue.wait()
+        return db
+
+    monkeypatch.setattr("raftify_ffi.kit._sqlite.digests.connect", connect)
+    async with opened(tmp_path / "data.db") as store:
+        digesting = asyncio.ensure_future(store.methods.digest(b""))
+        db = await asyncio.to_thread(connections.get)
+        digesting.cancel()
+        await asyncio.wait([digesting])
+        may_continue.set()
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        db.execute("SELECT 1")

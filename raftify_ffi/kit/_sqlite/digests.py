@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import sqlite3
 import time
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +19,7 @@ from msgspec import msgpack
 from ..._apply.digest_slice import FINER_PREFIX, DigestSlice
 from ..._model.digests import StateDigest
 from ..._util.cancel_scope import shielded
-from ..._util.threads import in_thread
+from ..._util.threads import in_thread, tell
 from .digest_rows import Position, read_slice
 from .file import connect
 
@@ -67,9 +66,17 @@ class SqlDigests:
         start = msgpack.decode(position, type=Position) if position else Position()
         if not position:
             self._progress = 0.0
-        db = await in_thread(self._pinned_connection)
-        self._position, self._slice = position, DigestSlice(position)
-        self._reading = asyncio.create_task(in_thread(partial(_hash_slice, db, start, self._slice)))
+        loop, is_pinned, hashed = asyncio.get_running_loop(), asyncio.Event(), DigestSlice(position)
+
+        def read() -> StateDigest:
+            db = self._pinned_connection()  # on the thread that closes it, even if the caller is cancelled
+            tell(loop, is_pinned.set)
+            return _hash_slice(db, start, hashed)
+
+        self._position, self._slice = position, hashed
+        self._reading = asyncio.create_task(in_thread(read))
+        self._reading.add_done_callback(lambda _: is_pinned.set())
+        await is_pinned.wait()
 
     def _pinned_connection(self) -> sqlite3.Connection:
         """Opens a connection that keeps seeing the current content."""
