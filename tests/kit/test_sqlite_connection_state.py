@@ -28,7 +28,7 @@ SCHEMA = [
 ]
 WRITE = "INSERT INTO t (v) VALUES (1), (2), (3)"
 RECORD = "INSERT INTO seen SELECT * FROM state"
-#: Calls that may come between a write and a look at the connection.
+#: Calls that may come between a write and a read of the counters.
 BETWEEN = [
     [],
     ["SELECT * FROM t"],
@@ -84,6 +84,19 @@ async def test_a_transaction_sees_the_connection_as_in_sqlite3(db: Alone, tmp_pa
             if number == 1:
                 await follower.restart()
         assert follower.rows() == db.rows()
+
+
+@pytest.mark.parametrize("module", ["fts4", "fts5"])
+async def test_flushing_a_full_text_index_keeps_the_counters(db: Alone, tmp_path: Path, module: str) -> None:
+    trigger = "CREATE TRIGGER copy AFTER INSERT ON t BEGIN INSERT INTO search VALUES (new.v); END"
+    await db.run([f"CREATE VIRTUAL TABLE search USING {module}(v)", trigger])
+    await interactive(
+        db, [WRITE], [RECORD], ["INSERT INTO t VALUES (9, 9)"], [RECORD], ["UPDATE t SET v = 0"], [RECORD]
+    )
+    assert await db.ask("SELECT * FROM seen") == [(3, 3), (1, 9), (4, 2)]
+    async with opened(tmp_path / "follower.db") as follower:
+        await follower.replay(*db.log)
+        assert await follower.ask("SELECT * FROM seen") == [(3, 3), (1, 9), (4, 2)]
 
 
 async def test_a_command_sees_the_same_changes_at_every_run(db: Alone) -> None:

@@ -114,9 +114,14 @@ def begin(plain: sqlite3.Connection) -> None:
 
 
 def flush(plain: sqlite3.Connection) -> None:
-    """Flushes full-text indexes, as a cluster does after each call. Their writes can affect `changes()`."""
+    """Flushes full-text indexes, as a cluster does after each call, and keeps the counters. Otherwise SQLite would
+    flush them in a later statement, which could see that."""
+    changes, row_id = plain.execute("SELECT changes(), last_insert_rowid()").fetchone()
     plain.execute("SAVEPOINT flush")
     plain.execute("RELEASE flush")
+    rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT ? FROM n LIMIT ?"
+    for count in (1, changes):
+        plain.execute(f"REPLACE INTO temp.start (rowid) {rows}", (row_id, count))
 
 
 def expected_of(plain: sqlite3.Connection, sql: str, parameters: Any = ()) -> Any:
@@ -149,11 +154,14 @@ async def outcome_of(call: Awaitable[Any]) -> Any:
 async def compare_command(db: Database, plain: sqlite3.Connection, statements: list[Statement]) -> None:
     begin(plain)
     expected: Any = []
+    is_interactive = any(sql.startswith("EXPLAIN") and "QUERY PLAN" not in sql for sql, _ in statements)
     for statement in (*statements, ("COMMIT", [])):
         expected.append(expected_of(plain, *statement))
         if isinstance(expected[-1], str):
             plain.rollback()
             break
+        if is_interactive and plain.in_transaction:
+            flush(plain)
     found = await outcome_of(db.transaction(statements, timeout=TIMEOUT_S))
     if isinstance(found, str):
         assert found == expected[-1], statements

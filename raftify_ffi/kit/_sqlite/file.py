@@ -252,9 +252,13 @@ class DatabaseFile:
         self.db.execute(f"INSERT INTO {PLACE} (id) VALUES (?)", (row_id,))
         self.db.execute(f"DELETE FROM {PLACE} WHERE id = ?", (row_id,))
 
-    def zero_changes(self) -> None:
-        """Sets the connection's `changes()` to 0."""
-        self.db.execute(f"DELETE FROM {PLACE} WHERE 0")
+    def set_changes(self, count: int) -> None:
+        """Sets the connection's `changes()`, by updating the row that `place` wrote that many times."""
+        self.db.execute(
+            f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) INSERT INTO {PLACE} (id) "
+            "SELECT 0 FROM n WHERE 1 ON CONFLICT (id) DO UPDATE SET applied = applied",
+            (count,),
+        )
 
     def commit(self, index: int, version: int) -> None:
         """Commits the open transaction, in which everything up to this index was applied."""

@@ -102,6 +102,9 @@ class Entry(msgspec.Struct, array_like=True):
     is_interactive: bool = False
     #: The value of `last_insert_rowid()` at its start.
     last_row_id: int = 0
+    #: Whether the leader's own statements left `changes()` and `last_insert_rowid()` intact. Release 0.2.0 neither
+    #: writes nor reads this field.
+    keeps_counters: bool = False
 
 
 class Action(enum.IntEnum):

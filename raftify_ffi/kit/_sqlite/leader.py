@@ -219,7 +219,7 @@ class Leader:
         return statements.run(command, call.time, call.seed, logged=logged)
 
     def _entry(self, statements: Statements, calls: list[Call]) -> Entry:
-        return Entry(calls, statements.check, self._limits.max_value_bytes)
+        return Entry(calls, statements.check, self._limits.max_value_bytes, keeps_counters=True)
 
     def _accept(self, entry: Entry, result: bytes) -> bytes:
         data = write_entry(entry)

@@ -53,6 +53,7 @@ _ONE_ROW: Final = re.compile(
 _REPLACE: Final = re.compile(r"\breplace\b", re.IGNORECASE | re.ASCII)
 _UPDATE: Final = re.compile(r"\bupdate\b", re.IGNORECASE | re.ASCII)
 _ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
+_COUNTERS: Final = "SELECT changes(), last_insert_rowid()"
 _TEXT_OF: Final = itemgetter(0)
 _NO_VACUUM: Final = (
     "VACUUM is not supported, because every write runs in a transaction; SQLite reuses the space of deleted rows, and "
@@ -97,7 +98,7 @@ class Statements:
         self.functions = Functions(file.db)
         self._known: OrderedDict[str, Known] = OrderedDict()
         self._serial = 0
-        self._is_interactive = False
+        self._is_interactive = self._keeps_counters = False
         #: For each written table, the query for its largest row id. None if it has no row ids.
         self._max_row_id_queries: dict[str, str | None] = {}
         #: Whether the connection may have cached something that a new one would not have.
@@ -153,12 +154,17 @@ class Statements:
                 return False
         return not self.defers
 
-    def begin_write(self, *, is_interactive: bool = False, last_row_id: int = 0) -> None:
+    def begin_write(self, *, is_interactive: bool = False, last_row_id: int = 0, keeps_counters: bool = True) -> None:
         """Resets `last_insert_rowid()`, `changes()` and the checksum."""
-        self._file.place(self._file.applied, self._file.version)
-        if last_row_id:
-            self._file.set_last_row_id(last_row_id)
+        self._set_last_row_id(last_row_id)
         self.check, self.may_be_random, self._is_interactive = 0, False, is_interactive
+        self._keeps_counters = keeps_counters
+
+    def _set_last_row_id(self, row_id: int) -> None:
+        """This also sets `changes()` to 1."""
+        self._file.place(self._file.applied, self._file.version)
+        if row_id:
+            self._file.set_last_row_id(row_id)
 
     def run(
         self, statements: list[list[Any]], time: float, seed: int, *, logged: bool = True, zeroed: Container[int] = ()
@@ -176,7 +182,7 @@ class Statements:
             for text, same in groupby(statements, _TEXT_OF):
                 self.position = len(answers)
                 if self.position in zeroed:
-                    self._file.zero_changes()
+                    self._file.set_changes(0)
                 if not answers and (text == HEADER or (is_shared and self._may_share)):
                     answers += [_NO_ANSWER for _ in same]
                 else:
@@ -241,8 +247,12 @@ class Statements:
             self._read_schema()
         if self._virtual:
             # Full-text indexes are flushed at a savepoint. Their layout then does not depend on batching.
+            changes, row_id = counters = self._db.execute(_COUNTERS).fetchone()
             self._db.execute("SAVEPOINT raftify_flush")
             self._db.execute("RELEASE raftify_flush")
+            if self._is_interactive and self._keeps_counters and self._db.execute(_COUNTERS).fetchone() != counters:
+                self._set_last_row_id(row_id)
+                self._file.set_changes(changes)
 
     def _lookup(self, text: str) -> tuple[Known, bool]:
         """Returns a statement, and whether it has run before."""
@@ -284,7 +294,7 @@ class Statements:
                     answers.append(self._write_schema(text))
                     continue
                 if is_shared and known.updates and known.syntax.verb != "UPDATE":
-                    self._file.place(self._file.applied, self._file.version)  # hide the previous caller's row id
+                    self._set_last_row_id(0)  # hide the previous caller's row id
                 answers.append(self._run_one(known, statement))
                 if is_shared and not number and len(group) > 1 and self._run_inserts(known, group[1:], answers):
                     break

@@ -370,7 +370,9 @@ class Writer:
         self.limit_values(entry.max_value_bytes)
         if decoded and (result := statements.run_single_write(decoded)):
             return result if statements.check == entry.check else _result_differs()
-        statements.begin_write(is_interactive=entry.is_interactive, last_row_id=entry.last_row_id)
+        statements.begin_write(
+            is_interactive=entry.is_interactive, last_row_id=entry.last_row_id, keeps_counters=entry.keeps_counters
+        )
         result, differs = b"", False
         positions: dict[int, set[int]] = {}
         for number, position in zeroed:

@@ -21,6 +21,8 @@ _MAX_GUESSES: Final = 256
 
 def guesses(entry: Entry, schema_reads_changes: bool) -> Iterator[frozenset[Position]]:
     """Yields sets of the statements before which `changes()` may have been reset, the likeliest first."""
+    if entry.keeps_counters:
+        return
     readers: dict[Position, int] = {}
     seen: Counter[tuple[str, str]] = Counter()
     previous = ""
