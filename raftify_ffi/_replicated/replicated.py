@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import hashlib
 import inspect
 import types
 import typing
@@ -28,6 +27,7 @@ from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
 from .signature import Signature, look_at
 from .upgrades import check_upgrade, lowest_version
+from .version_hashes import hash_of
 
 T = TypeVar("T")
 
@@ -76,7 +76,7 @@ class Interface:
     @property
     def digest(self) -> bytes:
         """A hash of the version. Members compare it, so that no version is activated on which they disagree."""
-        return hash_of(self.in_format(1).described())
+        return hash_of(self.in_format(1))
 
     def beginning(self, command: str, version: int | None = None) -> bytes:
         """Returns the prefix of every encoded call of the command: a four-element array, up to the arguments."""
@@ -98,10 +98,6 @@ class Interface:
             "fields": dict(sorted(fields.items())),
             "commands": {name: signature.text for name, signature in sorted(commands.items())},
         }
-
-
-def hash_of(description: dict[str, Any]) -> bytes:
-    return hashlib.sha256(msgpack.encode(description)).digest()[:16]
 
 
 class Declared(NamedTuple):

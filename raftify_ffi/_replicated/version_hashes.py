@@ -1,29 +1,30 @@
 """The hash of a class version, and the description that release 0.2.0 has for the same version (S22, versions).
 
 If the newest addition to a command is a field in its result, 0.2.0 describes the result without that field. Its nodes
-compare that description and its hash with their own, and have stored both. So a node writes both forms, and accepts both.
+compare that description and its hash with their own, and have stored both. So the hash covers the
+same description, and a state's head has the exact one beside it.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from .replicated import Interface, hash_of, versions_of
-from .signature import Signature
+from msgspec import msgpack
+
+if TYPE_CHECKING:
+    from .replicated import Interface
+    from .signature import Signature
 
 #: The optional key of a state's head that corrects the entries of `commands`.
 _EXACT_COMMANDS: Final = "exact_commands"
 
 
-def hashes_of(interface: Interface) -> str:
-    """Returns the hashes of a version for the engine's setting `versions`. Members compare them, so that no version is
-    activated on which they disagree.
-    """
-    interface = interface.in_format(1)
-    compatible = interface.described()
-    compatible["commands"] |= _commands_in_0_2_0(interface)
-    return "/".join(one[:8].hex() for one in dict.fromkeys((hash_of(compatible), interface.digest)))
+def hash_of(interface: Interface) -> bytes:
+    description = interface.described()
+    description["commands"] |= _commands_in_0_2_0(interface)
+    return hashlib.sha256(msgpack.encode(description)).digest()[:16]
 
 
 def written_description(interface: Interface) -> dict[str, Any]:
@@ -47,7 +48,7 @@ def read_description(head: dict[str, Any], interface: Interface) -> dict[str, An
 
 def _commands_in_0_2_0(interface: Interface) -> dict[str, str]:
     """Returns the commands that 0.2.0 describes differently while this is the newest version of the class."""
-    versions = versions_of(interface.cls)
+    versions = interface.cls.__raftify__.versions
     found: dict[str, str] = {}
     for name, signature in (interface.commands | interface.part_commands).items():
         newest = max((mark for mark in signature.marks if mark <= interface.version), default=0)
