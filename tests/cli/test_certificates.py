@@ -119,3 +119,20 @@ def test_adding_a_node_creates_no_unrestricted_certificate_once_clients_have_rol
         "node-1-key.pem",
         "web-key.pem",
     }
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+async def test_files_that_windows_has_saved_and_joined_lose_no_certificate(tmp_path: Path, encoding: str) -> None:
+    for name in ("ours", "other"):
+        (tmp_path / name).mkdir()
+        Authority(tmp_path / name, 365).provide("node", ["127.0.0.1"], "node")
+    for path in tmp_path.glob("*/*.pem"):
+        path.write_text(path.read_text().strip(), encoding, newline="\r\n")
+    ours = tmp_path / "ours"
+    assert Authority(ours, 365).provide("web", [], "client")["made"]
+    (ours / "ca.pem").write_bytes((tmp_path / "other/ca.pem").read_bytes() + (ours / "ca.pem").read_bytes())
+    async with (
+        nodes_in_one_loop(tmp_path, 1, KeyValue, tls=files(ours, "node")) as rafts,
+        RaftServiceClient.connect(rafts[0].addr, tls=files(ours, "web")) as client,
+    ):
+        await client.propose(b"a=1", timeout=60)

@@ -6,6 +6,7 @@ import dataclasses
 import json
 import logging
 import sys
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -80,10 +81,16 @@ async def test_certificates_without_a_role_are_rejected_on_request(tmp_path: Pat
                 pass
 
 
-async def test_a_node_warns_before_its_certificate_expires(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async with one_node(tmp_path, kit.SharedState(), tls=issue(tmp_path, "node", days=20)):
+@pytest.mark.parametrize(("days", "warnings"), [(365, 1), (21, 0)])
+async def test_a_node_warns_when_its_certificate_is_due_for_renewal(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, days: int, warnings: int
+) -> None:
+    authority = Authority(tmp_path, days)
+    authority._now -= timedelta(days=days - 20)
+    authority.provide("node", ["127.0.0.1"], "node")
+    async with one_node(tmp_path, kit.SharedState(), tls=issue(tmp_path, "node")):
         pass
-    assert sum("node.pem expires within 20 days; renew it" in line for line in caplog.messages) == 1
+    assert sum("node.pem expires within 20 days; renew it" in line for line in caplog.messages) == warnings
 
 
 def test_tls_init_issues_the_roles_that_it_is_given(tmp_path: Path) -> None:
