@@ -18,6 +18,7 @@ import json
 import time
 import warnings
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from .._apply.applier import Applier
@@ -256,9 +257,18 @@ class RunningNode(NodeCalls):
         if self._methods.query_on_thread:
             patience, turns = self._config._hung_program(), self.applier.turns
             turns.read_on(QueryThreads(self.node_id, patience, turns, self._loggers["raft"]))
-        self._queries = Queries(pointer, self.node_id, self._methods.query, self.applier, self._loggers["raft"])
+        query = self._methods.query
+        if self._machine is not None and query is not None:
+            query = partial(query, repair_index=self._repair_index)
+        self._queries = Queries(pointer, self.node_id, query, self.applier, self._loggers["raft"])
         self._applier_task = self.applier.start(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
+
+    def _repair_index(self) -> int:
+        """Returns the `repair_index` of the state's id. May be called from any thread."""
+        facts = json.loads(self._status_text())
+        replaced = facts.get("verification", {}).get("replaced_states", ())
+        return max(int(one["index"]) for one in (facts.get("repair", {"index": 0}), *replaced))
 
     def report_state_size(self) -> None:
         """Tells the engine about a change of the state's size that no command has caused."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import RaftError
 from .._ffi.logs import raft_log
+from .._model.background import spawn
 from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
 from .alarm_clock import keep_time
@@ -26,10 +27,10 @@ _RETRY_DELAY_S: Final = 1.0
 
 async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
-    tasks = [asyncio.ensure_future(keep_time(raft, machine))]
-    tasks.append(asyncio.ensure_future(monitor_size(raft, machine.size, node)))
+    tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, machine))]
+    tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(raft, machine.size, node)))
     if node.code is not None:
-        tasks.append(asyncio.ensure_future(node.code.watch()))
+        tasks.append(spawn(f"the code comparison of node {raft.node_id}", node.code.watch()))
     try:
         await _tend_state(raft, node, machine)
     finally:

@@ -21,8 +21,8 @@ class Moment:
     """The context of the current or most recent command. It is identical on every node and in every replay."""
 
     __slots__ = (
-        "_alarmed", "_changed", "_entry", "_format", "_prefix_lengths", "_random", "_strict", "_term", "_term_start",
-        "index", "now", "version",
+        "_alarmed", "_changed", "_entry", "_format", "_prefix_lengths", "_random", "_restore_id", "_strict", "_term",
+        "_term_start", "index", "now", "version",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -52,6 +52,8 @@ class Moment:
         self._changed: set[tuple[Any, ...]] | None = None
         #: The lengths of the prefixes that are watched on this node (`watch_index.py`).
         self._prefix_lengths: set[int] = set()
+        #: Identifies this node's copy of the state to its readers (`state_id.py`). Commands must not use it.
+        self._restore_id = b""
 
     @property
     def random(self) -> EntryRandom:

@@ -16,6 +16,7 @@ from .methods import Query
 from .part_paths import PartMethod, Place
 from .replicated import LIBRARY
 from .signature import Signature
+from .state_id import result_prefix, unwrap_query
 from .versions import refused
 
 if TYPE_CHECKING:
@@ -43,8 +44,16 @@ def run_query(
     return answer
 
 
-def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
+def answer_query(
+    machine: Machine, data: bytes, ended: Callable[[], None] | None = None, *, repair_index: Callable[[], int] = int
+) -> bytes:
     """Answers a query from the current state. Any exception is sent to the caller."""
+    if (wrapped := unwrap_query(data)) is not None:
+        return result_prefix(machine.state.raft, repair_index()) + _answer(machine, wrapped, ended)
+    return _answer(machine, data, ended)
+
+
+def _answer(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> bytes:
     try:
         asked = read_call(data)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from .context import RESERVED_ATTRIBUTE, Moment
 from .layout import Field, Part
 from .snapshot_sharing import Sharing
+from .state_id import new_restore_id
 
 if TYPE_CHECKING:
     from .replicated import Interface
@@ -34,7 +35,8 @@ class Filling:
         self._put(self.attributes, field, field.above, value)
 
     def finish(self, interface: Interface) -> Iterator[None]:
-        """Lets the objects with derived attributes complete themselves, in steps."""
+        """Lets the objects with derived attributes complete themselves, in steps, and gives the state a new id."""
+        self._moment._restore_id = new_restore_id()
         owners: dict[str, Interface | Part] = {"": interface, **interface.parts}
         for name, owner in owners.items():
             if (

@@ -22,6 +22,7 @@ import msgspec
 from .._model.call_format import read_call
 from .part_paths import PartMethod, Place, Recent
 from .replicated import signature_of
+from .state_id import unwrap_query
 
 if TYPE_CHECKING:
     from .context import Moment
@@ -71,7 +72,7 @@ class Watched:
     def _key_of(self, data: bytes) -> Key | None:
         """Returns the query's key, or None if its changes are not reported."""
         try:
-            asked = read_call(data)
+            asked = read_call(unwrap_query(data) or data)
             if not bytes(asked.path):
                 return None
             place = Place(self._machine.interface, asked.path)

@@ -309,7 +309,8 @@ class Shared:
     ) -> list[ChannelInfo]:
         """Returns a page of the channels that have messages in the cluster's buffer, like `list_locks`."""
         stored, limit = self._names.stored, page_size("list_channels()", limit)
-        found = await self._publisher.query(self._limit, Channels.channel_page, stored(prefix), stored(after), limit)
+        place, start, after = bounded(self._publisher.place, self._limit), stored(prefix), stored(after)
+        found = await self._publisher.query(self._limit, lambda: place.call(Channels.channel_page, start, after, limit))
         return [replace(one, name=self._names.local(one.name)) for one in found]
 
     # ---- closing -----------------------------------------------------------------------------------------------------

@@ -16,7 +16,8 @@ _RELEASE_TIMEOUT_S: Final = 5.0
 
 
 class Candidate:
-    """Stands for election on a thread until `stop`. As the leader, it calls `wake` once, and whenever `key` changes."""
+    """Stands for election on a thread until `stop`. As the leader, it calls `wake` once, and whenever `key` changes
+    or the cluster's state is replaced."""
 
     def __init__(
         self, url: str, name: str, ttl: float | str, key: str, wake: Callable[[], None], logger: logging.Logger
@@ -47,13 +48,14 @@ class Candidate:
         while not self._stopped.is_set():
             try:
                 self._lead()
-            except RaftError as error:
+            except Exception as error:
                 if not self._stopped.is_set():
-                    self._logger.warning("This scheduler is on standby, and will rejoin the election: %s", error)
+                    text = "This scheduler is on standby, and will rejoin the election: %s"
+                    self._logger.warning(text, error, exc_info=not isinstance(error, RaftError))
                     self._stopped.wait(RETRY_DELAY_S)
 
     def _lead(self) -> None:
-        with self._shared.dict(self._name).watch(self._key) as changes:
+        with self._shared.dict(self._name)._signals(self._key) as changes:
             held = self._election.acquire(on_lost=changes.close)
             self._term = held, changes
             try:

@@ -13,6 +13,7 @@ import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from celery.exceptions import ImproperlyConfigured
@@ -31,6 +32,7 @@ from ... import (
     SessionExpired,
     kit,
 )
+from ..._model.background import log_if_failed
 
 T = TypeVar("T")
 
@@ -98,7 +100,15 @@ class Session:
         self._loop.close()
 
     def start(self, call: Coroutine[Any, Any, T]) -> Future[T]:
-        """Starts a call. Calls start in the order in which one thread submits them."""
+        """Starts a call in the background, and logs it if it fails."""
+        future = self._submit(call)
+        future.add_done_callback(
+            partial(log_if_failed, f"the background call {getattr(call, '__name__', '')} for Celery")
+        )
+        return future
+
+    def _submit(self, call: Coroutine[Any, Any, T]) -> Future[T]:
+        """Calls start in the order in which one thread submits them."""
         if self._is_closed:
             call.close()
             raise Closed("the connection to the cluster is closed, because the process is exiting")
@@ -106,7 +116,7 @@ class Session:
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
         """Returns the result of a call. If a signal handler raises during the wait, the call is cancelled."""
-        future = self.start(call)
+        future = self._submit(call)
         try:
             return future.result()
         finally:
@@ -127,7 +137,7 @@ class Session:
                 await asyncio.wait(pending, timeout=FLUSH_TIMEOUT_S)
             await self.shared.close()
 
-        closing = self.start(finish())
+        closing = self._submit(finish())
         self._is_closed = True
         closing.result()
         self._loop.call_soon_threadsafe(self._loop.stop)

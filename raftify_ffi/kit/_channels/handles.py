@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator
-from typing import Any, Final, Generic
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final, Generic, TypeVar
 
 from ..._client.abandoned_batches import AbandonedBatches
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from ..._model.watch import Watch
-from ..._replicated.methods import P, Query, R
 from .._common.batcher import ByName
 from .._common.errors import MessagesMissed
 from .._common.part import Place, bounded
 from .._common.runner import BlockingHandle
+from .._common.tracker import StateTracker
 from .._common.typed import V, ValueCodec
 from .._common.upgrade import after_upgrade, is_older_release
 from .._common.values import text_of
 from .state import Channels, Delivery, check_size
+
+T = TypeVar("T")
 
 _FEATURE: Final = "publish and subscribe"
 
@@ -35,16 +37,15 @@ class Publisher:
         check_size(name, data, committed=False)
         await self._batches.of(limit).ask((name, data), len(name) + len(data))
 
-    async def query(self, limit: Timeout, method: Query[Any, P, R], *args: P.args, **kwargs: P.kwargs) -> R:
+    async def query(self, limit: Timeout, query: Callable[[], Awaitable[T]]) -> T:
         """Runs a query of the part. After an upgrade, the state has the part only from the next command on."""
-        place = bounded(self.place, limit)
         try:
-            return await place.call(method, *args, **kwargs)
+            return await query()
         except Refused as error:
             if not is_older_release(error):
                 raise
         await self._send(limit, [])
-        return await place.call(method, *args, **kwargs)
+        return await query()
 
     async def _send(self, limit: Timeout, messages: list[tuple[str, bytes]]) -> list[None]:
         await after_upgrade(_FEATURE, bounded(self.place, limit).call(Channels.publish_messages, messages))
@@ -77,7 +78,9 @@ class Channel(Generic[V]):
 
     async def subscribe(self) -> Subscription[V]:
         """Returns an async iterator over the messages that are published after this call has returned."""
-        return Subscription(self, await self._publisher.query(self._limit, Channels.channel_head, self.name))
+        tracker = StateTracker(self._place, self._limit)
+        cursor = await self._publisher.query(self._limit, lambda: tracker.query(Channels.channel_head, self.name))
+        return Subscription(self, cursor, tracker)
 
     async def delete(self) -> int:
         """Deletes the channel's messages from the cluster's buffer, and returns their number. Subscribers stay
@@ -92,8 +95,9 @@ class Subscription(AsyncIterator[V]):
     message that the cluster still has. After `WrongType`, it continues with the next message.
     """
 
-    def __init__(self, channel: Channel[V], cursor: int) -> None:
+    def __init__(self, channel: Channel[V], cursor: int, tracker: StateTracker) -> None:
         self._channel = channel
+        self._tracker = tracker
         self._cursor = cursor
         self._received: deque[bytes] = deque()
         #: Watches the messages after the cursor.
@@ -103,13 +107,19 @@ class Subscription(AsyncIterator[V]):
         channel = self._channel
         while not self._received:
             cursor = self._cursor
-            self._watch = self._watch or channel._place.watch(Channels.messages_after, channel.name, cursor)
+            self._watch = self._watch or self._tracker.watch(Channels.messages_after, channel.name, cursor)
             delivery = await anext(self._watch)
-            if self._cursor != cursor or delivery.cursor == cursor:
-                continue  # another task has taken this delivery, or it is empty
-            self._cursor, self._watch = delivery.cursor, None
-            self._received.extend(delivery.messages)
-            if delivery.has_gap:
+            # Otherwise another task has taken this delivery, or it is empty.
+            if is_new := self._cursor == cursor != delivery.cursor:
+                self._cursor, self._watch = delivery.cursor, None
+                self._received.extend(delivery.messages)
+            if self._tracker.was_repaired:
+                self._tracker.reset()
+                raise MessagesMissed(
+                    f"a repair has replaced the cluster's state, so a subscriber of the channel {channel.name!r} may "
+                    "have missed messages; reload what they describe, then keep iterating"
+                )
+            if is_new and delivery.has_gap:
                 raise MessagesMissed(
                     f"a subscriber of the channel {channel.name!r} fell behind, and the cluster has dropped messages "
                     "that it may not have received; reload what they describe, then keep iterating"
@@ -127,8 +137,10 @@ class BlockingChannel(BlockingHandle[Channel[V]]):
     def subscribe(self) -> BlockingWatch[V]:
         """Returns an iterator over the messages that are published after this call has returned. Use its
         `next(timeout)` to wait for a limited time."""
-        cursor = self._run("subscribe()", lambda channel: channel.subscribe())._cursor
-        return BlockingWatch(self._run, lambda channel: Subscription(channel, cursor))
+        start = self._run("subscribe()", lambda channel: channel.subscribe())
+        return BlockingWatch(  # a forked child starts again, with its own client
+            self._run, lambda channel: Subscription(channel, start._cursor, start._tracker.copy_for(channel._place))
+        )
 
     def delete(self) -> int:
         """Deletes the channel's messages from the cluster's buffer, like `Channel.delete`."""

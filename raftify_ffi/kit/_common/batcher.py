@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 
 from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import RaftError, Refused, plain_copy
+from ..._model.background import spawn
 from ..._model.reentrancy import inside_store, refuse_inside_store
 
 K = TypeVar("K", bound=Hashable)
@@ -174,9 +175,7 @@ class Together(Generic[Q, A]):
         if self._open is call:
             self._open = None
         if call.waiting:
-            call.task = self.loop.create_task(self._answer(call))
-            self._tasks.add(call.task)
-            call.task.add_done_callback(self._tasks.discard)
+            call.task = spawn("a batch of calls", self._answer(call), self._tasks)
 
     async def _answer(self, call: _Call[Q, A]) -> None:
         left = [one for one in zip(call.questions, call.futures) if not one[1].done()]

@@ -28,7 +28,8 @@ class QueueEmpty(RaftTimeout):
 
 
 class MessagesMissed(RaftError):
-    """A subscriber fell behind, and the cluster has dropped messages that it may not have received."""
+    """A subscriber fell behind, and the cluster has dropped messages that it may not have received, or a repair
+    has replaced them."""
 
 
 class WrongType(RaftError, ValueError):

@@ -12,6 +12,8 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
+from ..._model.background import spawn
+
 T = TypeVar("T")
 
 #: How many seconds the end of a block waits for its release.
@@ -28,10 +30,7 @@ class Releases:
 
     def begin(self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a release in the background."""
-        task = asyncio.get_running_loop().create_task(release)
-        self._under_way.add(task)
-        task.add_done_callback(self._under_way.discard)
-        return task
+        return spawn("a release", release, self._under_way)
 
     @contextmanager
     def coming(self) -> Iterator[None]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
@@ -17,6 +18,7 @@ from ..._errors import (
     SessionExpired,
 )
 from ..._ffi.logs import raft_log
+from ..._model.background import CLOSED
 
 T = TypeVar("T")
 
@@ -35,10 +37,29 @@ async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
         except QuotaExceeded:
             raise  # a retry would fail too, until data is deleted
         except TRANSIENT as error:
-            log_failure(error)
+            log_failure("a call", error)
         await asyncio.sleep(backoff)
         backoff = min(2 * backoff, MAX_BACKOFF_S)
 
 
-def log_failure(error: RaftError) -> None:
-    raft_log.debug("a background call of the kit failed: %s", error, extra={"node_id": None, "term": None})
+async def until_closed(what: str, call: Callable[[], Awaitable[T]]) -> T:
+    """Retries a call after any failure, unless the client or node is closed. It is for background work, which has no
+    caller that could handle an error. Each kind of failure is logged once."""
+    logged: set[type[RaftError]] = set()
+    while True:
+        try:
+            return await with_retries(call)
+        except CLOSED:
+            raise
+        except RaftError as error:
+            if type(error) not in logged:
+                logged.add(type(error))
+                log_failure(what, error, "it is retried until it succeeds")
+        await asyncio.sleep(MAX_BACKOFF_S)
+
+
+def log_failure(what: str, error: RaftError, outcome: str = "it is retried") -> None:
+    """Logs a failure that no caller sees. It is a warning, unless the cause is an outage or a closed client."""
+    is_expected = isinstance(error, TRANSIENT + CLOSED) and not isinstance(error, QuotaExceeded)
+    level = logging.DEBUG if is_expected else logging.WARNING
+    raft_log.log(level, "%s failed, so %s: %s", what, outcome, error, extra={"node_id": None, "term": None})

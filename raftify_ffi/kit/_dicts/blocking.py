@@ -9,6 +9,7 @@ from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
 from .._common.runner import BlockingHandle, plain, refuse_async
+from .._common.tracker import StateTracker
 from .._common.typed import V
 from .handles import DEFAULT_SCAN_KEYS, Change, Contents, Dict, Entry, KeyEntry, Transaction
 from .state import Dicts
@@ -128,6 +129,10 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         if prefix:
             raise InvalidArgument("watch(): pass either a key or a prefix, not both")
         return BlockingWatch(self._run, lambda one: one.watch(key, default))
+
+    def _signals(self, key: str) -> BlockingWatch[object]:
+        """Watches a key that signals changes of other keys. It also yields when the state may have been replaced."""
+        return BlockingWatch(self._run, lambda one: StateTracker(one._place).watch(Dicts.data, one.name, key))
 
     def changes(self, *, since: int | None = None, prefix: str = "") -> BlockingWatch[Change[V]]:
         """Returns an iterator over every change, as `Dict.changes` does."""

@@ -10,8 +10,10 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from ..._errors import RaftError, Refused
+from ..._ffi.timeouts import Timeout
 from .._common.part import Place
 from .._common.retry import with_retries
+from .._common.tracker import StateTracker
 from .._common.upgrade import OLDER_RELEASE, after_upgrade
 from .state import Change, Dicts, KeyPage
 
@@ -22,7 +24,7 @@ PAGE_KEYS: Final = 2000
 
 
 class BeginAgain(RaftError):
-    """The requested changes of a dict are no longer retained.
+    """The requested changes of a dict are no longer retained, or a repair has replaced the state.
 
     Read the dict with `contents()`, and resume with `changes(since=contents.version)`.
     """
@@ -31,8 +33,11 @@ class BeginAgain(RaftError):
 class Feed:
     """Reads the changes of the keys with a prefix, after the version `since`. With `retries`, it outlasts outages."""
 
-    def __init__(self, place: Place, name: str, prefix: str, since: int | None, *, retries: bool = True) -> None:
-        self.place, self.name, self.prefix = place, name, prefix
+    def __init__(
+        self, place: Place, name: str, prefix: str, since: int | None, limit: Timeout, *, retries: bool = True
+    ) -> None:
+        self.tracker = tracker = StateTracker(place, limit)
+        self.name, self.prefix = name, prefix
         self.since = since
         #: Whether the last read returned all changes, and no later one has been announced.
         self.is_current = False
@@ -40,7 +45,7 @@ class Feed:
         #: Whether the nodes filter by the prefix. Older releases cannot, so the client does it.
         self._is_filtered = bool(prefix)
         self._newest = (
-            place.watch(Dicts.newest_with_prefix, name, prefix) if prefix else place.watch(Dicts.newest, name)
+            tracker.watch(Dicts.newest_with_prefix, name, prefix) if prefix else tracker.watch(Dicts.newest, name)
         )
 
     async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
@@ -54,7 +59,7 @@ class Feed:
             except Refused as error:
                 if error.code != OLDER_RELEASE:
                     raise
-            self._is_filtered, self._newest = False, self.place.watch(Dicts.newest, self.name)
+            self._is_filtered, self._newest = False, self.tracker.watch(Dicts.newest, self.name)
         return await call()
 
     async def wait(self) -> None:
@@ -63,30 +68,40 @@ class Feed:
         self.since, self.is_current = newest if self.since is None else self.since, False
 
     async def read(self) -> list[Change]:
-        """Returns the next changes, of which there may be none. Raises `BeginAgain` if some are no longer retained."""
+        """Returns the next changes, of which there may be none. Raises `BeginAgain` if some may be missing."""
 
         def call() -> Awaitable[Any]:
             assert self.since is not None
             if self._is_filtered:
-                return self.place.call(Dicts.changes_with_prefix, self.name, self.since, self.prefix)
-            return self.place.call(Dicts.changes_since, self.name, self.since)
+                return self.tracker.query(Dicts.changes_with_prefix, self.name, self.since, self.prefix)
+            return self.tracker.query(Dicts.changes_since, self.name, self.since)
 
         try:
             reply = await self.ask(partial(self._filtered, call))
         except Refused as refused:
             raise BeginAgain(refused.text) if refused.code == "begin_again" else refused from None
+        if self.tracker.was_repaired:
+            self.is_current = False
+            raise BeginAgain(
+                f"a repair has replaced the cluster's state, so the dict {self.name[:100]!r} may differ from the "
+                "changes that you have received; read the dict again, then resume"
+            )
         self.since, self.is_current = reply.version, not reply.is_full
         return [change for change in reply.changes if change.key.startswith(self.prefix)]
 
 
 class Copy:
-    """A local copy of the keys of a feed. It is loaded in pages, and the feed repairs what changes meanwhile."""
+    """A local copy of the keys of a feed. It is loaded in pages, and the feed corrects what changes meanwhile.
+
+    It is loaded again if the state was replaced, which causes no changes in the feed.
+    """
 
     def __init__(self, feed: Feed) -> None:
         self._feed = feed
         self._start_over()
 
     def _start_over(self) -> None:
+        self._feed.tracker.reset()
         self.data: dict[str, bytes] = {}
         #: Whether the first page has been read, and the key after which the next page starts, if there is one.
         self._has_begun = False
@@ -95,9 +110,11 @@ class Copy:
     async def update(self) -> None:
         """Makes `data` equal to the keys at the feed's version."""
         feed = self._feed
-        while not (self._has_begun and self._after is None and feed.is_current):
+        while feed.tracker.was_replaced or not (self._has_begun and self._after is None and feed.is_current):
             try:
-                if not self._has_begun:
+                if feed.tracker.was_replaced:
+                    self._start_over()
+                elif not self._has_begun:
                     await self._begin()
                 elif not feed.is_current:
                     self._apply(await feed.read())
@@ -113,7 +130,7 @@ class Copy:
 
     async def _page(self) -> KeyPage:
         feed = self._feed
-        call = partial(feed.place.call, Dicts.key_page, feed.name, feed.prefix, self._after, PAGE_KEYS)
+        call = partial(feed.tracker.query, Dicts.key_page, feed.name, feed.prefix, self._after, PAGE_KEYS)
         return await after_upgrade("a scan", feed.ask(call))
 
     async def _begin(self) -> None:
@@ -125,7 +142,7 @@ class Copy:
                 raise
         # A whole dict that fits in a page is read again, because `contents` keeps the order of insertion.
         if page is None or (page.next is None and not feed.prefix):
-            items, feed.since = await feed.ask(partial(feed.place.call, Dicts.contents, feed.name))
+            items, feed.since = await feed.ask(partial(feed.tracker.query, Dicts.contents, feed.name))
             self.data = {key: item.data for key, item in items.items() if key.startswith(feed.prefix)}
         else:
             self._add(page)

@@ -226,7 +226,7 @@ class Dict(Generic[V]):
     async def contents(self, prefix: str = "") -> Contents[V]:
         """Returns a consistent copy of the whole dict, or of the keys that start with `prefix`."""
         if text_of("prefix", prefix):
-            copy = Copy(feed := Feed(self._place, self.name, prefix, 0, retries=False))
+            copy = Copy(feed := self._feed(prefix, 0, retries=False))
             await copy.update()
             data, version = copy.data, feed.since or 0
         else:
@@ -235,6 +235,9 @@ class Dict(Generic[V]):
         found = Contents(self._decoded(data))
         found.version = version
         return found
+
+    def _feed(self, prefix: str, since: int | None, *, retries: bool = True) -> Feed:
+        return Feed(self._place, self.name, prefix, since, self._at[1], retries=retries)
 
     def _decoded(self, data: dict[str, bytes]) -> dict[str, V]:
         try:
@@ -284,7 +287,7 @@ class Dict(Generic[V]):
         quickly may be skipped, but the latest always arrives.
         """
         if key is None:
-            return Values(Copies(Feed(self._place, self.name, text_of("prefix", prefix), None)), self._decoded)
+            return Values(Copies(self._feed(text_of("prefix", prefix), None)), self._decoded)
         if prefix:
             raise InvalidArgument("watch(): pass either a key or a prefix, not both")
         return Values(
@@ -297,7 +300,7 @@ class Dict(Generic[V]):
         `prefix`, it yields only the changes of keys that start with it.
 
         Raises:
-            BeginAgain: Some of the changes are no longer retained.
+            BeginAgain: Some of the changes are no longer retained, or a repair has replaced the state.
         """
         return Changes(self, since, text_of("prefix", prefix))
 
@@ -371,7 +374,7 @@ class Changes(AsyncIterator[Change[V]], Generic[V]):
 
     def __init__(self, of: Dict[V], since: int | None, prefix: str) -> None:
         self._of = of
-        self._feed = Feed(of._place, of.name, prefix, since)
+        self._feed = of._feed(prefix, since)
         self._found: deque[state.Change] = deque()
 
     async def __anext__(self) -> Change[V]:

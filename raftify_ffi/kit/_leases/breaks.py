@@ -1,7 +1,7 @@
 """Tells holders promptly that an operator has broken their lease, however long its TTL is.
 
 All clients watch the same query, which gives the index of the latest break. When it rises, they renew the leases that
-were granted before it, and the renewal finds out which ones are gone.
+were granted before it, and the renewal finds out which ones are gone. If the state is replaced, they renew them all.
 """
 
 from __future__ import annotations
@@ -10,9 +10,13 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ..._errors import RaftError, Refused
+from ..._errors import Refused
+from ..._model.background import spawn
 from .._common.part import Place
-from .._common.retry import log_failure
+from .._common.renewal import clock
+from .._common.retry import until_closed
+from .._common.tracker import StateTracker
+from .._common.upgrade import is_older_release
 from .state import Leases
 
 if TYPE_CHECKING:
@@ -28,15 +32,18 @@ class BreakWatch:
     """Watches for breaks while the client holds a lease. It is used on one event loop."""
 
     def __init__(self, leases: Place, renew: Callable[[list[Claimed]], object]) -> None:
-        self._leases = leases
+        self._tracker = StateTracker(leases)
         self._renew = renew
         self._granted: dict[str, Claimed] = {}
         self._latest = 0
+        #: When the watch last saw a state that may lack earlier grants. Its first result counts as one.
+        self._replaced_at: float | None = None
         self._watching: asyncio.TimerHandle | asyncio.Task[None] | None = None
 
     def add(self, claimed: Claimed) -> None:
         self._granted[claimed.owner] = claimed
-        if claimed.token < self._latest:  # the news of the break has overtaken that of the grant
+        # The news of a break or a replacement may have overtaken that of the grant.
+        if claimed.token < self._latest or claimed.renewal.attempted < (self._replaced_at or 0.0):
             self._renew([claimed])
         if self._watching is None:
             self._watching = asyncio.get_running_loop().call_later(_WATCH_DELAY_S, self._start)
@@ -48,17 +55,21 @@ class BreakWatch:
             self._watching = None
 
     def _start(self) -> None:
-        self._watching = asyncio.get_running_loop().create_task(self._watch())
+        what = "the watch for broken leases"
+        self._watching = spawn(what, until_closed(what, self._watch))
 
     async def _watch(self) -> None:
         while True:
             try:
-                async for index in self._leases.watch(Leases.latest_break):
-                    if index > self._latest:
-                        self._latest = index
+                async for index in self._tracker.watch(Leases.latest_break):
+                    if self._tracker.was_replaced or self._replaced_at is None:
+                        self._tracker.reset()
+                        self._replaced_at = clock()
+                        self._renew([*self._granted.values()])
+                    elif index > self._latest:
                         self._renew([one for one in self._granted.values() if one.token < index])
-            except RaftError as error:
-                log_failure(error)  # the client is closed, or the node runs an older release; renewals still notice
-                if not isinstance(error, Refused):
-                    return
-            await asyncio.sleep(_RETRY_DELAY_S)
+                    self._latest = index
+            except Refused as error:
+                if not is_older_release(error):
+                    raise
+            await asyncio.sleep(_RETRY_DELAY_S)  # meanwhile, renewals still notice

@@ -12,15 +12,16 @@ from functools import partial
 from types import TracebackType
 from typing import Final, TypeVar
 
-from ..._errors import InvalidArgument, RaftError
+from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
+from ..._model.background import spawn
 from ..._model.watch import Watch
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.part import bounded
 from .._common.renewal import MIN_TTL_S
-from .._common.retry import log_failure
+from .._common.retry import until_closed
 from .._common.values import MAX_DURATION_S, result_of, seconds_of
 from .held import Acquisitions, Held
 from .keeper import Claimed, Keeper, Terms
@@ -212,6 +213,7 @@ class Group:
     """Tracks which processes are alive: `async with shared.group("web", "10.0.0.5:8000"):`.
 
     The block keeps running while the cluster is unavailable. A member whose lease has expired rejoins automatically.
+    If the cluster rejects that, as it does at its quota, the member logs a warning and keeps trying.
     """
 
     def __init__(self, keeper: Keeper, terms: Terms) -> None:
@@ -222,7 +224,7 @@ class Group:
 
     async def __aenter__(self) -> None:
         last = [await self._keeper.claim(self._terms)]
-        self._stays.append((last, self._keeper.in_background(self._stay(last))))
+        self._stays.append((last, spawn(f"the membership of {self._terms.name}", self._stay(last))))
 
     async def __aexit__(self, *_: object) -> None:
         last, stay = self._stays.pop()
@@ -231,16 +233,14 @@ class Group:
 
     async def _stay(self, last: list[Claimed]) -> None:
         """Rejoins the group whenever the latest claim expires, until cancelled."""
-        try:
-            while True:
-                lapsed = asyncio.Event()
-                last[0].renewal.on_lapsed = lapsed.set
-                if not last[0].renewal.has_expired:
-                    await lapsed.wait()
-                last[0].keeper.forget(last[0])
-                last[0] = await self._keeper.claim(self._terms, outlasts_outages=True)
-        except RaftError as error:
-            log_failure(error)  # the node or client is closed
+        rejoin = partial(self._keeper.claim, self._terms, outlasts_outages=True)
+        while True:
+            lapsed = asyncio.Event()
+            last[0].renewal.on_lapsed = lapsed.set
+            if not last[0].renewal.has_expired:
+                await lapsed.wait()
+            last[0].keeper.forget(last[0])
+            last[0] = await until_closed(f"rejoining {self._terms.name}", rejoin)
 
     async def members(self) -> list[str]:
         """Returns the values of the current members, in the order in which they joined."""

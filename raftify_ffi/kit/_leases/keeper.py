@@ -13,20 +13,21 @@ from __future__ import annotations
 import asyncio
 import math
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
+from ..._model.background import CLOSED, spawn
 from ..._util.cancel_scope import CancelScope, finishes
 from ..._util.threads import tell
 from .._common.errors import LeaseLost, NotAcquired, unavailable
 from .._common.part import Place, bounded
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.renewal import DEADLINE_FRACTION, MAX_LATE_GRANTS, Renewal, clock
-from .._common.retry import TRANSIENT, log_failure, with_retries
+from .._common.retry import log_failure, with_retries
 from .._common.wait_queue import come_near
 from .breaks import BreakWatch
 from .state import Leases
@@ -134,12 +135,6 @@ class Keeper:
             keeper = self._others[loop] = Keeper(self.leases, self.releases)
             keeper.loop = loop
         return self._others[loop]
-
-    def in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
     # ---- acquiring ---------------------------------------------------------------------------------------------------
 
@@ -284,7 +279,7 @@ class Keeper:
         try:
             lapsed = await self.leases.within(limit).call(Leases.release, [one.owner for one in claims])
         except RaftError as error:
-            log_failure(error)  # the claims expire
+            log_failure(f"the release of {claims[0].terms.name}", error, "the lease is left to expire")
         else:
             for one in claims:
                 one.had_it = one.owner not in lapsed
@@ -315,16 +310,17 @@ class Keeper:
 
     def _renew_soon(self, claims: list[Claimed]) -> None:
         for start in range(0, len(claims), _MAX_BATCH_CLAIMS):
-            self.in_background(self._renew_in_background(claims[start : start + _MAX_BATCH_CLAIMS]))
+            batch = claims[start : start + _MAX_BATCH_CLAIMS]
+            spawn("the renewal of a lease", self._renew_in_background(batch), self._tasks)
 
     async def _renew_in_background(self, claims: list[Claimed]) -> None:
         try:
             await self._renew(claims, max(one.terms.ttl for one in claims) * DEADLINE_FRACTION)
+        except CLOSED:
+            for one in claims:
+                one.renewal.give_up()
         except RaftError as error:
-            log_failure(error)
-            if not isinstance(error, TRANSIENT):
-                for one in claims:
-                    one.renewal.give_up()
+            log_failure(f"the renewal of {claims[0].terms.name}", error)
 
     async def _renew(self, claims: list[Claimed], limit: Timeout) -> None:
         sent, place = clock(), bounded(self.leases, limit)

@@ -20,6 +20,7 @@ from weakref import WeakValueDictionary
 from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import Closed, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import Timeout
+from ..._model.background import spawn
 from ..._util.cancel_scope import shielded
 from .._common.batcher import ByName
 from .._common.errors import NotAcquired
@@ -68,7 +69,7 @@ class _WaitQueue:
         self._timer: asyncio.TimerHandle | None = None
         #: The latest schedule, and the time of its arrival.
         self._latest: tuple[Schedule, float] | None = None
-        self._watching = self._loop.create_task(self._watch(place, name, queue))
+        self._watching = spawn(f"the watch of the rate limiter {name}", self._watch(place, name, queue))
 
     @property
     def is_open(self) -> bool:
@@ -205,10 +206,13 @@ class Waiters:
     async def _give_up(self, rule: Rule, reserving: asyncio.Task[Reservation], count: int) -> None:
         try:
             reservation = await reserving
+        except RaftError:
+            return  # there is no ticket to cancel
+        try:
             if reservation.ticket:
                 await self._cancels.of((rule.name, reservation.queue)).ask((reservation.ticket, count))
         except RaftError as error:
-            log_failure(error)  # the permits go unused
+            log_failure(f"cancelling a wait at the rate limiter {rule.name}", error, "its permits go unused")
 
     async def _reserve(self, rule: Rule, requests: list[tuple[int, float | None]]) -> list[Reservation]:
         place = bounded(self.place, rule.limit)

@@ -132,6 +132,6 @@ async def _is_confirmed(call: Callable[[], Awaitable[None]]) -> bool:
     try:
         await call()
     except RaftError as error:
-        log_failure(error)
+        log_failure("returning a worker's jobs", error, "their leases are left to expire")
         return False
     return True

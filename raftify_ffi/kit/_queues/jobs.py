@@ -6,7 +6,6 @@ import asyncio
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import cached_property, partial
 from types import TracebackType
 from typing import Final, Generic
@@ -14,12 +13,13 @@ from typing import Final, Generic
 from ..._errors import RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
+from ..._model.background import CLOSED, spawn
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.part import bounded
 from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import DEADLINE_FRACTION, MIN_TTL_S, Renewal, clock
-from .._common.retry import TRANSIENT, log_failure
+from .._common.retry import log_failure
 from .._common.typed import V, ValueCodec
 from .._common.values import text_of, time_of
 from .calls import QueueCalls, Request
@@ -147,17 +147,15 @@ class Job(Generic[V]):
         return is_held
 
     def _renew_soon(self) -> None:
-        task = asyncio.ensure_future(self._renew_in_background())
-        self._renewing.add(task)
-        task.add_done_callback(self._renewing.discard)
+        spawn("the renewal of a job", self._renew_in_background(), self._renewing)
 
     async def _renew_in_background(self) -> None:
         try:
             await self._renew(self._renewal.ttl * DEADLINE_FRACTION)
+        except CLOSED:
+            self._renewal.give_up()
         except RaftError as error:
-            log_failure(error)
-            if not isinstance(error, TRANSIENT):
-                self._renewal.give_up()
+            log_failure(f"the renewal of {self}", error)
 
     # ---- `async with job:` -------------------------------------------------------------------------------------------
 
@@ -190,8 +188,12 @@ class Job(Generic[V]):
             raise
 
     async def _report_quietly(self, error: BaseException | None, is_shutdown: bool) -> None:
-        with suppress(RaftError):
+        try:
             await self._report(error, is_shutdown)
+        except LeaseLost:
+            pass  # the block was cancelled, so its caller does not rely on the outcome
+        except RaftError as problem:
+            log_failure(f"reporting the outcome of {self}", problem, "its lease is left to expire")
 
     async def _report(self, error: BaseException | None, is_shutdown: bool) -> None:
         if error is None:
@@ -205,7 +207,7 @@ class Job(Generic[V]):
                 try:
                     await (self.release() if is_shutdown else self.fail(f"{type(error).__name__}: {error}"))
                 except RaftError as problem:
-                    log_failure(problem)  # the lease expires
+                    log_failure(f"reporting the outcome of {self}", problem, "its lease is left to expire")
 
     def __repr__(self) -> str:
         return f"job {self.number} of the queue {self.queue}"

@@ -1,0 +1,91 @@
+"""`StateTracker`: the queries of a reader that builds on its earlier results (`_replicated/state_id.py`).
+
+A plain watch needs none, because each of its results is complete.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from copy import copy
+from typing import Any, Final, Generic, TypeVar
+
+from ..._errors import Refused
+from ..._ffi.timeouts import DEFAULT, Timeout, seconds
+from ..._model.watch import Question, Watch, answer_to
+from ..._replicated.methods import P, Query
+from ..._replicated.state_id import QUERY_NAME, StateId, split_result, wrap_query
+from .part import Place
+
+T = TypeVar("T")
+
+#: How long queries go without a state id after a node of an older release has rejected one.
+_PROBE_INTERVAL_S: Final = 30.0
+
+
+class StateTracker:
+    """Runs one reader's queries, and records whether they all saw the same state. Check it after each result."""
+
+    def __init__(self, place: Place, limit: Timeout = DEFAULT) -> None:
+        self._place, self._limit = place, limit
+        #: Whether the results since `reset` came from different copies of the state, as they do after any failover.
+        #: A reader that can start again unnoticed does so.
+        self.was_replaced = False
+        #: Whether a repair lies between them. A reader that promises every change must report that.
+        self.was_repaired = False
+        self._has_result = False
+        self._instance: bytes | None = None
+        self._repair_index: int | None = None
+        self._rejected_at = -math.inf
+
+    def reset(self) -> None:
+        self.was_replaced = self.was_repaired = False
+
+    def copy_for(self, place: Place) -> StateTracker:
+        """Returns a tracker that continues from this one's results, through another client."""
+        other = copy(self)
+        other._place = place
+        return other
+
+    def watch(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
+        """Watches a query. The watch also yields an unchanged result if the state was replaced."""
+        watch = self._place.watch(method, *args, **kwargs)
+        watch._question = _Tracked(watch._question, self)
+        return watch
+
+    async def query(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        watch = self.watch(method, *args, **kwargs)
+        answer = await answer_to(watch._ask, watch._question, None, seconds(self._limit, watch._timeout))
+        return watch._question.read(answer.data)
+
+    def _record(self, state: StateId | None) -> None:
+        instance = None if state is None else state.instance
+        self.was_replaced |= self._has_result and instance != self._instance
+        self._has_result, self._instance = True, instance
+        # A node may learn of a repair after the previous one did, so the index can fall.
+        if state is not None and (self._repair_index is None or state.repair_index > self._repair_index):
+            if self._repair_index is not None:
+                self.was_replaced = self.was_repaired = True
+            self._repair_index = state.repair_index
+
+
+class _Tracked(Generic[T]):
+    """A query whose result has a state id, unless the node runs an older release."""
+
+    def __init__(self, question: Question[T], tracker: StateTracker) -> None:
+        self._question, self._tracker = question, tracker
+
+    def write(self) -> bytes:
+        query = self._question.write()
+        return query if time.monotonic() < self._tracker._rejected_at + _PROBE_INTERVAL_S else wrap_query(query)
+
+    def read(self, answer: bytes) -> T:
+        state, result = split_result(answer)
+        self._tracker._record(state)
+        return self._question.read(result)
+
+    def asks_again(self, error: Refused) -> bool:
+        if error.code == "raftify.wrong_call" and f"has no query {QUERY_NAME!r}" in error.text:
+            self._tracker._rejected_at = time.monotonic()
+            return True
+        return self._question.asks_again(error)
