@@ -1,32 +1,72 @@
-"""Runs the kit's simulator, and shows that it finds the faults that the kit once had."""
+"""Runs the kit's simulator and its regression cases, and shows that it finds known faults.
+
+The seeds are fixed. For fresh ones, set `KIT_SIM_BASE` to `time` or to the first seed, and `KIT_SIM_SEEDS` to their
+number.
+"""
+
+import os
+import time
+from dataclasses import replace
 
 import pytest
+from kit_simulator.cases import CASES, keep, load
 from kit_simulator.known_faults import KNOWN_FAULTS, put_back
-from kit_simulator.run import WORKLOADS, SeedFailed, run_seed
+from kit_simulator.run import WORKLOADS, SeedFailed, profiles, run
 
-SEEDS, SEEDS_PER_TEST = 500, 50
+BASE = os.environ.get("KIT_SIM_BASE", "0")
+SEEDS = int(os.environ.get("KIT_SIM_SEEDS", 10 * len(WORKLOADS)))
 #: The most seeds of its workload that a known fault may survive.
 SEARCHED_SEEDS = 300
+#: A regression case also runs with the next seeds, because a change to the kit shifts the random choices of a run.
+SEEDS_PER_CASE = 3
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_PER_TEST))
-def test_the_kit_keeps_its_promises(first):
-    for seed in range(first, first + SEEDS_PER_TEST):
-        run_seed(seed)
+@pytest.mark.parametrize("offset", range(0, SEEDS, len(WORKLOADS)))
+def test_the_kit_keeps_its_promises(offset):
+    first = int(time.time()) * SEEDS if BASE == "time" else int(BASE)
+    for profile in profiles(first + offset, len(WORKLOADS)):
+        run(profile)
+
+
+@pytest.mark.parametrize("path", sorted(CASES.glob("*.json")), ids=lambda path: path.stem)
+def test_a_regression_case_passes(path):
+    case = load(path)
+    for offset in range(SEEDS_PER_CASE):
+        run(replace(case, seed=case.seed + offset))
 
 
 def test_a_seed_always_gives_the_same_run():
-    seeds = range(len(WORKLOADS))
-    digests = [run_seed(seed) for seed in seeds]
-    assert [run_seed(seed) for seed in seeds] == digests
-    assert len(set(digests)) == len(seeds)
+    chosen = {profile.workload: profile for profile in profiles(0, len(WORKLOADS))}.values()
+    short = [replace(profile, duration=4, faults=profile.faults[:2]) for profile in chosen]
+    digests = [run(profile) for profile in short]
+    assert [run(profile) for profile in short] == digests
+    assert len(set(digests)) == len(short)
 
 
 @pytest.mark.parametrize("name", KNOWN_FAULTS)
+def test_a_known_fault_still_matches_the_source(name):
+    with put_back(name):
+        pass
+
+
+@pytest.mark.deep
+@pytest.mark.hangs_after(600)
+@pytest.mark.parametrize("name", KNOWN_FAULTS)
 def test_the_simulator_finds_a_known_fault(name):
     fault = KNOWN_FAULTS[name]
-    candidates = range(SEARCHED_SEEDS * len(WORKLOADS))
-    seeds = [seed for seed in candidates if WORKLOADS[seed % len(WORKLOADS)] is fault.workload][:SEARCHED_SEEDS]
     with put_back(name), pytest.raises(SeedFailed, match=rf"seed \d+: .*({fault.symptom})"):
-        for seed in seeds:
-            run_seed(seed)
+        for profile in profiles(0, SEARCHED_SEEDS, fault.workload.__name__):
+            run(profile)
+
+
+@pytest.mark.deep
+def test_a_kept_failure_is_smaller_and_fails_until_the_fault_is_fixed(tmp_path):
+    with put_back("member_never_rejoins_after_quota"):
+        with pytest.raises(SeedFailed):
+            for profile in profiles(0, SEARCHED_SEEDS, "Groups"):
+                run(profile)
+        case = load(keep(profile, "case", tmp_path))
+        with pytest.raises(SeedFailed, match="a group lists each member"):
+            run(case)
+    assert len(case.faults) + len(case.limits) < len(profile.faults) + len(profile.limits)
+    run(case)

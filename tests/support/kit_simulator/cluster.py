@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
@@ -20,11 +20,13 @@ from raftify_ffi._model.store import placed
 from raftify_ffi._node.alarm_clock import keep_time
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
 
 from .loop import Process
 from .network import Link
+from .quota import is_accepted
 
 #: The wall clock at loop time 0.
 EPOCH = 1_800_000_000.0
@@ -40,6 +42,20 @@ class Entry:
     arguments: dict[str, Any]
     result: Any
     refusal: Refused | None
+
+
+class Watched(NamedTuple):
+    """A watched query, its current answer, and the reply and callback of each caller that waits for another."""
+
+    data: bytes
+    answer: bytes
+    callers: list[tuple[asyncio.Future, Callable[[], None]]]
+
+
+def decode(data: bytes) -> tuple[str, str, dict[str, Any]]:
+    """Returns the part, name and arguments of a command."""
+    _, _, name, arguments, (part,) = msgpack.decode(data.removeprefix(INTERNAL_PREFIX))
+    return part, name, arguments
 
 
 def run_now(coroutine):
@@ -88,9 +104,9 @@ class Node(Process):
             self.link.give_up(reply)
             raise
 
-    def snapshot_and_restore(self) -> None:
+    def restore_from(self, source: Node) -> None:
         async def chunks() -> list[bytes]:
-            return [chunk async for chunk in await self.machine.snapshot()]
+            return [chunk async for chunk in await source.machine.snapshot()]
 
         self.machine.restore(b"".join(run_now(chunks())))
 
@@ -105,9 +121,16 @@ class Cluster:
         self.last_entry_at = self.loop.now
         #: The models. Each is called after every command.
         self.observers: list[Callable[[Entry], None]] = []
-        #: The token of each watched query, and the functions that wait for its answer to change.
+        #: The watchers' checks, which run once the models have seen a command or a replaced state.
+        self.after_change: list[Callable[[], None]] = []
+        #: The functions that alter the state and their model without a command. They are told whether it is a repair.
+        self.divergences: list[Callable[[bool], None]] = []
+        self.repair_index = 0
+        #: Until then the state is at its quota, because of other applications' data.
+        self.full_until = 0.0
+        #: The token of each watched query, and the queries that callers wait for.
         self._tokens: dict[bytes, int] = {}
-        self._watches: dict[int, list[Callable[[], None]]] = {}
+        self._watches: dict[int, Watched] = {}
         # The second node is the one that is restored from snapshots, and that answers queries.
         self.nodes = [Node(self, 1), Node(self, 2)]
         for node in self.nodes:
@@ -141,13 +164,42 @@ class Cluster:
     def upgrade(self) -> None:
         self.format = NEWEST_FORMAT
 
+    def replace_state(self, *, is_repair: bool) -> None:
+        """Installs a state that differs from the one that clients have read, as if that had been a diverged replica.
+
+        Without a repair, this is a snapshot from a diverged leader, or a failover to one.
+        """
+        self.index += 1
+        self.state.raft.index = self.index
+        for diverge in self.divergences:
+            diverge(is_repair)
+        self.nodes[1].restore_from(self.nodes[0])
+        if is_repair:
+            self.repair_index = self.index
+        for check in self.after_change:
+            check()
+        self._wake(self._watches)
+
     # ---- commands
+
+    def rejects(self, data: bytes) -> bool:
+        """Returns whether the leader rejects a command because of the quota."""
+        if self.loop.now >= self.full_until:
+            return False
+        part, name, arguments = decode(data)
+        frees_space = self.nodes[0].methods.frees_space(data)
+        verb = "accepted" if frees_space else "rejected"
+        self.world.trace("%s.%s is %s at the quota", part, name, verb)
+        assert is_accepted(self.state, part, name, arguments) in (None, frees_space), (
+            f"{part}.{name} was {verb} at the quota"
+        )
+        return not frees_space
 
     def apply(self, link: Link, data: bytes) -> bytes | Refused:
         # Other applications' entries leave gaps between ours.
         self.index += self.random.randint(1, self.profile.max_index_gap)
         if self.random.random() < self.profile.restore_chance:
-            self.nodes[1].snapshot_and_restore()
+            self.nodes[1].restore_from(self.nodes[1])
         applied, outcomes = self._applied(), []
         for node in self.nodes:
             try:
@@ -156,12 +208,14 @@ class Cluster:
                 outcomes.append(refusal.told(self.index))
         outcome = outcomes[0]
         assert repr(outcome) == repr(outcomes[1]), f"the replicas differ: {outcomes}"
-        _, _, name, arguments, (part,) = msgpack.decode(data.removeprefix(INTERNAL_PREFIX))
+        part, name, arguments = decode(data)
         refusal = outcome if isinstance(outcome, Refused) else None
         entry = Entry(link, part, name, arguments, None if refusal else msgpack.decode(outcome), refusal)
         self.world.trace("%s applies %s.%s %s -> %s", link.process.name, part, name, arguments, refusal or entry.result)
         for observer in self.observers:
             observer(entry)
+        for check in self.after_change:
+            check()
         self._wake_watches()
         self.world.after_entry()
         return outcome
@@ -169,20 +223,31 @@ class Cluster:
     # ---- queries
 
     def query(self, data: bytes) -> bytes | Refused:
+        if self.profile.has_older_release and self.format == 1 and unwrap_query(data) is not None:
+            return Refused(f"the library has no query {QUERY_NAME!r}", code="raftify.wrong_call").of_the_library()
         try:
-            return self.nodes[1].methods.query(data)
+            return self.nodes[1].methods.query(data, repair_index=lambda: self.repair_index)
         except Refused as refusal:
             return refusal.of_the_library()
 
-    def watch(self, data: bytes, on_change: Callable[[], None]) -> None:
+    def watch(self, data: bytes, answer: bytes, reply: asyncio.Future, on_change: Callable[[], None]) -> None:
         """Calls `on_change` once, after a command that the state machine says may have changed the answer."""
         token = self._tokens.setdefault(data, len(self._tokens))
         self.nodes[1].methods.watched.add(token, data)
-        self._watches.setdefault(token, []).append(on_change)
+        self._watches.setdefault(token, Watched(data, answer, [])).callers.append((reply, on_change))
 
     def _wake_watches(self) -> None:
         changed = self.nodes[1].methods.watched.changed_by(1)
-        tokens = self._watches if changed is None else struct.unpack(f"<{len(changed) // 8}Q", changed)
-        for token in sorted(tokens):
-            for on_change in self._watches.pop(token, ()):
+        self._wake(self._watches if changed is None else struct.unpack(f"<{len(changed) // 8}Q", changed))
+
+    def _wake(self, tokens: Iterable[int]) -> None:
+        woken = [self._watches.pop(token) for token in sorted(set(tokens)) if token in self._watches]
+        # The engine keeps an answer until it is reported as changed, so a missing report leaves a watcher stuck.
+        for token, (data, answer, callers) in list(self._watches.items()):
+            if all(reply.done() for reply, _ in callers):
+                del self._watches[token]
+            else:
+                assert self.query(data) == answer, f"an answer has changed without waking its watch: {data}"
+        for watched in woken:
+            for _, on_change in watched.callers:
                 on_change()

@@ -17,22 +17,28 @@ from dataclasses import dataclass, field
 
 from msgspec import msgpack
 
-from raftify_ffi import RaftError, Refused, kit
+from raftify_ffi import PermissionDenied, RaftError, Refused, kit
 from raftify_ffi.kit._common.upgrade import OLDER_RELEASE
 
 from .cluster import Entry, run_now
+from .limits import limit
+from .network import RETRY_S
+from .quota import needs_no_space
 from .threads import in_thread
+from .watchers import Watcher
 from .world import Client, World
 
 DICT = "config"
 KEYS = ("a", "ab", "c", "d")
 #: The key that is incremented, and the prefixes for scans and watches.
-COUNT, PREFIXES = "ac", ("", "a")
+COUNT, PREFIXES = "ac", ("", "a", "a", "ab")
 #: How late a key may expire under a stable leader, and the latency up to which that holds.
 MAX_LATE_S, LOW_LATENCY_S = 0.1, 0.02
 RATE, BURST = 0.5, 2
-#: The number of changes that the simulated cluster keeps.
-KEPT_CHANGES = 16
+#: The most bytes in the key and value of a change.
+MAX_CHANGE_BYTES = 5
+#: The limits that make a read of several keys take several queries.
+READ_LIMITS = {"kit._dicts.state._MAX_REPLY_BYTES", "kit._dicts.feed.PAGE_KEYS", "kit._dicts.calls._MAX_KEYS_PER_QUERY"}
 
 
 @dataclass(eq=False)
@@ -56,7 +62,7 @@ def within(prefix: str, values: dict[str, object]) -> dict[str, object]:
 class Awaited:
     """Lets an async operation use a blocking handle. Its calls block the thread, and never suspend."""
 
-    def __init__(self, handle: kit.BlockingDict) -> None:
+    def __init__(self, handle: object) -> None:
         self._handle = handle
 
     def __getattr__(self, name: str):
@@ -85,13 +91,40 @@ class DictModel:
         #: How often each key was deleted, and every sum that an increment has stored.
         self.deletions: Counter[str] = Counter()
         self.sums: Counter[int] = Counter()
+        #: The number of changes before each repair, and the values that were replaced without a change.
+        self.repairs: list[int] = []
+        self.replaced: set[tuple[str, object]] = set()
+        #: The most changes that other dicts have made, and the fewest that the history keeps.
+        self.other_changes = 0
+        self.kept_changes = min(
+            limit("kit._dicts.state._MAX_KEPT_CHANGES"), limit("kit._dicts.state._MAX_KEPT_BYTES") // MAX_CHANGE_BYTES
+        )
         world.cluster.observers.append(self._observe)
+        world.cluster.divergences.append(self._diverge)
+
+    def _diverge(self, is_repair: bool) -> None:
+        """Gives each key another value with the same version, or removes it."""
+        if is_repair:
+            self.repairs.append(len(self.changes))
+        items = self.world.cluster.state.dicts.items
+        for key in [key for key in KEYS if key in self.values]:
+            self.replaced.add((key, self.values[key]))
+            if key in self.expires_at or len(self.values) == 1 or self.world.random.random() < 0.7:
+                self.values[key] = -len(self.replaced)
+                items.put(DICT, key, msgpack.encode(self.values[key]), self.versions[key], keeps_ttl=True)
+            else:
+                items.delete(DICT, key)
+                del self.values[key], self.versions[key]
+        self._record()
 
     def _observe(self, entry: Entry) -> None:
         if entry.part != "dicts":
             return
         arguments, items = entry.arguments, self.world.cluster.state.dicts.items
-        if entry.name == "write":
+        if arguments.get("name", DICT) != DICT:
+            self.other_changes += len(arguments["values"])
+            self._record()
+        elif entry.name == "write":
             is_current = all(version == self.versions.get(key, 0) for key, version in arguments["versions"].items())
             assert is_current == (entry.refusal is None), f"wrong outcome of a compare-and-set: {entry}"
             if is_current:
@@ -113,8 +146,9 @@ class DictModel:
             if entry.result and ttl is not None:
                 self.expires_at[key] = self.world.now + ttl
         elif entry.name == "clear_keys" and not entry.refusal:
-            keys = sorted(key for key in self.values if key.startswith(arguments["prefix"]))
-            assert entry.result == [len(keys), None]
+            left = sorted(key for key in within(arguments["prefix"], self.values) if key > (arguments["after"] or ""))
+            keys = left[: limit("kit._dicts.state._MAX_CLEARED_KEYS")]
+            assert entry.result == [len(keys), None if keys == left else keys[-1]]
             for key in keys:
                 self._change(key, None, 0)
             self._record()
@@ -143,7 +177,7 @@ class DictModel:
         self._record()
 
     def is_leader_stable(self) -> bool:
-        return not {"election", "outage", "pause_node"}.intersection(self.world.profile.faults)
+        return not self.world.profile.has("election", "outage", "pause_node")
 
     def _increment(self, key: str, ttl: float | None, total: int) -> None:
         assert total == self.values.get(key, 0) + 1, "an increment was lost"
@@ -159,7 +193,8 @@ class DictModel:
         assert not write.is_rejected, f"{write} was reported as not committed"
         newest = self._newest_begun_at.get(write.client, 0.0)
         assert write.ended_at > newest, f"{write} was given up, and is applied after a later write of its client"
-        assert all(self.values.get(key) == value for key, value in write.reads), f"{write} is not serializable"
+        reads = [read for read in write.reads if read not in self.replaced]
+        assert all(self.values.get(key) == value for key, value in reads), f"{write} is not serializable"
         self._newest_begun_at[write.client], write.version = max(newest, write.begun_at), version
 
     def _change(self, key: str, value: object, version: int) -> None:
@@ -190,11 +225,15 @@ class Dicts:
         self.operations = self.random.sample(
             [self._set_impatiently, self._update, self._delete, self._get, self._swap, self._transact, self._small], 4
         )
-        self.operations += self.random.sample([self._increment, self._touch, self._clear, self._scan, self._block], 2)
-        self.operations.append(self._set)
+        self.operations += self.random.sample(
+            [self._increment, self._touch, self._clear, self._scan, self._get_many, self._block, self._write_elsewhere],
+            3,
+        )
+        self.are_reads_atomic = READ_LIMITS.isdisjoint(world.profile.limits)
+        self.operations += [self._set, self._write_together]
         self.users: list[tuple[Client, asyncio.Task]] = []
-        #: The last value that each watcher has seen, the number of changes that each feed has passed, and their prefixes.
-        self.watched: dict[Client, object] = {}
+        #: For each feed: the repairs before its first change, the number of changes that it has passed, and its prefix.
+        self.known_repairs: dict[Client, int] = {}
         self.followed: dict[Client, int] = {}
         self.prefixes: dict[Client, str] = {}
         self.sums: set[int] = set()
@@ -206,8 +245,10 @@ class Dicts:
     def start(self, client: Client) -> None:
         self.users.append((client, client.spawn(self._user(client))))
         self.prefixes[client] = self.random.choice(PREFIXES)
-        if self.random.random() < 0.5:
-            client.spawn(self.random.choice([self._watch, self._follow, self._follow])(client))
+        if self.random.random() < 0.4 or self.world.profile.has("repair"):
+            self._watch(client)
+        if self.random.random() < 0.4:
+            client.spawn(self._follow(client))
 
     async def _user(self, client: Client) -> None:
         async def in_sequence() -> None:
@@ -252,6 +293,11 @@ class Dicts:
         await self._set(client, config)
         await asyncio.wait(others)
 
+    async def _write_together(self, client: Client, config: kit.Dict) -> None:
+        """Makes calls that share a batch. At the quota, only some of them may be rejected."""
+        calls = [self.random.choice([self._set, self._delete])(client, config) for _ in range(3)]
+        await asyncio.gather(*(self.world.attempt(client, call) for call in calls))
+
     async def _update(self, client: Client, config: kit.Dict) -> None:
         with self._writing(client) as (value, write):
             keys = self.random.sample(KEYS, self.random.choice([2, 3]))
@@ -260,7 +306,9 @@ class Dicts:
     async def _delete(self, client: Client, config: kit.Dict) -> None:
         key, begun_at = self.random.choice(KEYS), self.world.now
         deletions = self.model.deletions[key]
-        if await config.delete(key):
+        with needs_no_space("a delete"):
+            existed = await config.delete(key)
+        if existed:
             assert self.model.deletions[key] > deletions, "a delete has reported a key that did not exist"
         assert any(key not in state for state in self.model.states_since(begun_at)), "a delete had no effect"
 
@@ -281,7 +329,7 @@ class Dicts:
 
     async def _touch(self, client: Client, config: kit.Dict) -> None:
         key, begun_at = self.random.choice(KEYS), self.world.now
-        with self._in_format_2():
+        with self._in_format_2(), needs_no_space("touch"):
             await config.touch(key, self._ttl())
         left = await config.ttl(key)
         assert any((key in state) == (left is not None) for state in self.model.states_since(begun_at)), "stale TTL"
@@ -289,22 +337,44 @@ class Dicts:
 
     async def _clear(self, client: Client, config: kit.Dict) -> None:
         prefix, begun_at = self.random.choice(PREFIXES), self.world.now
-        with self._in_format_2():
+        with self._in_format_2(), needs_no_space("clear"):
             await config.clear(prefix)
-            assert any(not within(prefix, state) for state in self.model.states_since(begun_at)), "keys have remained"
+            states = self.model.states_since(begun_at)
+            assert not any(all(key in one for one in states) for key in within(prefix, states[0])), "keys have remained"
 
     async def _scan(self, client: Client, config: kit.Dict) -> None:
         prefix, after, begun_at = self.random.choice(PREFIXES), self.random.choice([None, *KEYS]), self.world.now
         page = await config.scan(prefix, after=after, limit=2)
-        recent = self.model.entries[-len(self.model.states_since(begun_at)) :]
-        assert page in [
-            [entry for entry in entries if entry[0].startswith(prefix) and entry[0] > (after or "")][:2]
-            for entries in recent
-        ], "stale page"
-        found = await config.get_many(KEYS[:2]) if self.random.random() < 0.5 else await config.contents("a")
-        found.pop(COUNT, None)
-        states = self.model.states_since(begun_at)
-        assert found in [{key: state[key] for key in KEYS[:2] if key in state} for state in states], "stale keys"
+        recent = [
+            [entry for entry in entries if entry[0].startswith(prefix) and entry[0] > (after or "")]
+            for entries in self.model.entries[-len(self.model.states_since(begun_at)) :]
+        ]
+        if self.are_reads_atomic:
+            assert page in [entries[:2] for entries in recent], "stale page"
+        keys = [entry.key for entry in page]
+        assert keys == sorted(set(keys)) and len(keys) <= 2, "a page is not sorted, or is too long"
+        assert all(any(entry in entries for entries in recent) for entry in page), "stale page"
+        lasting = set.intersection(*({key for key, _, _ in entries} for entries in recent))
+        assert all(key in keys or (len(keys) == 2 and key > keys[-1]) for key in lasting), "a scan has skipped a key"
+
+    async def _get_many(self, client: Client, config: kit.Dict) -> None:
+        begun_at = self.world.now
+        if self.random.random() < 0.5:
+            assert await config.contents("a") in [within("a", one) for one in self.model.states_since(begun_at)], (
+                "stale keys"
+            )
+            return
+        found, states = await config.get_many(KEYS), self.model.states_since(begun_at)
+        assert all(any(found.get(key) == one.get(key) for one in states) for key in KEYS), "stale keys"
+        if self.are_reads_atomic:
+            assert found in [{key: one[key] for key in KEYS if key in one} for one in states], "stale keys"
+
+    async def _write_elsewhere(self, client: Client, _: kit.Dict) -> None:
+        """Writes to another dict, which shares the history."""
+        other = client.shared.dict("other")
+        await other.update({"a": 1, "b": 2})
+        await other.delete("a")
+        await other.delete("b")
 
     async def _block(self, client: Client, config: kit.Dict) -> None:
         """Runs one of the operations above on the blocking handle."""
@@ -355,40 +425,49 @@ class Dicts:
             assert member not in self.new_members, "a member was new twice"
             self.new_members.add(member)
         begun_at = self.world.now
-        if await client.shared.limiter("mail", RATE, BURST).allows() and "clock" not in self.world.profile.faults:
+        if await client.shared.limiter("mail", RATE, BURST).allows() and not self.world.profile.has("clock"):
             self.admitted.append((begun_at, self.world.now))
             for start, _ in self.admitted:
                 count = sum(other >= start for other, _ in self.admitted)
                 assert count <= BURST + RATE * (self.world.now - start) + 1e-3, "the rate limit was exceeded"
 
-    async def _watch(self, client: Client) -> None:
-        position, prefix = len(self.model.states) - 1, self.prefixes[client]
-        self.watched[client] = NotImplemented
-        async for contents in client.shared.dict(DICT).watch(prefix=prefix):
-            states = [within(prefix, state) for state in self.model.states[position:]]
-            assert contents in states, "a watch has gone back in time, or has seen a part of a write"
-            assert contents != self.watched[client], "a watch has repeated a value"
-            position, self.watched[client] = position + states.index(contents), contents
+    def _watch(self, client: Client) -> None:
+        config, prefix, key = client.shared.dict(DICT), self.random.choice(PREFIXES), self.random.choice(KEYS)
+        if self.random.random() < 0.25:
+            Watcher(self.world, client, "a key", config.watch(key), lambda: self.model.values.get(key))
+        else:
+            values = config.watch(prefix=prefix)
+            Watcher(self.world, client, f"the prefix {prefix!r}", values, lambda: within(prefix, self.model.values))
 
     async def _follow(self, client: Client) -> None:
         """Reads the whole change feed, and often resumes it as a restarted application would."""
-        config, since, self.followed[client] = client.shared.within(None).dict(DICT), 0, 0
-        resumed_at = 0
+        model, config = self.model, client.shared.within(None).dict(DICT)
+        since, resumed_at, self.followed[client] = 0, 0, 0
+        resume_chance = self.random.choice([0, 0.3])
         while True:
+            repairs = len(model.repairs)
+            self.known_repairs.pop(client, None)
             try:
+                if since is None:
+                    since = (await config.contents()).version
+                    resumed_at = self.followed[client] = model.positions[since]
                 async for change in config.changes(since=since, prefix=self.prefixes[client]):
-                    self._skip_other_keys(client)
-                    expected = self.model.changes[self.followed[client]]
-                    assert (change.key, change.value) == expected, "a change was skipped"
+                    position = self._skip_other_keys(client)
+                    assert model.changes[position:][:1] == [(change.key, change.value)], "a change was skipped"
+                    unknown = model.repairs[self.known_repairs.setdefault(client, len(model.repairs)) :]
+                    assert not unknown or position < unknown[0], "a change feed was not told of a repair"
                     self.followed[client] += 1
-                    since, resumed_at = change.version, self.followed[client]
-                    # Library format 1 cannot resume in the middle of a write with several keys.
-                    if self.world.profile.first_format > 1 and self.random.random() < 0.3:
-                        break
+                    if self.world.profile.first_format > 1:  # format 1 cannot resume in a write with several keys
+                        since, resumed_at = change.version, self.followed[client]
+                        if self.random.random() < resume_chance:
+                            break
             except kit.BeginAgain:
-                assert len(self.model.changes) - resumed_at > KEPT_CHANGES, "no change was dropped"
-                since = (await config.contents()).version
-                resumed_at = self.followed[client] = self.model.positions[since]
+                behind = len(model.changes) - resumed_at + model.other_changes
+                assert behind > model.kept_changes or len(model.repairs) > repairs, "no change was dropped"
+                since = None
+            except PermissionDenied:
+                self.followed[client] = resumed_at
+                await asyncio.sleep(RETRY_S)
 
     def _skip_other_keys(self, client: Client) -> int:
         for key, _ in self.model.changes[self.followed[client] :]:
@@ -404,12 +483,8 @@ class Dicts:
             return (
                 all(task.done() for client, task in self.users if not client.is_killed)
                 and not model.expires_at
-                and all(
-                    seen == within(self.prefixes[client], model.values)
-                    for client, seen in self.watched.items()
-                    if not client.is_killed
-                )
+                and all(one.is_killed or known == len(model.repairs) for one, known in self.known_repairs.items())
                 and all(self._skip_other_keys(one) == len(model.changes) for one in self.followed if not one.is_killed)
             )
 
-        await world.eventually(is_settled, 120, "calls end, keys expire, and watchers see the last change")
+        await world.eventually(is_settled, 120, "calls end, keys expire, and feeds see the last change and repair")

@@ -6,7 +6,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from raftify_ffi.kit._common.renewal import Renewal
+
 from .world import Client
+
+
+def check_lease(renewal: Renewal, left: float, what: object) -> None:
+    """Checks that a holder would give up before the cluster may expire its lease, in `left` seconds. This finds a
+    miscounted lease even if the next renewal arrives in time."""
+    assert renewal.left <= max(left, 0), (
+        f"the holder of {what} relies on its lease for longer than the cluster keeps it"
+    )
 
 
 @dataclass(eq=False)

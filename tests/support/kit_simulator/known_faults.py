@@ -1,9 +1,10 @@
-"""Faults that the kit once had. Each can be put back, to show that the simulator finds it."""
+"""Faults that the kit once had, or could easily have. Each can be put back, to show that the simulator finds it."""
 
 from __future__ import annotations
 import __future__
 
 import inspect
+import re
 import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -11,12 +12,19 @@ from typing import NamedTuple
 
 from raftify_ffi import kit
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
+from raftify_ffi._replicated.frees_space import frees_space
 from raftify_ffi._util import cancel_scope
 from raftify_ffi.kit._common.renewal import Renewal
+from raftify_ffi.kit._common.tracker import StateTracker
+from raftify_ffi.kit._dicts.feed import Copy
 from raftify_ffi.kit._leases import keeper
+from raftify_ffi.kit._queues.consumer import Consumer
 
+from .channels import Channels
 from .dicts import Dicts
-from .locks import Barriers, Locks
+from .groups import Groups
+from .locks import Barriers, Breaks, Locks
+from .queue_groups import QueueGroups
 from .queues import Queues
 
 _SWALLOW = (
@@ -24,6 +32,11 @@ _SWALLOW = (
 )
 _NEW_CLAIM = "self.forget(claimed)\n                claimed = Claimed(terms, whose, self)"
 _SAME_CLAIM = "claimed.renewal._was_lost, claimed.renewal._has_expired = claimed.renewal.has_expired, False"
+_REJOIN = 'last[0] = await until_closed(f"rejoining {self._terms.name}", rejoin)'
+_REJOIN_ONCE = "try:\n                last[0] = await rejoin()\n            except Exception:\n                return"
+_GIVE_UP = "[one.renewal.give_up() for one in claims if not error.retryable and error.committed is False]; log_failure("
+_NO_REPLACEMENTS = StateTracker._record, "self._has_result and instance != self._instance", "False"
+_NO_REPAIRS = StateTracker._record, "self.was_replaced = self.was_repaired = True", "pass"
 
 
 class KnownFault(NamedTuple):
@@ -53,7 +66,7 @@ KNOWN_FAULTS = {
         ],
     ),
     "worker_is_cancelled_late": KnownFault(
-        Queues, "being worked on|two workers", [(Renewal.confirm, "self.ttl * _TRUSTED_FRACTION", "self.ttl + 0.069")]
+        Queues, "relies on its lease", [(Renewal.confirm, "self.ttl * _TRUSTED_FRACTION", "self.ttl + 0.069")]
     ),
     "waiter_reuses_lapsed_claim": KnownFault(
         Locks, "lost as soon as|needlessly", [(keeper.Keeper.claim, _NEW_CLAIM, _SAME_CLAIM)]
@@ -70,6 +83,41 @@ KNOWN_FAULTS = {
     "far_waiter_misses_its_expiry": KnownFault(
         Barriers, "stays closed", [(keeper.Keeper._wait_for_token, "turn.cancel", "None")]
     ),
+    "direct_lease_counts_from_arrival": KnownFault(
+        QueueGroups,
+        "relies on its lease",
+        [(Consumer._take, "(delivery, length, sent)", "(delivery, length, clock())")],
+    ),
+    "delete_wakes_no_prefix_watch": KnownFault(
+        Dicts,
+        "without waking its watch",
+        [(kit.Dicts._store, "key[:length]) for key in values", "key[:length]) for key in values if values[key]")],
+    ),
+    "renewal_is_rejected_at_quota": KnownFault(
+        Locks,
+        "renew was rejected at the quota",
+        [(frees_space, "return signature.frees_space", "return signature.frees_space and call.name != 'renew'")],
+    ),
+    "channel_skips_after_full_reply": KnownFault(
+        Channels,
+        "skipped without notice|the last message",
+        [(kit.Channels.messages_after, "cursor if chain else ", "")],
+    ),
+    "dict_watch_outlives_repair": KnownFault(
+        Dicts,
+        "the watch of|every watcher",
+        [(Copy.update, "feed = self._feed", "(feed := self._feed).tracker.reset()")],
+    ),
+    "dict_watch_outlives_snapshot": KnownFault(Dicts, "the watch of|every watcher", [_NO_REPLACEMENTS]),
+    "change_feed_outlives_repair": KnownFault(Dicts, "repair", [_NO_REPAIRS]),
+    "subscription_outlives_repair": KnownFault(Channels, "repair", [_NO_REPAIRS]),
+    "holder_outlives_repair": KnownFault(Breaks, "was not told", [_NO_REPLACEMENTS, _NO_REPAIRS]),
+    "member_never_rejoins_after_quota": KnownFault(
+        Groups, "a group lists each member", [(kit.Group._stay, _REJOIN, _REJOIN_ONCE)]
+    ),
+    "renewals_end_after_an_error": KnownFault(
+        Groups, "a group lists each member", [(keeper.Keeper._renew_in_background, "log_failure(", _GIVE_UP)]
+    ),
 }
 
 
@@ -78,11 +126,13 @@ def put_back(name: str) -> Iterator[None]:
     """Replaces the code of the affected functions with edited copies of their source."""
     sources: dict[object, str] = {}
     for function, old, new in KNOWN_FAULTS[name].edits:
+        function = getattr(function, "function", function)  # a command or query
         source = sources.get(function) or inspect.getsource(function)
         assert source.count(old) == 1, f"{function.__qualname__} has changed; update the known fault {name}"
         sources[function] = source.replace(old, new)
     with ExitStack() as stack:
         for function, source in sources.items():
+            source = source[re.search(r"(?m)^ *(async )?def ", source).start() :]  # without decorators
             code = compile(textwrap.dedent(source), f"<{name}>", "exec", __future__.annotations.compiler_flag)
             edited: dict[str, object] = {}
             exec(code, function.__globals__, edited)

@@ -6,6 +6,7 @@ import asyncio
 from typing import NamedTuple
 
 from .cluster import Entry
+from .quota import needs_no_space
 from .threads import in_thread
 from .world import Client, World
 
@@ -23,7 +24,8 @@ class Limiters:
 
     def __init__(self, world: World) -> None:
         self.world, self.random = world, world.random
-        self.rates = self.random.choice([[2], [2], [2, 0.5]])
+        # Library format 1 does not record the rate, so it cannot carry used permits over to another one.
+        self.rates = self.random.choice([[2], [2], [2, 0.5]]) if world.profile.first_format > 1 else [2]
         self.reset_chance = self.random.choice([0, 0.05])
         self.admissions: list[Admission] = []
         self.resets: list[float] = []
@@ -34,6 +36,8 @@ class Limiters:
         world.cluster.observers.append(self._observe)
 
     def _observe(self, entry: Entry) -> None:
+        if entry.arguments["name"] != "api":
+            return
         if entry.name == "take" or entry.refusal:
             self.polled_at = self.world.now
         elif entry.name == "reset_limit":
@@ -60,13 +64,17 @@ class Limiters:
                 await work(client.shared.limiter("api", rate, BURST))
 
         if self.random.random() < self.reset_chance and self.world.cluster.format >= 2:
-            await call(lambda limiter: limiter.reset())
+            with needs_no_space("a reset"):
+                await call(lambda limiter: limiter.reset())
+            return
+        if self.random.random() < 0.1:  # other limits come and go, so that idle ones are pruned
+            await client.shared.limiter(f"other {self.random.randrange(9)}", 5).allows()
             return
         begun_at, count = self.world.now, self.random.choice([1, 1, 2])
         self.waits += 1
         await call(lambda limiter: limiter.wait(count, timeout=self.random.choice([None, None, 2])))
         self.admissions.append(admission := Admission(begun_at, self.world.now, count))
-        if "clock" not in self.world.profile.faults:
+        if not self.world.profile.has("clock"):
             self._check_rate()
             self._check_order(client, admission)
 

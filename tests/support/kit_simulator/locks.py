@@ -11,7 +11,8 @@ from raftify_ffi import kit
 from raftify_ffi._util.cancel_scope import finishes, shielded
 
 from .cluster import Entry
-from .holders import Holder, Holders
+from .holders import Holder, Holders, check_lease
+from .quota import needs_no_space
 from .threads import in_thread
 from .world import Client, World
 
@@ -24,6 +25,8 @@ class Claim:
     name: str
     ttl: float
     renewed_at: float
+    value: str
+    client: Client
     token: int = 0
 
 
@@ -46,7 +49,9 @@ class LockModel:
         now, arguments, actual = self.world.now, entry.arguments, self.world.cluster.state.leases.claims
         if entry.name == "claim":
             owner = arguments["owner"]
-            self.claims.setdefault(owner, Claim(arguments["name"], arguments["ttl"], now)).renewed_at = now
+            self.claims.setdefault(
+                owner, Claim(arguments["name"], arguments["ttl"], now, arguments["value"], entry.link.process)
+            ).renewed_at = now
             if not entry.result and not arguments["wait"]:
                 del self.claims[owner]
         elif entry.name in ("renew", "release"):
@@ -66,6 +71,7 @@ class LockModel:
         for owner, claim in list(self.claims.items()):
             if owner not in actual:
                 assert entry.name == "pass_time" and now >= claim.renewed_at + claim.ttl, f"{claim} has expired early"
+                self.world.check_expiry(claim.client, claim.ttl, claim)
                 if claim.name.startswith(("lock/", "election/", "partition/")):
                     late = [one for one in self.holders.working(claim.name) if one.token == claim.token]
                     assert not late, f"{claim} has expired while its holder is still working"
@@ -77,6 +83,27 @@ class LockModel:
             if not claim.token:
                 has_waiter.add(claim.name)
         assert self.claims.keys() == actual.keys()
+        self._check_holders_expire_first()
+
+    def _check_holders_expire_first(self) -> None:
+        for client in self.world.live_clients:
+            keepers = client.shared._keeper._others.values()
+            for owner, claimed in (one for keeper in keepers for kept in keeper._kept.values() for one in kept.items()):
+                if (claim := self.claims.get(owner)) is not None:
+                    check_lease(claimed.renewal, claim.renewed_at + claim.ttl - self.world.now, claim.name)
+
+    def values(self, name: str) -> list[str]:
+        """Returns the values of a lease's holders."""
+        return [claim.value for claim in self.claims.values() if claim.name == name and claim.token]
+
+    def lose_holders(self, name: str) -> None:
+        """Ends the claims of a lease's holders without a command."""
+        leases = self.world.cluster.state.leases
+        for owner in [owner for owner, claim in self.claims.items() if claim.name == name and claim.token]:
+            self.broken[name, self.claims.pop(owner).token] = self.world.now
+            leases._leave(owner)
+        for owner, claim in self.claims.items():
+            claim.token = leases.claims[owner].token
 
     def enter(self, name: str, holder: Holder, places: int = 1):
         """Checks mutual exclusion and the fencing token at the start of a block."""
@@ -99,7 +126,9 @@ class Locks:
 
     def __init__(self, world: World) -> None:
         self.world, self.random, self.model = world, world.random, LockModel(world)
-        self.kinds = self.random.sample(["lock", "other lock", "thread", "rwlock", "semaphore", "election"], 2)
+        self.kinds = self.random.sample(
+            ["lock", "other lock", "thread", "rwlock", "semaphore", "election", "several"], 2
+        )
         self.ttls = self.random.choice([[1], [3], [1, 10], [0.7, 6]])
         self.longest_hold = self.random.choice([0.3, 3, 14])
         self.users: list[tuple[Client, asyncio.Task]] = []
@@ -120,6 +149,8 @@ class Locks:
         try:
             if kind == "thread":
                 await self._hold_like_a_thread(client, shared.lock("lock", **options))
+            elif kind == "several":
+                await self._hold_several(client, ttl)
             elif kind == "rwlock":
                 await self._read_or_write(client, shared.rwlock("prices", **options))
             elif kind == "semaphore":
@@ -139,6 +170,17 @@ class Locks:
     async def _work(self, name: str, holder: Holder, places: int = 1) -> None:
         with self.model.enter(name, holder, places):
             await self.world.think(0.3 if self.world.is_healed else self.longest_hold)
+
+    async def _hold_several(self, client: Client, ttl: float) -> None:
+        """Holds locks that are renewed together, and released in the same turn of the event loop."""
+        ended = asyncio.Event()
+
+        async def hold(name: str) -> None:
+            async with client.shared.lock(name, ttl=ttl):
+                await ended.wait()
+
+        client.call_later(self.random.uniform(0, 3), ended.set)
+        await asyncio.gather(*(self.world.attempt(client, hold(f"{client.name} {number}")) for number in range(3)))
 
     async def _read_or_write(self, client: Client, lock: kit.ReadWriteLock) -> None:
         is_writer = self.random.random() < 0.4
@@ -168,14 +210,23 @@ class Locks:
 
 
 class Breaks(Locks):
-    """Locks that an operator breaks. They are held in blocks, or acquired and released by different tasks."""
+    """Locks that an operator breaks, or that a repair takes away. They are held in blocks, or acquired and released by different tasks."""
 
     TTL = 60
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        world.cluster.divergences.append(self._diverge)
+
+    def _diverge(self, _: bool) -> None:
+        if self.world.cluster.state.raft._format >= 2:
+            self.model.lose_holders("lock/report")
 
     async def _use(self, client: Client) -> None:
         lock, choice = client.shared.lock("report", ttl=self.TTL), self.random.random()
         if choice < 0.3 and self.world.cluster.format >= 2:
-            await client.shared.break_lock("report")
+            with needs_no_space("a break"):
+                await client.shared.break_lock("report")
             return
         try:
             if choice < 0.6:

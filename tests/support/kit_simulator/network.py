@@ -5,7 +5,17 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from raftify_ffi import NoLeader, Overloaded, RaftServiceClient, RaftTimeout, Refused, ResultLost, SessionExpired
+from raftify_ffi import (
+    NoLeader,
+    Overloaded,
+    PermissionDenied,
+    QuotaExceeded,
+    RaftServiceClient,
+    RaftTimeout,
+    Refused,
+    ResultLost,
+    SessionExpired,
+)
 from raftify_ffi._ffi.event_queue import Answer
 from raftify_ffi._ffi.timeouts import seconds, span
 
@@ -32,6 +42,8 @@ class Link:
         self.world = cluster.world
         self.is_reliable = is_reliable
         self.is_cut = False
+        #: Until then calls fail with an error that is not an outage, as they do while a certificate is replaced.
+        self.denied_until = 0.0
         self.replied_at = -1.0
         self._requests: dict[asyncio.Future, Request] = {}
         self._issued = self._newest_applied = 0
@@ -100,6 +112,8 @@ class Link:
             return
         if not self.is_up:
             self.process.call_later(self.random.uniform(0, RETRY_S), self._send, request)
+        elif self.loop.now < self.denied_until:
+            self._reply(request, PermissionDenied("denied", committed=False))
         elif self._misfortune():
             self._reply(request, Overloaded("busy", retryable=True))
         else:
@@ -112,6 +126,9 @@ class Link:
         if not self.is_up:
             if request.abandoned_at is None or self.random.random() < 0.98:
                 self._later(self.random.uniform(0, RETRY_S), self._arrive, request)
+            return
+        if self.cluster.rejects(request.data):
+            self._reply(request, QuotaExceeded("full", committed=False))
             return
         has_expired = self._misfortune()
         if not has_expired or self.random.random() < 0.5:
@@ -144,13 +161,16 @@ class Link:
         if not self.is_up:
             self._later(RETRY_S, self._answer, request, known)
             return
+        if self.loop.now < self.denied_until:
+            self._reply(request, PermissionDenied("denied", committed=False))
+            return
         answer = self.cluster.query(request.data)
         if isinstance(answer, Refused):
             self._reply(request, answer)
         elif known is None or answer != known.data:
             self._reply(request, Answer(answer, self.cluster.index, answer))
         else:
-            self.cluster.watch(request.data, lambda: self._answer(request, known))
+            self.cluster.watch(request.data, answer, request.reply, lambda: self._answer(request, known))
 
 
 class SimulatedClient(RaftServiceClient):

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
 from msgspec import msgpack
 
-from raftify_ffi import Refused, kit
+from raftify_ffi import RaftError, Refused, kit
 from raftify_ffi.kit._queues.job_table import DEAD, TAKEN
+from raftify_ffi.kit._queues.messages import STATES
 
 from .cluster import EPOCH, Entry
-from .holders import Holder, Holders
+from .holders import Holder, Holders, check_lease
+from .limits import limit
 from .queues import stored_jobs
+from .quota import needs_no_space
 from .threads import in_thread
 from .world import Client, World
 
@@ -36,6 +40,7 @@ class Job:
     due_at: float
     expires_at: float
     token: int = 0
+    leased_until: float = 0.0
 
 
 class QueueGroups:
@@ -43,10 +48,15 @@ class QueueGroups:
         self.world, self.random, self.holders = world, world.random, Holders()
         self.lease = self.random.choice([1, 4])
         self.ids = itertools.count()
-        #: The stored jobs by number, the number of each task, and the jobs that a worker has reported as done.
+        #: The stored jobs by number, the task of every number so far, and the jobs that a worker has reported as done.
         self.jobs: dict[int, Job] = {}
-        self.numbers: dict[int, int] = {}
+        self.tasks: dict[int, int] = {}
         self.finished: set[int] = set()
+        #: The tasks whose idempotency keys were stored, in order, and the jobs that workers have.
+        self.keys: list[int] = []
+        self.held: list[kit.Job] = []
+        #: The queue and state of each job, after every command.
+        self.states: list[dict[int, tuple[str, int]]] = [{}]
         self.stop = asyncio.Event()
         self.alarm_at = (EPOCH + world.now) // 60 * 60 + 60
         world.cluster.observers.append(self._observe)
@@ -54,15 +64,44 @@ class QueueGroups:
     # ---- the model
 
     def _observe(self, entry: Entry) -> None:
-        if entry.part != "queues" or entry.refusal or entry.name.startswith("renew"):
+        if entry.part != "queues" or entry.refusal:
             return
-        queues, now, arguments = self.world.cluster.state.queues, self.world.now, entry.arguments
         if entry.name.startswith("put"):
             self._put_applied(entry)
+        if not entry.name.startswith("renew"):
+            self._compare(entry)
+        for number, token, lease in self._leases_of(entry):
+            if (job := self.jobs.get(number)) is not None and job.token == token:
+                job.leased_until = self.world.now + lease
+        self._check_leases()
+
+    def _leases_of(self, entry: Entry) -> list[tuple[int, int, float]]:
+        """Returns the number, token and length of each lease that the command starts or restarts."""
+        arguments = entry.arguments
+        if entry.name == "renew":
+            return [(arguments["number"], arguments["token"], arguments["lease"])]
+        if entry.name == "renew_jobs":
+            return [(*held, lease) for held, lease in arguments["jobs"]]
+        if entry.name == "take_from_queues":
+            taken = [delivery[2] for delivery in entry.result[0]]
+        else:
+            taken = {"take": [entry.result], "take_all": entry.result}.get(entry.name, [])
+        return [(number, token, self.lease) for number, _, token, _ in filter(None, taken)]
+
+    def _check_leases(self) -> None:
+        for held in self.held:
+            if (job := self.jobs.get(held.number)) is not None and job.token == held.token:
+                check_lease(held._renewal, job.leased_until - self.world.now, held)
+
+    def _compare(self, entry: Entry) -> None:
+        queues, now, arguments = self.world.cluster.state.queues, self.world.now, entry.arguments
         stored = {number: job for queue in QUEUES for number, job in stored_jobs(queues, queue).items()}
         assert stored.keys() <= self.jobs.keys(), "a job has come back"
+        self.states.append({number: (self.jobs[number].queue, job.state) for number, job in stored.items()})
         for number, job in list(self.jobs.items()):
             actual = stored.get(number)
+            if entry.name == "pass_time" and job.token and (actual is None or actual.token != job.token):
+                assert now >= job.leased_until, f"the lease of {job} has expired early"
             if actual is None:
                 is_done = entry.name.startswith("done") and job.token and number in self.finished
                 is_purged = entry.name == "purge_jobs" and arguments["queue"] == job.queue and not job.token
@@ -72,7 +111,7 @@ class QueueGroups:
                 if actual.token:
                     assert now >= job.due_at, f"{job} has come early"
                     assert not queues._has_expired(actual), f"{job} was taken after it had expired"
-                job.token = actual.token
+                job.token, job.leased_until = actual.token, now + self.lease
         for queue in QUEUES:
             assert not (queues.idle.count(queue) and queues._head_job(queue)), "a worker waits beside a job"
         assert sum(job.state != DEAD for job in stored_jobs(queues, "ticks").values()) <= 1, "a periodic job overlaps"
@@ -85,10 +124,16 @@ class QueueGroups:
             jobs = [(([arguments["data"], 0, arguments["delay"]], None), entry.result)]
         else:
             jobs = zip(((job, None) if entry.name == "put_all" else job for job in arguments["jobs"]), entry.result)
-        for ((data, _, delay, *_), ttl, *_), number in jobs:
-            if (task := msgpack.decode(data)["id"]) not in self.numbers:
+        for ((data, _, delay, *_), ttl, *key), number in jobs:
+            task, has_key = msgpack.decode(data)["id"], any(key)
+            if number not in self.tasks:
+                if task in self.tasks.values():
+                    assert has_key, "a task was put twice"
+                    later = self.keys[::-1].index(task)
+                    assert later >= limit("kit._queues.recent_keys.KEYS_PER_GENERATION"), "a key was forgotten early"
                 self.jobs[number] = Job(arguments["queue"], now + delay, now + (ttl or 1e9))
-            assert self.numbers.setdefault(task, number) == number, "a task was put twice"
+                self.keys += [task] * has_key
+            assert self.tasks.setdefault(number, task) == task, "a put has returned the job of another task"
 
     # ---- the clients
 
@@ -105,7 +150,8 @@ class QueueGroups:
     async def _after_upgrade(self, step, client: Client) -> None:
         was_upgraded = self.world.cluster.format >= 2
         try:
-            await step(client)
+            with nullcontext() if step in (self._produce, self._operate) else needs_no_space("a worker's call"):
+                await step(client)
         except Refused as error:
             if error.code != "no_queue" and (was_upgraded or error.code != "raftify.older_release"):
                 raise
@@ -122,16 +168,22 @@ class QueueGroups:
             await in_thread(client, lambda shared, _: shared.queue(name, Task).put(task, **options))
             return
         queue = client.shared.queue(name, Task)
-        if self.random.random() < 0.2:
-            task, options = Task(next(self.ids)), self._put_options()
-            for _ in range(2):
-                put = queue.put(task, idempotency_key=str(task.id), **options)
-                await asyncio.gather(put, return_exceptions=True)
-            return
-        puts = [queue.put(Task(next(self.ids)), **self._put_options()) for _ in range(self.random.choice([1, 5]))]
+        put = self._put_twice if self.random.random() < 0.35 else self._put
+        puts = [put(queue, Task(next(self.ids)), self._put_options()) for _ in range(self.random.choice([1, 4]))]
         for outcome in await asyncio.gather(*puts, return_exceptions=True):
             if isinstance(outcome, BaseException):
                 raise outcome
+
+    async def _put(self, queue: kit.Queue, task: Task, options: dict[str, object]) -> None:
+        number = await queue.put(task, **options)
+        assert self.tasks[number] == task.id, "a put has returned the job of another task"
+
+    async def _put_twice(self, queue: kit.Queue, task: Task, options: dict[str, object]) -> None:
+        options["idempotency_key"] = str(task.id)
+        with suppress(RaftError):
+            await self._put(queue, task, options)
+        await self.world.think(1)
+        await self._put(queue, task, options)
 
     async def _operate(self, client: Client) -> None:
         name, state = self.random.choice(QUEUES), self.random.choice(["waiting", "delayed", "taken"])
@@ -146,7 +198,7 @@ class QueueGroups:
                 lambda shared: shared.timers.cron("alarm", schedule, queue="alarms", tz=ZONE),
             ]
         )
-        results = []
+        results, first = [], len(self.states) - 1
         if self.random.random() < 0.5:
             await in_thread(client, lambda shared, _: results.append(call(shared)))
         else:
@@ -154,7 +206,16 @@ class QueueGroups:
         if isinstance(page := results[0], list) and page and isinstance(page[0], kit.JobInfo):
             numbers = [job.number for job in page]
             assert numbers == sorted(set(numbers)) and numbers[0] > 2 and len(page) <= 3
-            assert all(self.numbers[job.value.id] == job.number and job.state == state for job in page)
+            assert all(self.tasks[job.number] == job.value.id and job.state == state for job in page)
+            lasting = [
+                number
+                for number in self.states[first]
+                if all(one.get(number) == (name, STATES[state]) for one in self.states[first:])
+            ]
+            is_full = len(page) == 3
+            assert all(one <= 2 or one in numbers or (is_full and one > numbers[-1]) for one in lasting), (
+                "a listing has skipped a job"
+            )
 
     def _group(self, shared):
         names = self.random.sample([*QUEUES, "ticks"], self.random.choice([1, 4, 4]))
@@ -188,16 +249,19 @@ class QueueGroups:
         await in_thread(client, program)
 
     def _release(self, client: Client, jobs: list[kit.Job]) -> None:
+        self.held = [job for job in self.held if job not in jobs]
         for job in jobs:
             if job._settled is None:
                 client.spawn(job.release())
 
     async def _run(self, client: Client, jobs) -> None:
         assert len({job.number for job in jobs}) == len(jobs)
+        self.held += [getattr(job, "_job", job) for job in jobs]
+        self._check_leases()
         for job in jobs:
             if not job.lost:
                 if job.queue != "ticks":
-                    assert self.jobs[job.number].queue == job.queue and self.numbers[job.value.id] == job.number
+                    assert self.jobs[job.number].queue == job.queue and self.tasks[job.number] == job.value.id
                 assert not self.holders.working(job.number), f"job {job.number} has two workers"
                 with self.holders.hold(job.number, Holder(client, job.token, sees_loss=lambda job=job: job.lost)):
                     await self.world.think(1.5)

@@ -14,7 +14,8 @@ from raftify_ffi.kit._queues.job_table import DEAD, Record
 from raftify_ffi.kit._queues.messages import STATES
 
 from .cluster import EPOCH, Entry
-from .holders import Holder, Holders
+from .holders import Holder, Holders, check_lease
+from .quota import needs_no_space
 from .world import Client, World
 
 QUEUE = "mail"
@@ -41,6 +42,9 @@ class Job:
     worker: str = ""
     token: int = 0
     expires_at: float = 0.0
+    #: The client that took it last, and the length of that lease.
+    client: Client | None = None
+    lease: float = 0.0
     #: The failures and expired leases so far.
     failures: int = 0
     is_done: bool = False
@@ -64,6 +68,10 @@ class QueueModel:
             self._apply(entry)
         self._compare(entry)
 
+    def check_lease(self, job: kit.Job) -> None:
+        if (stored := self.jobs[job.number]).token == job.token:
+            check_lease(job._renewal, stored.expires_at - self.world.now, job)
+
     def _apply(self, entry: Entry) -> None:
         now, name, arguments = self.world.now, entry.name, entry.arguments
 
@@ -84,7 +92,7 @@ class QueueModel:
                     job = self.jobs[number]
                     assert not job.is_done and job.token in (0, token), f"{job} was given to a second worker"
                     assert attempt == job.failures + 1 <= job.attempts, f"{job} is at attempt {attempt}"
-                    job.token, job.expires_at = token, now + lease
+                    job.token, job.expires_at, job.client, job.lease = token, now + lease, entry.link.process, lease
                 elif wait and worker not in self._idle:
                     self._idle.append(worker)
         elif name.startswith("done"):
@@ -121,6 +129,7 @@ class QueueModel:
             if job.token != actual.token:
                 assert entry.name == "pass_time" and now >= job.expires_at, f"the lease of {job} has expired early"
                 assert not self.holders.working(number), f"the lease of {job} has expired while it is being worked on"
+                self.world.check_expiry(job.client, job.lease, job)
                 job.token, job.failures = 0, job.failures + 1
             assert (actual.state == DEAD) == (job.failures == job.attempts)
             if actual.worker and actual.worker != job.worker:
@@ -155,7 +164,15 @@ class Queues:
         self.stop = asyncio.Event()
         self.workers: list[tuple[Client, asyncio.Task]] = []
         self.has_timers = self.random.random() < 0.3
+        self.is_launch_set = False
         self.launch = datetime.fromtimestamp(EPOCH + world.now + 5, timezone.utc)
+        if self.has_timers:
+            world.cluster.observers.append(self._check_launch)
+
+    def _check_launch(self, _: Entry) -> None:
+        queues = self.world.cluster.state.queues
+        is_due = queues.raft.now >= self.launch.timestamp()
+        assert is_due or not stored_jobs(queues, "launches"), "a timer with a date has fired early"
 
     def start(self, client: Client) -> None:
         client.spawn(self._producer(client))
@@ -166,6 +183,7 @@ class Queues:
     async def _set_timers(self, client: Client) -> None:
         await client.shared.timers.every("tick", TICK_S, queue="ticks")
         await client.shared.timers.at("launch", self.launch, queue="launches")
+        self.is_launch_set = True
 
     async def _producer(self, client: Client) -> None:
         while not self.world.is_healed:
@@ -194,7 +212,9 @@ class Queues:
 
     async def _take(self, client: Client, queue: kit.Queue) -> None:
         begun_at = self.world.now
-        job = await queue.take(lease=self.lease, timeout=self.random.choice([None, None, None, 0, 3]))
+        with needs_no_space("taking a job"):
+            job = await queue.take(lease=self.lease, timeout=self.random.choice([None, None, None, 0, 3]))
+        self.model.check_lease(job)
         assert not job.lost and job.token > self.tokens.get(job.number, 0), f"{job} is stale on arrival"
         self.tokens[job.number] = job.token
         ending, was_held = self.random.choice([None, None, None, "done", "fail", "release", "renew"]), None
@@ -202,7 +222,9 @@ class Queues:
             async with job:
                 if ending == "renew":
                     await job.renew(self.lease * 2)
+                    self.model.check_lease(job)
                 await self._do(client, job.value)
+                self.model.check_lease(job)
                 if ending == "done":
                     was_held = await job.done()
                 elif ending == "fail":
@@ -233,6 +255,9 @@ class Queues:
         if self.has_timers:
             assert len(stored_jobs(queues, "ticks")) <= 1, "missed firings have not become one job"
             assert len(stored_jobs(queues, "launches")) <= 1, "a timer with a date has fired twice"
+            if self.is_launch_set and not self.world.profile.has("clock"):
+                await self.world.eventually(lambda: stored_jobs(queues, "launches"), 15, "a timer with a date fires")
+                assert stored_jobs(queues, "ticks"), "a periodic timer has not fired"
             for name in ("tick", "launch"):
                 await self.world.live_clients[0].shared.timers.cancel(name)
 

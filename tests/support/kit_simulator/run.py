@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import logging
 import random
 import secrets
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack
 from unittest.mock import patch
 
-from raftify_ffi.kit._channels import state as _channels
-from raftify_ffi.kit._dicts import feed
-from raftify_ffi.kit._dicts import state as _dicts
+from raftify_ffi._ffi.logs import raft_log
 
-from .channels import BUFFER_BYTES, Channels
+from .channels import Channels
 from .cluster import EPOCH
-from .dicts import KEPT_CHANGES, Dicts
+from .counters import CountersAndSets
+from .dicts import Dicts
+from .groups import Groups
 from .limiters import Limiters
+from .limits import shrunk
 from .locks import Barriers, Breaks, Locks, Partitions
 from .loop import VirtualLoop
+from .profile import Profile
 from .queue_groups import QueueGroups
 from .queues import Queues
 from .world import World
@@ -40,6 +44,10 @@ WORKLOADS = (
     Breaks,
     Limiters,
     Channels,
+    Groups,
+    CountersAndSets,
+    QueueGroups,
+    Channels,
 )
 CLIENTS = 3
 
@@ -48,33 +56,51 @@ class SeedFailed(AssertionError):
     pass
 
 
-def run_seed(seed: int, *, is_verbose: bool = False) -> str:
+class _ErrorsFail(logging.Handler):
+    """Fails the run if the kit logs an error, as it does when a background task dies."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        error = AssertionError(record.getMessage())
+        error.__cause__ = record.exc_info and record.exc_info[1]
+        asyncio.get_running_loop().call_exception_handler({"exception": error})
+
+
+def profiles(first: int, count: int, workload: str | None = None) -> Iterator[Profile]:
+    """Yields the runs of consecutive seeds, or only those of one workload."""
+    named = ((WORKLOADS[seed % len(WORKLOADS)].__name__, seed) for seed in itertools.count(first))
+    return itertools.islice((Profile.draw(name, seed) for name, seed in named if workload in (None, name)), count)
+
+
+def run(profile: Profile, *, is_verbose: bool = False) -> str:
     """Returns a digest of everything that happened. Raises `SeedFailed` if a promise was broken."""
-    loop, names = VirtualLoop(), random.Random(seed)
+    loop, names = VirtualLoop(), random.Random(profile.seed)
     with ExitStack() as stack:
         stack.enter_context(patch.object(time, "monotonic", loop.time))
         stack.enter_context(patch.object(time, "clock_gettime", lambda _: loop.now))
         stack.enter_context(patch.object(time, "time", lambda: EPOCH + loop.now))
         stack.enter_context(patch.object(secrets, "token_hex", lambda _: f"{names.getrandbits(40):010x}"))
         stack.enter_context(patch.object(random, "random", names.random))
-        stack.enter_context(patch.object(_dicts, "_MAX_KEPT_CHANGES", KEPT_CHANGES))
-        stack.enter_context(patch.object(_channels, "_BUFFER_BYTES", BUFFER_BYTES))
-        stack.enter_context(patch.object(_dicts, "_MAX_REPLY_CHANGES", 3))
-        stack.enter_context(patch.object(feed, "PAGE_KEYS", 2))
-        logging.disable()
+        stack.enter_context(patch.object(time, "time_ns", lambda: int((EPOCH + loop.now) * 1e9)))
+        stack.enter_context(shrunk(profile.limits))
+        stack.enter_context(patch.object(raft_log, "handlers", [_ErrorsFail()]))
+        stack.enter_context(patch.object(raft_log, "propagate", False))
+        logging.disable(logging.WARNING)
         stack.callback(logging.disable, logging.NOTSET)
         # The batcher keeps statistics in weak references, so a garbage collection would change the run.
         gc.disable()
         stack.callback(gc.enable)
         stack.callback(loop.close)
         try:
-            return loop.run_until_complete(_supervise(loop, seed, is_verbose))
+            return loop.run_until_complete(_supervise(loop, profile, is_verbose))
         except Exception as error:
-            command = f"cd tests/support; python -m kit_simulator --first {seed} --seeds 1 --verbose"
-            raise SeedFailed(f"seed {seed}: {error!r}\nreplay it with: {command}") from error
+            command = f"cd tests/support; python -m kit_simulator --first {profile.seed} --seeds 1"
+            raise SeedFailed(
+                f"seed {profile.seed}: {error!r}\nreplay it with: {command} --verbose\n"
+                f"keep it as a test with: {command} --keep NAME"
+            ) from error
 
 
-async def _supervise(loop: VirtualLoop, seed: int, is_verbose: bool) -> str:
+async def _supervise(loop: VirtualLoop, profile: Profile, is_verbose: bool) -> str:
     """Fails as soon as any task or callback raises."""
     failed = loop.create_future()
 
@@ -83,8 +109,9 @@ async def _supervise(loop: VirtualLoop, seed: int, is_verbose: bool) -> str:
             failed.set_result(error)
 
     loop.set_exception_handler(lambda _, context: fail(context.get("exception") or AssertionError(context)))
-    world = World(loop, seed, is_verbose=is_verbose)
-    main = world.outside.spawn(_simulate(world, WORKLOADS[seed % len(WORKLOADS)]))
+    world = World(loop, profile, is_verbose=is_verbose)
+    workload = next(one for one in WORKLOADS if one.__name__ == profile.workload)
+    main = world.outside.spawn(_simulate(world, workload))
     await asyncio.wait([main, failed], return_when=asyncio.FIRST_COMPLETED)
     error = failed.result() if failed.done() else main.exception()
     digest = world.digest.hexdigest()
@@ -108,6 +135,7 @@ async def _simulate(world: World, workload_class) -> None:
         return not is_held and world.now > cluster.last_entry_at + 5
 
     await world.eventually(has_expired, 90, "everything expires, and the idle cluster writes no more entries")
+    await world.eventually(lambda: all(check() for check in world.settled), 10, "every watcher has the last value")
     assert _contents(state) == _contents(cluster.nodes[1].machine.state), "the restored replica differs"
 
 
@@ -119,6 +147,7 @@ def _contents(part: object) -> dict[str, object]:
 async def _tear_down(world: World) -> None:
     world.is_healed = world.cluster.is_finished = True
     world.cluster.observers.clear()
+    world.cluster.after_change.clear()
     world.loop.set_exception_handler(lambda *_: None)
     for process in (*world.clients, *world.cluster.nodes):
         process.resume()

@@ -6,55 +6,17 @@ import asyncio
 import hashlib
 import random
 import sys
-from dataclasses import dataclass
+from collections.abc import Callable
 
 from raftify_ffi import InvalidArgument, RaftError, Refused, kit
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
 
 from .cluster import Cluster
 from .loop import Process, VirtualLoop
 from .network import RETRY_S, Link, SimulatedClient
+from .profile import Profile
 
-FAULTS = ("election", "outage", "cut", "pause", "kill", "cancel", "clock", "pause_node")
 #: The time within which a cancelled call must end: it may wait one second each for a few releases.
 CANCEL_GRACE_S = 4.0
-
-
-@dataclass(frozen=True)
-class Profile:
-    """The conditions of a run. Each run enables a random subset of the faults, so that none masks the others."""
-
-    duration: float
-    min_latency: float
-    max_latency: float
-    faults: tuple[str, ...]
-    fault_interval: float
-    error_chance: float
-    cancel_chance: float
-    depose_chance: float
-    restore_chance: float
-    max_index_gap: int
-    first_format: int
-
-    @classmethod
-    def draw(cls, rng: random.Random) -> Profile:
-        faults = tuple(fault for fault in FAULTS if rng.random() < 0.55)
-        if rng.random() < 0.3:  # the typical way to lose a lease while others carry on
-            faults = ("cut",)
-        low, high = rng.choice([(0, 0.001), (0, 0.001), (0.001, 0.02), (0, 0.15), (0.14, 0.16)])
-        return cls(
-            duration=rng.choice([8, 12, 20]),
-            min_latency=low,
-            max_latency=high,
-            faults=faults,
-            fault_interval=rng.choice([0.7, 1.5, 4]),
-            error_chance=rng.choice([0, 0, 0.01, 0.05]),
-            cancel_chance=rng.choice([0.02, 0.15]) if "cancel" in faults else 0,
-            depose_chance=0.04 if "election" in faults else 0,
-            restore_chance=rng.choice([0, 0, 0.01, 0.03]),
-            max_index_gap=rng.choice([1, 200]),
-            first_format=rng.choice([1, *[NEWEST_FORMAT] * 4]),
-        )
 
 
 class Client(Process):
@@ -70,11 +32,16 @@ class Client(Process):
         #: The start, the end and the kind (outage or not) of everything that has disturbed this client.
         self.disruptions: list[tuple[float, float, bool]] = []
 
+    def was_disturbed_since(self, time: float) -> bool:
+        return any(end > time for _, end, _ in self.disruptions)
+
 
 class World:
-    def __init__(self, loop: VirtualLoop, seed: int, *, is_verbose: bool) -> None:
-        self.loop, self.random, self._is_verbose = loop, random.Random(seed), is_verbose
-        self.profile = Profile.draw(self.random)
+    def __init__(self, loop: VirtualLoop, profile: Profile, *, is_verbose: bool) -> None:
+        self.loop, self.random, self._is_verbose = loop, random.Random(profile.seed), is_verbose
+        self.profile = profile
+        #: The conditions that must hold once the cluster is idle.
+        self.settled: list[Callable[[], bool]] = []
         self.digest = hashlib.sha256()
         #: Runs the network and the faults. It is never paused.
         self.outside = Process(loop, "network")
@@ -144,6 +111,12 @@ class World:
         recovery = 2 * (round_trip + RETRY_S)
         return bool(others) or not is_outage or recovery > 0.3 * ttl or end - start + recovery > 0.75 * ttl
 
+    def check_expiry(self, client: Client, ttl: float, what: object) -> None:
+        """Checks that a lease expires only if its client could neither renew nor release it."""
+        since = self.now - 10 * ttl - 10  # the cluster may notice an expiry late
+        is_excused = client.is_killed or client.was_disturbed_since(since) or self.profile.has("pause_node")
+        assert is_excused or self.may_lose_lease(client, ttl, since), f"{what} was neither renewed nor released"
+
     # ---- faults
 
     def after_reply(self, process: Process) -> None:
@@ -165,15 +138,15 @@ class World:
 
     async def inject_faults(self, start_client) -> None:
         """Disturbs the run for its duration, then heals everything. `start_client` replaces a killed client."""
-        rng, end = self.random, self.now + self.profile.duration
-        self.outside.call_later(rng.uniform(0, self.profile.duration), self.cluster.upgrade)
-        calm_at = end
-        while self.now < end:
-            await asyncio.sleep(min(rng.expovariate(1 / self.profile.fault_interval), end - self.now))
-            if self.profile.faults and self.now < end:
-                seconds = rng.choice([0.3, 2, 7]) * rng.random()
-                self._inject(rng.choice(self.profile.faults), rng.choice(self.live_clients), seconds, start_client)
-                calm_at = max(calm_at, self.now + seconds)
+        begun = self.now
+        self.outside.call_later(self.profile.upgrade_at, self.cluster.upgrade)
+        calm_at = end = begun + self.profile.duration
+        for at, kind, number, seconds in self.profile.faults:
+            await asyncio.sleep(begun + at - self.now)
+            clients = self.live_clients
+            self._inject(kind, clients[number % len(clients)], seconds, start_client)
+            calm_at = max(calm_at, self.now + seconds, self.cluster.full_until)
+        await asyncio.sleep(end - self.now)
         self.is_healed = True
         await asyncio.sleep(calm_at - self.now + 0.1)
 
@@ -185,6 +158,13 @@ class World:
             client.link.is_cut = True
             self.record_disruption(client, seconds, is_outage=True)
             self.outside.call_later(seconds, setattr, client.link, "is_cut", False)
+        elif fault == "deny":
+            client.link.denied_until = max(client.link.denied_until, self.now + seconds)
+            self.record_disruption(client, seconds, is_outage=False)
+        elif fault == "quota" and self.cluster.format >= 2:
+            self.cluster.full_until = max(self.cluster.full_until, self.now + 2 * seconds)
+        elif fault == "repair" and self.cluster.leader is not None:
+            self.cluster.replace_state(is_repair=self.random.random() < 0.7)
         elif fault == "pause" and not client.is_paused:
             client.is_paused = True
             self.record_disruption(client, seconds, is_outage=False)
