@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from cluster import STABLE_LEADER, one_node
 from msgspec import msgpack
+from sqlite_clusters import stores
 from sqlite_store import Alone, copied, opened
 
-from raftify_ffi import RaftTimeout, Refused
+from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._model.prepare import WAIT
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite.format import (
@@ -24,6 +26,7 @@ from raftify_ffi.kit._sqlite.format import (
     write_statement,
 )
 from raftify_ffi.kit._sqlite.leader import Leader
+from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0
 BEGIN = write_request(b"id", 1, Action.BEGIN)
@@ -206,3 +209,39 @@ async def test_a_repeated_commit_reports_the_outcome_of_the_first(
                     await tx.commit()
         assert again.value.committed is None
         assert await db.query("SELECT * FROM t") == []
+
+
+async def test_a_rejection_survives_a_snapshot_on_the_follower_that_waits_for_it(
+    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    offered: asyncio.Queue[bytes] = asyncio.Queue()
+    prepare, is_holding = Leader.prepare, False
+    wakes: list[Any] = []
+
+    def hold(self: Leader, batch: Any) -> Any:
+        if not is_holding:
+            return prepare(self, batch)
+        wakes.append(batch.wake)
+        for proposal in batch.proposals:
+            offered.put_nowait(proposal.command)
+        return [WAIT] * len(batch.proposals)
+
+    monkeypatch.setattr(Leader, "prepare", hold)
+    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    leader, follower = cluster.leader, cluster.followers[0]
+    async with RaftServiceClient.connect(follower.raft.addr) as client:
+        callers = [SqliteStore.on(one) for one in (follower.raft, client, leader.raft)]
+        await callers[0].executescript("CREATE TABLE t (v UNIQUE); INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
+        is_holding = True
+        inserts = [one.execute(f"INSERT INTO t VALUES (1) -- {n}", timeout=TIMEOUT_S) for n, one in enumerate(callers)]
+        errors = asyncio.gather(*inserts, return_exceptions=True)
+        waiting: set[bytes] = set()
+        while len(waiting) < len(callers):
+            waiting.add(await offered.get())
+        await leader.raft.repair(leader.id, timeout=TIMEOUT_S)
+        is_holding = False
+        wakes[-1]()
+        for error in await errors:
+            assert isinstance(error, Refused), error
+            assert (error.code, error.committed) == ("sqlite3.IntegrityError", False)
+            assert str(error) == "UNIQUE constraint failed: t.v"

@@ -153,6 +153,7 @@ impl Core {
         } else if let Some(data) = answer.result {
             self.complete(request, Ok(Reply::Applied { index: answer.already_at, term, data: data.into() }));
         } else {
+            self.requests.not_logged(request);
             self.forward_rejected(request, term, &answer);
         }
     }

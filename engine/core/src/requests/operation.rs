@@ -69,7 +69,7 @@ impl ProposalPayload {
 impl Operation {
     /// Returns a command that is applied at most once, however often it is retried.
     pub fn once(data: Bytes) -> Self {
-        Operation::Once(OnceCommand { data, name: None, earlier: Committed::No })
+        Operation::Once(OnceCommand { data, name: None, earlier: Committed::No, overtaken: false })
     }
 
     /// Whether the session table decides if the command is applied. If so, its entry can be committed without

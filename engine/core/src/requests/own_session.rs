@@ -40,6 +40,17 @@ pub(crate) struct OnceCommand {
     pub name: Option<CommandName>,
     /// Whether an earlier attempt committed the command.
     pub earlier: Committed,
+    /// Whether this node installed a snapshot during the current attempt, and so may have missed its entry.
+    pub overtaken: bool,
+}
+
+impl OnceCommand {
+    /// Ends the current attempt. Its absence from this node's log proves nothing if a snapshot overtook it.
+    fn end_attempt(&mut self) {
+        if std::mem::take(&mut self.overtaken) {
+            self.earlier = self.earlier.and(Committed::Unknown);
+        }
+    }
 }
 
 /// The session for the commands of this node's application. It ends with the process. If the cluster has
@@ -136,6 +147,13 @@ fn is_unsettled(pending: &Pending, term: u64) -> bool {
 }
 
 impl Requests {
+    /// Records that the leader did not log this request's current attempt, so no snapshot includes it.
+    pub(crate) fn not_logged(&mut self, request: u64) {
+        if let Some(Pending { operation: Operation::Once(command), .. }) = self.pending.get_mut(request) {
+            command.overtaken = false;
+        }
+    }
+
     /// Returns the commands of this node's session, and the request that opens it, that were handed
     /// to a leader of an earlier term than this and have not turned up in the log.
     fn unsettled(&self, term: u64) -> impl Iterator<Item = u64> + '_ {
@@ -206,6 +224,9 @@ impl Core {
 
     fn send_once_more(&mut self, request: u64) {
         if let Some(pending) = self.requests.pending.get_mut(request) {
+            if let Operation::Once(command) = &mut pending.operation {
+                command.end_attempt();
+            }
             pending.state = RequestState::Unsent;
             self.requests.own.wait_again(request);
         }
@@ -225,9 +246,7 @@ impl Core {
     pub(crate) fn own_session_overtaken(&mut self) {
         for pending in self.requests.pending.values_mut() {
             if let Operation::Once(command) = &mut pending.operation {
-                if pending.state != RequestState::Unsent {
-                    command.earlier = command.earlier.and(Committed::Unknown);
-                }
+                command.overtaken |= pending.state != RequestState::Unsent;
             }
         }
     }
@@ -268,6 +287,7 @@ impl Core {
         let Some(Pending { operation: Operation::Once(command), .. }) = pending.get_mut(request) else {
             return Some(error);
         };
+        command.end_attempt();
         let all = error.committed_after(command.earlier);
         let again = match error.code {
             ErrorCode::LeadershipLost | ErrorCode::ConnectionFailed => true,

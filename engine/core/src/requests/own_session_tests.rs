@@ -261,6 +261,38 @@ fn s15_a_refused_command_is_sent_again_and_one_that_its_leader_cannot_take_ends(
 }
 
 #[test]
+fn s15_a_rejection_is_definite_although_a_snapshot_arrived_while_the_command_waited() {
+    use ErrorCode::{ApplyFailed, Overloaded, ProposalTooLarge, QuotaExceeded, ResultLost, Timeout};
+    for code in [ApplyFailed, Overloaded, ProposalTooLarge, QuotaExceeded, ResultLost, Timeout] {
+        let mut node = Node::following().with_session();
+        node.call([2], None);
+        let sequence = node.sent.pop().map(|proposal| proposal.sequence);
+        node.core.own_session_overtaken();
+        let held = ForwardAnswer { start: 7, number: 3, held: true, sequence, ..ForwardAnswer::default() };
+        let answer = ForwardAnswer { code: code as i32, message: "no".into(), lasting: true, ..held };
+        node.core.receive_forward_answer(2, answer);
+        let errors = node.core.poll().completions.into_iter().filter_map(|done| done.result.err());
+        let errors: Vec<_> = errors.map(|error| (error.code, error.committed, error.message)).collect();
+        assert_eq!(errors, [(code, Committed::No, "no".to_owned())]);
+    }
+}
+
+#[test]
+fn s15_a_command_that_a_snapshot_may_include_is_sent_to_the_next_leader_as_a_retry() {
+    for overtaken in [false, true] {
+        let mut node = Node::following().with_session();
+        node.call([2], None);
+        node.sent.clear();
+        if overtaken {
+            node.core.own_session_overtaken();
+        }
+        node.append(4, vec![Entry::default()]);
+        let retries: Vec<bool> = node.sent.iter().filter_map(|it| it.place).map(|place| place.retry).collect();
+        assert_eq!(retries, [overtaken]);
+    }
+}
+
+#[test]
 fn a_withdrawn_command_is_not_sent_again_and_makes_room_for_the_next() {
     let mut node = Node::following().with_session();
     node.call(2..4, None);
