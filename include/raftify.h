@@ -1081,6 +1081,7 @@ struct raftify_config *raftify_config_new(void);
  *   versions                      -          supported state machine versions: see below
  *   activate_versions             false      activate the next version automatically
  *   format                        1          newest supported library format: see below
+ *   requested_format              0          newest library format to activate: see below
  *   activate_format               true       the node may raise the library format: see below
  *   machine_paused                false      the state machine is paused: see below
  *   reserved_prefix               -          commands that clients may not propose: see below
@@ -1089,6 +1090,7 @@ struct raftify_config *raftify_config_new(void);
  *   enforce_state_quota           true       reject commands at state_quota; false: only report it
  *   answers_queries               false      the state machine answers queries: see below
  *   language                      -          language of the state machine: see below
+ *   store_kind                    -          what the state machine is: see below
  *   code                          -          fingerprint of the state machine's code: see below
  *   code_changed_at               0          last index that other code applied: see below
  *   code_error                    -          reported as the status's "error": see below
@@ -1129,6 +1131,10 @@ struct raftify_config *raftify_config_new(void);
  * of the Python package's own state machines, so other applications need it only for "prepare". A node stops with
  * RAFTIFY_ERR_FORMAT_TOO_NEW if its cluster uses a newer format. See RAFTIFY_EVENT_APPLY.
  *
+ * "requested_format": the newest library format that the state machine wants activated. 0, or a number
+ * above "format", means "format". The cluster activates a format once every member requests it, and that cannot be undone.
+ * Request an older format than you support to keep the option of rolling back.
+ *
  * "machine_paused": set this to "true" with raftify_node_set while a snapshot blocks the state machine, and
  * to "false" afterwards. Meanwhile, clients send their commands and queries to another member.
  *
@@ -1156,6 +1162,9 @@ struct raftify_config *raftify_config_new(void);
  *
  * "language": the state machine's programming language, including any version that its results may
  * depend on, such as "Node.js 22". Nodes report members whose languages differ.
+ *
+ * "store_kind": a name for the state machine that stays the same in all its versions. Two nodes reject each
+ * other if both have set it, to different values.
  *
  * "code": any text of up to 16384 bytes. The status lists the members that announce another one. The
  * application decides what a difference means, and can report it by changing "code_error" or
@@ -2421,7 +2430,7 @@ raftify_status raftify_client_repair(struct raftify_client *client,
 
 /**
  * Returns the contents of the log in a data directory, as JSON: {"identity",
- * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "first_index", "last_index",
+ * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "first_index", "last_index",
  * "entries":[{"index","term","type","kind","time_us","proposer",
  * "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
  *

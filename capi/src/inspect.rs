@@ -10,7 +10,7 @@ use crate::panic::catch;
 use crate::pointer::{finish, hand_out_json, text};
 
 /// Returns the contents of the log in a data directory, as JSON: {"identity",
-/// "hard_state":{"term","vote","commit"}, "snapshot", "membership", "first_index", "last_index",
+/// "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "first_index", "last_index",
 /// "entries":[{"index","term","type","kind","time_us","proposer",
 /// "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
 ///

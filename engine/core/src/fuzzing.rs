@@ -294,6 +294,8 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         history: if input.arbitrary()? { Some(Box::new(history(input)?)) } else { None },
         versions: (0..input.int_in_range(0..=3u8)?).map(|_| version(input)).collect::<Result<_>>()?,
         format: input.int_in_range(0..=3)?,
+        requested_format: input.int_in_range(0..=4)?,
+        store_kind: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         digest_version: input.int_in_range(0..=2)?,
         repairs: input.arbitrary()?,
         release: String::new(),

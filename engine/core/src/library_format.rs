@@ -4,14 +4,17 @@
 //! change with its index.
 //!
 //! ```text
-//!  leader: is every member connected, and does each support a newer format? ── yes ──► entry
+//!  leader: is every member connected, and does each request a newer format? ── yes ──► entry
 //!  each node, at that entry: is the format supported here? ─┬─ yes ─► later commands use it
 //!                                                           └─ no ──► the node stops
 //! ```
 //!
 //! The first check keeps the cluster available, and the second keeps the data safe. Releases that
-//! predate formats stop at the entry too, because they do not know its kind. They would ignore the
-//! format in a snapshot, so the handshake rejects them once it is active.
+//! predate formats would ignore the format in a snapshot, and those before 0.1.0 would skip the entry
+//! too, so the handshake rejects them once it is active.
+//!
+//! A node may request an older format than it supports. A cluster whose state machine gains nothing
+//! from the newest format then keeps its ability to roll back.
 
 use prost::Message as _;
 
@@ -23,7 +26,28 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
 use crate::types::status::FormatStatus;
 use crate::types::wire::{Hello, Verdict};
-use crate::Core;
+use crate::{Config, Core};
+
+/// The library formats of a node's state machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AnnouncedFormats {
+    /// The newest format that it can apply.
+    pub supported: u32,
+    /// The newest format that it wants activated, at most `supported`.
+    pub requested: u32,
+}
+
+impl AnnouncedFormats {
+    /// Either number is 0 if it was not set, or comes from a release that does not announce it.
+    pub fn new(supported: u32, requested: u32) -> Self {
+        let supported = supported.max(1);
+        Self { supported, requested: if requested == 0 { supported } else { requested.min(supported) } }
+    }
+
+    pub fn of(config: &Config) -> Self {
+        Self::new(config.format, config.requested_format)
+    }
+}
 
 /// Returns the format that an [`EntryKind::SetFormat`] entry activates, or 0 if it is malformed.
 pub(crate) fn format_of(entry: &Entry) -> u32 {
@@ -69,31 +93,32 @@ impl Core {
         }
     }
 
-    /// The newest format that a member has announced. `None` if it never sent a handshake.
-    fn announced_format(&self, id: NodeId) -> Option<u32> {
+    /// The formats that a member has announced. `None` if it never sent a handshake.
+    fn announced_formats(&self, id: NodeId) -> Option<AnnouncedFormats> {
         match id == self.id {
-            true => Some(self.config.format),
-            false => self.peers.info(id).map(|info| info.format),
+            true => Some(AnnouncedFormats::of(&self.config)),
+            false => self.peers.info(id).map(|info| info.formats),
         }
     }
 
-    /// The newest format that a member can be relied on to support. A disconnected member may come
+    /// The newest format that a member can be relied on to request. A disconnected member may come
     /// back with any release, so it counts as format 1. During the bootstrap a handshake is enough,
     /// because connections may still be opening.
     fn reliable_format(&self, id: NodeId) -> u32 {
         let connected = id == self.id || self.peers.info(id).is_some_and(|info| info.connected);
-        self.announced_format(id).filter(|_| connected || self.cluster.incarnation.is_empty()).unwrap_or(1)
+        let announced = self.announced_formats(id).filter(|_| connected || self.cluster.incarnation.is_empty());
+        announced.map_or(1, |formats| formats.requested)
     }
 
-    /// On the leader, appends an entry for the newest format that all members support. In a new cluster it
-    /// directly follows the bootstrap entry, so it precedes the first command.
+    /// On the leader, appends an entry for the newest format that all members request. In a new cluster it
+    /// directly follows the bootstrap entry, so it precedes the first command, and absent members do not count.
     pub(crate) fn raise_format(&mut self) {
         let active = self.cluster.format().number;
         // A pending membership change may add a node that has not announced its format yet. A leader assumes one in
         // any log that it inherits, but during the bootstrap it must not wait: the first command would get ahead.
         let is_bootstrap = self.cluster.incarnation.is_empty();
         let may_grow = self.raw.raft.has_pending_conf() && !is_bootstrap;
-        if active >= self.config.format || !self.takes_proposals() || may_grow {
+        if active >= AnnouncedFormats::of(&self.config).requested || !self.takes_proposals() || may_grow {
             return;
         }
         // The change cannot be undone, so the state machine must first get through the existing log.
@@ -102,7 +127,13 @@ impl Core {
         if !proven && !is_bootstrap {
             return;
         }
-        let common = self.cluster.members().iter().map(|member| self.reliable_format(member.id)).min().unwrap_or(1);
+        // A leader that inherited entries after the bootstrap entry may be in an old cluster, even though it has not
+        // applied them yet. `pending_conf_index` is at least the last inherited index.
+        let inherited = self.raw.raft.pending_conf_index;
+        let is_absent =
+            |id| is_bootstrap && self.announced_formats(id).is_none() && self.peers.missed_founding(id, inherited);
+        let present = self.cluster.members().iter().map(|member| member.id).filter(|id| !is_absent(*id));
+        let common = present.map(|id| self.reliable_format(id)).min().unwrap_or(1);
         let proposal = (self.raw.raft.term, common);
         if common > active && proposal > self.proposed_format {
             let format = MachineVersion { number: common, ..MachineVersion::FIRST };
@@ -126,16 +157,17 @@ impl Core {
     /// they are rejected.
     pub(crate) fn disconnect_older_formats(&mut self) {
         let active = self.cluster.format().number;
-        let older = self.peers.infos.iter().filter(|(_, info)| info.format < active);
+        let older = self.peers.infos.iter().filter(|(_, info)| info.formats.supported < active);
         self.out.disconnect.extend(older.map(|(id, _)| *id));
     }
 
     /// `None` if no member is known to support a format above 1.
     pub(crate) fn format_status(&self) -> Option<FormatStatus> {
         let members = || self.cluster.members().iter().map(|member| member.id);
-        let supported = members().chain([self.id]).filter_map(|id| Some((id, self.announced_format(id)?)));
-        let supported: std::collections::BTreeMap<NodeId, u32> = supported.collect();
-        let newest = supported.values().copied().max().filter(|newest| *newest > 1)?;
+        let announced = || members().chain([self.id]).filter_map(|id| Some((id, self.announced_formats(id)?)));
+        announced().find(|(_, formats)| formats.supported > 1)?;
+        let supported = announced().map(|(id, formats)| (id, formats.supported)).collect();
+        let newest = announced().map(|(_, formats)| formats.requested).max()?;
         let MachineVersion { number: active, since: since_index, .. } = self.cluster.format();
         let waiting_for = members().filter(|id| active < newest && self.reliable_format(*id) < newest).collect();
         Some(FormatStatus { active, since_index, supported, waiting_for })

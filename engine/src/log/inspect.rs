@@ -35,6 +35,7 @@ const MAX_DATA: u64 = 64 << 20;
 /// - `snapshot {index, term, size, sessions, has_file}`, or null. `size` and `sessions` are the sizes in bytes of
 ///   the state and of the client session table.
 /// - `membership {index, voters, learners, members {id: addr}}`
+/// - `version_hash`: the hash of the active state machine version in hex, or 0 if it has none
 /// - `first_index` and `last_index`
 /// - `entries`, each `{index, term, type, kind, time_us, proposer, session, size, data, context}`, with bytes in
 ///   hex. See [`entry_json`].
@@ -67,6 +68,7 @@ pub fn inspect(directory: &Path, from: u64, limit: u64) -> Result<Json> {
             "index": s.index, "term": s.term, "size": s.state_size(), "sessions": s.sessions, "has_file": s.has_file,
         })),
         "membership": membership_json(cluster.index, &cluster.cluster),
+        "version_hash": format!("{:016x}", cluster.cluster.machine_version().hash),
         "first_index": first_index,
         "last_index": last,
         "entries": entries,

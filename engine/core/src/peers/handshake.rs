@@ -10,7 +10,9 @@
 //!  lone founder:   bootstraps immediately; if wiped, it bootstraps another cluster, until a member of the first sends it a Hello ──► WrongDirectory
 //! ```
 
+use super::store_kind;
 use crate::known_bugs::{self, Bug};
+use crate::library_format::AnnouncedFormats;
 use crate::membership::plan::WIPED;
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::error::{Error, ErrorCode, Result};
@@ -60,6 +62,8 @@ impl Core {
             language: self.config.language.clone(),
             code: self.config.code.clone(),
             format: self.config.format,
+            requested_format: AnnouncedFormats::of(&self.config).requested,
+            store_kind: self.config.store_kind.clone(),
             state_quota: self.config.state_quota,
             enforce_state_quota: self.config.enforce_state_quota && self.config.state_quota > 0,
             digest_version: self.config.digest_version,
@@ -98,13 +102,21 @@ impl Core {
         let checks = [
             Core::identify,
             Core::check_history,
-            |core: &mut Core, hello: &Hello| core.check_format(hello),
+            |core: &mut Core, hello: &Hello| core.check_store(hello),
             |core: &mut Core, hello: &Hello| core.check_repairs(hello),
             |core: &mut Core, hello: &Hello| core.check_versions(hello),
         ];
         let refusal =
             checks.into_iter().map(|check| check(self, hello)).find(|(verdict, _)| *verdict != Verdict::Accepted);
         refusal.unwrap_or((Verdict::Accepted, String::new()))
+    }
+
+    /// Checks that the peer's state machine can apply this cluster's commands.
+    fn check_store(&self, hello: &Hello) -> (Verdict, String) {
+        match store_kind::check(&self.config, hello) {
+            (Verdict::Accepted, _) => self.check_format(hello),
+            rejection => rejection,
+        }
     }
 
     fn identify(&mut self, hello: &Hello) -> (Verdict, String) {
@@ -192,8 +204,15 @@ impl Core {
                 }
                 // The peer was recorded by an entry that this node has not received yet.
                 (Some(_), None) if theirs.is_some() && !self.is_leader() => (Verdict::Accepted, String::new()),
+                // A late initial member with the wrong store or release stays unrecorded, so that it can
+                // return with any directory (S24, library format).
                 (Some(_), None) => {
-                    self.record_directory(peer, directory);
+                    if let rejection @ (Verdict::Version, _) = self.check_store(hello) {
+                        return rejection;
+                    }
+                    if self.proposed_format <= (self.raw.raft.term, hello.format.max(1)) {
+                        self.record_directory(peer, directory);
+                    }
                     (Verdict::Later, format!("the directory of node {peer} is not recorded yet"))
                 }
                 // This node may not have received the entry that adds the peer yet.
@@ -404,7 +423,12 @@ impl Core {
         if peer == self.id || self.cluster.is_removed(peer) || self.roll_calls.has_parted(peer) {
             return false;
         }
-        let seen = self.peers.infos.get(&peer).and_then(|s| s.directory);
+        let info = self.peers.infos.get(&peer);
+        // Its streams are being closed, but may still deliver entries until then (S24, library format).
+        if info.is_some_and(|info| self.check_peer_format(peer, info.formats.supported).is_err()) {
+            return false;
+        }
+        let seen = info.and_then(|s| s.directory);
         if !self.cluster.incarnation.is_empty() {
             return match self.cluster.member(peer) {
                 // A leader accepts only members whose directory is recorded in its log. A follower may not

@@ -12,5 +12,6 @@ mod rivals;
 #[cfg(test)]
 mod rivals_tests;
 pub(super) mod roll_calls;
+mod store_kind;
 pub(super) mod table;
 mod unknown;

@@ -8,6 +8,7 @@ use prost::Message as _;
 use super::rivals::Rival;
 use crate::clock::Micros;
 use crate::known_bugs::{self, Bug};
+use crate::library_format::AnnouncedFormats;
 use crate::log_cache::entry_context::EntryKind;
 use crate::machine_versions;
 use crate::prepare::quota::AnnouncedQuota;
@@ -37,8 +38,8 @@ pub(crate) struct PeerInfo {
     pub past: Option<History>,
     /// The state machine versions that the peer's application supports (S22, versions).
     pub versions: Vec<MachineVersion>,
-    /// The newest library format that the peer supports (S24, library format).
-    pub format: u32,
+    /// The library formats that the peer supports and requests (S24, library format).
+    pub formats: AnnouncedFormats,
     /// How the peer's state machine hashes its state; 0 if it does not (S25, state digests).
     pub digest_version: u32,
     /// Whether the peer can take part in a repair (S26, repair).
@@ -112,6 +113,12 @@ impl PeerTable {
         (self.founding_index, self.founding_directories) = (index, Some(heard));
     }
 
+    /// Whether the bootstrap entry is at or after `index`, and does not list this initial member.
+    pub fn missed_founding(&self, peer: NodeId, index: u64) -> bool {
+        self.founding_index >= index
+            && self.founding_directories.as_ref().is_some_and(|heard| !heard.contains_key(&peer))
+    }
+
     /// Handles the removal of log entries from `index` on. If that includes the bootstrap entry, the next
     /// leader must bootstrap the cluster again.
     pub fn overwritten_from(&mut self, index: u64) {
@@ -182,7 +189,7 @@ impl Core {
                 && hello.found.is_empty(),
             past: hello.history.as_deref().map(History::without_calls),
             versions: machine_versions::kept(hello),
-            format: hello.format.max(1),
+            formats: AnnouncedFormats::new(hello.format, hello.requested_format),
             digest_version: hello.digest_version,
             repairs: hello.repairs,
             release: language_name(&hello.release),

@@ -170,6 +170,8 @@ settings! {
     activate_versions: bool = false, boolean;
     /// The newest library format that the state machine supports (S24, library format).
     format: u32 = 1, format_number;
+    /// The newest library format that the state machine wants activated, at most `format`. 0 means `format`.
+    requested_format: u32 = 0, small_number;
     /// Whether this node may raise the library format of an existing cluster. A state machine can keep
     /// this off until it has recognised the log as its own.
     activate_format: bool = true, boolean;
@@ -188,6 +190,8 @@ settings! {
     /// The state machine's language runtime, including the version that its results may depend on, such as
     /// "Python 3.12". Empty if the application does not declare it.
     language: String = String::new(), language;
+    /// What the state machine is, such as "SqliteStore". Peers that announce another kind are rejected.
+    store_kind: String = String::new(), code;
     /// An opaque fingerprint of the state machine's code, or empty (S29, changed code).
     code: String = String::new(), code;
     /// The last index that different code may have applied. Peers get these entries as a snapshot, if there is

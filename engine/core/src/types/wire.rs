@@ -68,6 +68,12 @@ pub struct Hello {
     /// The newest library format that the sender supports. 0 means 1 (S24, library format).
     #[prost(uint32, tag = "19")]
     pub format: u32,
+    /// The newest library format that the sender wants activated. 0 means the same as `format`.
+    #[prost(uint32, tag = "40")]
+    pub requested_format: u32,
+    /// What the sender's state machine is. Empty if the application does not declare it.
+    #[prost(string, tag = "41")]
+    pub store_kind: String,
     /// The incarnation of a cluster that a fresh initial member discovered directly at one of its `peers`, 16
     /// bytes; empty if there is none.
     #[prost(bytes = "vec", tag = "20")]
