@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -30,6 +31,8 @@ from .quota import is_accepted
 
 #: The wall clock at loop time 0.
 EPOCH = 1_800_000_000.0
+#: A leader learns within two seconds that it was deposed, and reports the time at most every 10 ms.
+MAX_STALE_REPORTS = 250
 
 
 @dataclass
@@ -126,6 +129,7 @@ class Cluster:
         #: The functions that alter the state and their model without a command. They are told whether it is a repair.
         self.divergences: list[Callable[[bool], None]] = []
         self.repair_index = 0
+        self._stale_reports: Counter[int] = Counter()
         #: Until then the state is at its quota, because of other applications' data.
         self.full_until = 0.0
         #: The token of each watched query, and the queries that callers wait for.
@@ -209,6 +213,9 @@ class Cluster:
         outcome = outcomes[0]
         assert repr(outcome) == repr(outcomes[1]), f"the replicas differ: {outcomes}"
         part, name, arguments = decode(data)
+        if name == "pass_time" and arguments["term"] < self.term:
+            self._stale_reports[arguments["term"]] += 1
+            assert self._stale_reports[arguments["term"]] <= MAX_STALE_REPORTS, "a deposed leader keeps reporting time"
         refusal = outcome if isinstance(outcome, Refused) else None
         entry = Entry(link, part, name, arguments, None if refusal else msgpack.decode(outcome), refusal)
         self.world.trace("%s applies %s.%s %s -> %s", link.process.name, part, name, arguments, refusal or entry.result)

@@ -49,7 +49,7 @@ class KnownFault(NamedTuple):
 
 KNOWN_FAULTS = {
     "timekeeper_swallows_cancellation": KnownFault(
-        Queues, "not within", [(cancel_scope.finishes, "finally:", _SWALLOW)]
+        Queues, "not within|a deposed leader", [(cancel_scope.finishes, "finally:", _SWALLOW)]
     ),
     "cancelled_write_overtakes": KnownFault(
         Dicts, "applied after a later write", [(AbandonedBatches.add, "not batch.done()", "False")]
