@@ -259,3 +259,62 @@ fn a_cluster_whose_members_all_come_up_at_new_addresses_serves_and_its_log_learn
         finish(&mut world);
     }
 }
+
+/// Returns a world whose last founder is absent, and whose other founders support format 3 and request format 2.
+fn without_last_founder(seed: u64, nodes: u64) -> World {
+    let mut profile = Profile::quiet(nodes);
+    (profile.formats, profile.config.format, profile.config.requested_format) = (3, 3, 2);
+    let mut world = World::scripted(seed, profile);
+    world.hosts.get_mut(&nodes).unwrap().retired = true;
+    world
+}
+
+fn start_late(world: &mut World, id: u64, format: u32) {
+    world.hosts.get_mut(&id).unwrap().retired = false;
+    world.perform(Act::Release { node: id, format, down: 0 });
+}
+
+fn cluster_of(world: &World, id: u64) -> &ClusterState {
+    world.hosts[&id].life.as_ref().unwrap().core.cluster()
+}
+
+#[test]
+fn s24_a_new_cluster_starts_in_the_format_of_the_present_founders_and_rejects_an_older_one() {
+    for seed in 0..40 {
+        let late = [3, 5][seed as usize % 2];
+        let mut world = without_last_founder(seed, late);
+        // The late founder arrives at any moment from the first election on, also before the format is committed.
+        world.run_to("a leader", |w| w.leader().is_some());
+        world.run_for(seed * seed * 20);
+        start_late(&mut world, late, 1);
+        let leader = world.settle_among(&(1..late).collect::<Vec<_>>());
+        world.done(leader, 5);
+        world.run_for(2 * SECOND);
+        let cluster = cluster_of(&world, leader);
+        assert_eq!((cluster.format().number, cluster.recorded_directory(late)), (2, None), "seed {seed}");
+        assert_eq!(world.hosts[&late].disk.synced.last_index(), 1, "seed {seed}: the old founder got entries");
+        start_late(&mut world, late, 2);
+        world.settle();
+        world.done(late, 5);
+        finish(&mut world);
+        assert_eq!(world.oracle.newest_format, 2);
+    }
+}
+
+#[test]
+fn s24_an_existing_cluster_waits_even_for_a_founder_that_has_never_started() {
+    for seed in 0..10 {
+        let mut world = without_last_founder(seed, 3);
+        (1..=2).for_each(|id| world.hosts.get_mut(&id).unwrap().format = 1);
+        let leader = world.settle_among(&[1, 2]);
+        world.done(leader, 5);
+        (1..=2).for_each(|node| world.perform(Act::Release { node, format: 3, down: 10 * MILLI }));
+        world.run_for(2 * SECOND);
+        let leader = world.settle_among(&[1, 2]);
+        world.done(leader, 5);
+        assert_eq!(cluster_of(&world, leader).format().number, 1);
+        start_late(&mut world, 3, 3);
+        assert!(world.run_until_so(5 * SECOND, |w| w.oracle.newest_format == 2));
+        finish(&mut world);
+    }
+}

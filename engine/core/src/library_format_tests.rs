@@ -12,8 +12,14 @@ use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::request::Request;
 use crate::{Config, CoreOptions, IncomingMessage};
 
+/// The handshake of a release that requests the format that it supports, without saying so.
 fn handshake(core: &mut Core, id: NodeId, format: u32) -> Verdict {
-    let hello = Hello { to: 1, format, directory: Uid(id.into()).to_bytes(), ..stranger(id, Some(Uid(9))) };
+    requesting(core, id, format, 0)
+}
+
+fn requesting(core: &mut Core, id: NodeId, format: u32, requested_format: u32) -> Verdict {
+    let directory = Uid(id.into()).to_bytes();
+    let hello = Hello { to: 1, format, requested_format, directory, ..stranger(id, Some(Uid(9))) };
     Verdict::try_from(core.receive_hello(&hello).verdict).unwrap()
 }
 
@@ -56,6 +62,51 @@ fn s24_the_leader_proposes_the_newest_format_that_all_connected_members_support_
         });
         assert_eq!(proposed, expected, "{format} {connected}");
         assert!(core.status().format.unwrap().waiting_for.contains(&3));
+    }
+}
+
+#[test]
+fn s24_a_format_is_proposed_only_if_every_member_requests_it() {
+    // All support format 3. Columns: the requests of the leader and of node 3, the proposal, who blocks a newer one.
+    for (own, other, expected, waiting_for) in
+        [(2, 2, 2, &[][..]), (3, 2, 2, &[3]), (2, 3, 2, &[1, 2]), (3, 0, 3, &[]), (9, 9, 3, &[]), (1, 1, 0, &[])]
+    {
+        let mut core = leader(3, true);
+        core.raw.raft.pending_conf_index = 0;
+        (core.config.format, core.config.requested_format) = (3, own);
+        for (id, requested) in [(2, own), (3, other)] {
+            assert_eq!(requesting(&mut core, id, 3, requested), Verdict::Accepted);
+            core.connected(id, true);
+        }
+        core.raise_format();
+        assert_eq!(core.proposed_format.1, expected, "{own} {other}");
+        assert_eq!(core.status().format.unwrap().waiting_for, waiting_for, "{own} {other}");
+    }
+}
+
+#[test]
+fn s24_only_a_new_cluster_does_not_wait_for_an_absent_initial_member() {
+    // The bootstrap entry is at index 5. Columns: whom it lists, the last inherited index, node 3's handshake,
+    // the proposal.
+    for (listed, inherited, announced, expected) in [
+        (&[1, 2][..], 4, None, 2),
+        (&[1, 2], 5, None, 2),
+        (&[1, 2], 6, None, 0),
+        (&[1, 2, 3], 5, None, 0),
+        (&[1, 2], 5, Some(0), 0),
+    ] {
+        let mut core = leader(3, true);
+        core.config.format = 2;
+        core.peers.infos.clear();
+        handshake(&mut core, 2, 2);
+        announced.map(|format| handshake(&mut core, 3, format));
+        let mut cluster = core.cluster().clone();
+        cluster.incarnation.clear();
+        core.cluster = cluster.into();
+        core.peers.note_founding(5, listed.iter().map(|id| (*id, Uid((*id).into()))).collect());
+        core.raw.raft.pending_conf_index = inherited;
+        core.raise_format();
+        assert_eq!(core.proposed_format.1, expected, "{listed:?} {inherited} {announced:?}");
     }
 }
 
@@ -132,6 +183,7 @@ fn s24_a_node_without_the_active_format_is_rejected_and_does_not_start() {
     core.config.format = 2;
     assert_eq!([handshake(&mut core, 2, 2), handshake(&mut core, 3, 0)], [Verdict::Accepted; 2]);
     core.apply_format(&set_format(10, 2));
+    assert_eq!([2, 3].map(|id| core.listens_to(id)), [true, false]);
     assert_eq!(core.poll().disconnect, [3]);
     assert_eq!([0, 1, 2].map(|format| handshake(&mut core, 3, format) == Verdict::Version), [true, true, false]);
     let (addr, directory) = ("h:4".into(), vec![4; 16]);
@@ -147,9 +199,14 @@ fn the_format_and_the_reserved_prefix_are_validated() {
     let mut config = Config::default();
     config.set("reserved_prefix", "00fF").unwrap();
     assert_eq!(config.reserved_prefix, [0, 255]);
-    for (name, value) in
-        [("format", "0"), ("format", ""), ("reserved_prefix", "f"), ("reserved_prefix", "+f"), ("reserved_prefix", "é")]
-    {
+    for (name, value) in [
+        ("format", "0"),
+        ("format", ""),
+        ("requested_format", "x"),
+        ("reserved_prefix", "f"),
+        ("reserved_prefix", "+f"),
+        ("reserved_prefix", "é"),
+    ] {
         assert_eq!(config.set(name, value).unwrap_err().field.as_deref(), Some(name), "{value}");
     }
 }

@@ -170,6 +170,12 @@ impl World {
         let mut config = self.profile.config.clone();
         config.versions = host.known();
         config.format = host.format;
+        let requested = self.oracle.requested_formats.entry(id).or_default();
+        *requested = match config.requested_format {
+            0 => host.format,
+            request => host.format.min(request),
+        }
+        .max(*requested);
         if host.format < PREPARE_FORMAT {
             (config.prepare, config.state_quota) = (PrepareMode::Never, 0);
         }
@@ -357,7 +363,9 @@ impl World {
         // The next deadline counts here only if it is due before the next tick.
         let due = life.core.next_deadline().map(|due| due.saturating_sub(now) * 1000 / rate);
         let due = due.filter(|after| (1..tick).contains(after) && !std::mem::replace(&mut life.deadline_due, true));
-        self.oracle.newest_format = self.oracle.newest_format.max(format);
+        if let Some(life) = self.hosts[&at.0].life.as_ref().filter(|_| format > self.oracle.newest_format) {
+            self.oracle.activated_format(life.core.cluster());
+        }
         if positions.leader == at.0 && !prepares {
             self.oracle.unprepared_terms.insert(positions.term);
         }

@@ -66,6 +66,8 @@ pub struct Oracle {
     versions: Vec<Option<(u32, u32)>>,
     /// The newest library format that any node has activated.
     pub newest_format: u32,
+    /// Node → the newest library format that it has ever requested.
+    pub requested_formats: HashMap<u64, u32>,
     /// The highest term for which a node has requested votes.
     pub newest_election: u64,
     /// (index, node) → the taints of the states that were hashed there. A restarted node may hash an index again.
@@ -254,6 +256,27 @@ impl Oracle {
                     assert!(time <= time_us, "VIOLATION: the leader's clock goes back at index {index}");
                 }
             }
+        }
+    }
+
+    /// Notes that a library format is active for the first time. Every member must have requested it, except for
+    /// the initial members that a new cluster started without (S24, library format).
+    pub fn activated_format(&mut self, cluster: &ClusterState) {
+        let format = cluster.format();
+        self.newest_format = format.number;
+        if format.number == 1 {
+            return;
+        }
+        let is_new = self.applied.iter().take(format.since as usize).all(Option::is_none);
+        let members_then = self.members_then(format.since);
+        for id in cluster.members().iter().map(|member| member.id) {
+            let is_absent = is_new && cluster.recorded_directory(id).is_none();
+            let is_later = !members_then.is_empty() && !members_then.contains(&id);
+            assert!(
+                is_absent || is_later || self.requested_formats.get(&id) >= Some(&format.number),
+                "VIOLATION: format {} is activated, and node {id} has never requested it (S24)",
+                format.number
+            );
         }
     }
 

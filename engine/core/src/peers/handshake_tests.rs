@@ -803,3 +803,15 @@ fn s11_a_founder_whose_directory_was_wiped_stops_where_it_is_told_so() {
     assert_eq!(error.code, ErrorCode::WrongDirectory);
     assert!(error.message.contains("recorded with a different directory"), "{error}");
 }
+
+#[test]
+fn a_peer_is_rejected_only_if_both_nodes_announce_a_store_kind_and_they_differ() {
+    for (ours, theirs, accepted) in [("a", "a", true), ("a", "", true), ("", "b", true), ("a", "b\n", false)] {
+        let mut core = crate::test_cores::leader(3, true);
+        core.config.store_kind = ours.into();
+        let (directory, store_kind) = (Uid(2).to_bytes(), theirs.into());
+        let welcome = core.receive_hello(&Hello { to: 1, directory, store_kind, ..stranger(2, Some(Uid(9))) });
+        assert_eq!(welcome.verdict == Verdict::Accepted as i32, accepted, "{}", welcome.reason);
+        assert_eq!(welcome.reason.starts_with("node 1 runs a, but node 2 runs b;"), !accepted);
+    }
+}
