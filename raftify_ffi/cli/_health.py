@@ -9,6 +9,7 @@ from rich.text import Text
 
 from . import _cluster, _options, _render, _status, _watch
 from ._exit import CliError, ExitCode
+from ._library_format import describe_format
 
 #: How long `status` waits for members to catch up. `health` waits for its whole timeout.
 _STATUS_CATCH_UP_S: Final = 2.0
@@ -40,6 +41,8 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
         return
     console = _render.console()
     console.print(_status.status_table(view))
+    if (newest := view.newest()) is not None and newest.get("format"):
+        console.print(Text(describe_format(newest)))
     console.print(_status.explained(view))
 
 

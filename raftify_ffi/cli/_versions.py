@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from typing import Any
 
 import click
@@ -11,6 +10,7 @@ from rich.text import Text
 
 from . import _cluster, _options, _render, _status
 from ._exit import CliError
+from ._library_format import describe_format, format_of
 
 
 @click.group(invoke_without_command=True, short_help="Show the version of the package, or of the state machine.")
@@ -55,10 +55,9 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
     refused = sorted(status["node_id"] for status in view.statuses if (status.get("versions") or {}).get("refused"))
     # A member applies older entries again until it has a snapshot from after the change.
     waiting = [one["id"] for one in members if (one["snapshot_index"] or 0) < since or one["id"] in refused]
-    format = newest.get("format") or {"active": 1, "since_index": 0, "supported": {}, "waiting_for": []}
     if _render.wants_json(output):
         told = {"version": in_force, "since_index": since, "members": members, "refused_by": refused}
-        _render.print_json({**told, "older_needed_by": waiting, "format": format})
+        _render.print_json({**told, "older_needed_by": waiting, "format": format_of(newest)})
         return
     console = _render.console()
     console.print(Text(f"version {in_force} is active" + (f" since index {since}" if since else "")))
@@ -81,7 +80,7 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
                 else "older versions are no longer needed, and can be removed"
             )
         )
-    console.print(Text(_describe_format(format)))
+    console.print(Text(describe_format(newest)))
 
 
 @version.command("set", short_help="Activate the next version.")
@@ -95,20 +94,6 @@ def version_set(addr: str, number: int, timeout: float, output: str) -> None:
     """
     _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: client.set_version(number, timeout=timeout))
     _render.say(output, f"version {number} is active", {"version": number})
-
-
-def _describe_format(format: Mapping[str, Any]) -> str:
-    text = f"library format {format['active']} is active"
-    if format["since_index"]:
-        text += f" since index {format['since_index']}"
-    if not format["waiting_for"]:
-        return text
-    newest = max(format["supported"].values())
-    reasons = [
-        f"node {node} ({'needs an upgrade' if format['supported'].get(str(node), newest) < newest else 'not connected'})"
-        for node in format["waiting_for"]
-    ]
-    return f"{text}; format {newest} is waiting for {', '.join(reasons)}"
 
 
 COMMANDS = (version,)

@@ -31,8 +31,8 @@ from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 class Recorder:
     """Records each command with its library format, and returns the format."""
 
-    def __init__(self, format: int, reserved_prefix: bytes = b"") -> None:
-        self.format, self.reserved_prefix = format, reserved_prefix
+    def __init__(self, format: int, reserved_prefix: bytes = b"", requested: int | None = None) -> None:
+        self.format, self.reserved_prefix, self.requested = format, reserved_prefix, requested
         self.commands: list[list[Any]] = []
 
     def apply(self, command: bytes, applied: Applied) -> bytes:
@@ -47,7 +47,9 @@ class Recorder:
 
     def __raftify_methods__(self) -> StoreMethods:
         methods = StoreMethods(self.apply, True, self.snapshot, self.restore, None, None)
-        return methods._replace(format=self.format, reserved_prefix=self.reserved_prefix)
+        return methods._replace(
+            format=self.format, requested_format=self.requested, reserved_prefix=self.reserved_prefix
+        )
 
 
 class BatchRecorder(Recorder):
@@ -90,6 +92,34 @@ async def test_new_cluster_applies_its_first_command_in_the_newest_common_format
         assert (format.active, format.supported) == (2, {1: 3, 2: 2, 3: 3})
 
 
+async def test_new_cluster_does_not_wait_for_an_absent_member_and_rejects_its_older_release(tmp_path: Path) -> None:
+    peers = dict(enumerate(free_addrs(3), 1))
+
+    def node(node_id: int, store: Recorder) -> Raft[Recorder]:
+        return Raft.build(node_id, peers[node_id], store, quick_config(tmp_path), peers)
+
+    async with node(1, NEW()) as first, node(2, NEW()):
+        assert await first.propose(b"first") == b"2"
+        async with node(3, OLD()) as late:
+            while not (reason := late.status.peers[1].refused):
+                await asyncio.sleep(0.02)
+            assert "uses library format 2, but node 3 only supports format 1; run the same" in reason
+            assert late.store.commands == []
+        async with node(3, NEW()) as late:
+            assert await recorded(late) == [["first", 2]]
+
+
+async def test_cluster_can_roll_back_from_a_release_whose_newest_format_it_does_not_request(tmp_path: Path) -> None:
+    addr = free_addrs(1)[0]
+    # The last release does not request format 3 either, but follows a cluster that has it.
+    releases = [(3, 2, b"2"), (2, None, b"2"), (3, 2, b"2"), (2, None, b"2"), (3, 3, b"3"), (3, 2, b"3")]
+    for supported, requested, expected in releases:
+        async with Raft.build(1, addr, Recorder(supported, b"", requested), quick_config(tmp_path), {1: addr}) as raft:
+            await raft.propose(b"replayed")
+            await format_status(raft, lambda format, least=int(expected): format.active >= least)
+            assert await raft.propose(b"") == expected
+
+
 async def test_rolling_upgrade_under_load_switches_at_one_index(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -101,8 +131,9 @@ async def test_rolling_upgrade_under_load_switches_at_one_index(
                 raft = await nodes.start(node_id, store)
                 assert await raft.propose(b"mixed", timeout=60) == b"1"
             await format_status(nodes.rafts[3], lambda format: format.waiting_for == (1,))
-            shown = await cli(capsys, "version", "show", "-o", "table", nodes.peers[3])
-            assert "library format 1 is active; format 2 is waiting for node 1 (needs an upgrade)" in shown
+            for words in (("version", "show"), ("status",)):
+                shown = " ".join((await cli(capsys, *words, "-o", "table", nodes.peers[3])).split())
+                assert "library format 1 is active; a newer format is waiting for node 1 (needs an upgrade)" in shown
             await format_status(await nodes.start(1, NEW), lambda format: format.active == 2)
             assert await nodes.rafts[1].propose(b"upgraded", timeout=60) == b"2"
             await nodes.deploy(NEW)

@@ -8,9 +8,11 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import pytest
+from cluster import free_addrs, quick_config
 
 import raftify_ffi
-from raftify_ffi import Replicated, Since, Timed, command
+from raftify_ffi import Raft, Replicated, Since, Timed, command
+from raftify_ffi._replicated import machine
 from raftify_ffi._replicated.formats import (
     CLASS_FORMAT,
     NEWEST_FORMAT,
@@ -81,6 +83,20 @@ def test_class_requests_the_format_of_a_marker_wherever_it_is(part: Any) -> None
     for cls in (part, subclass, holding(part), holding(dict[str, holding(subclass)]), later, earlier):
         assert requested_format(cls) == NEXT
     assert requested_format(holding(Plain)) == CLASS_FORMAT
+
+
+async def test_class_stays_in_its_format_until_it_has_a_part_that_needs_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    addr = free_addrs(1)[0]
+    for supported, cls, directory, expected in [
+        (NEXT, Plain, "plain", CLASS_FORMAT),
+        (CLASS_FORMAT, Plain, "plain", CLASS_FORMAT),
+        (NEXT, Changes, "changed", NEXT),
+    ]:
+        monkeypatch.setattr(machine, "NEWEST_FORMAT", supported)
+        async with Raft.build(1, addr, cls(), quick_config(tmp_path / directory), {1: addr}) as raft:
+            assert await raft.call(cls.format) == expected
 
 
 def compared_formats(path: Path) -> Iterator[int]:
