@@ -7,6 +7,7 @@ import os
 import platform
 import threading
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from .._ffi.library import call, ffi, lib
@@ -17,6 +18,7 @@ from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.quota import default_quota
 from .._model.store import StoreMethods
+from .stored_kind import check_directory
 
 
 def language() -> str:
@@ -59,6 +61,7 @@ class Opening:
         self._activates = methods.activates
         self._format, self._activates_format = methods.format, methods.activates_format
         self._requested_format = methods.requested_format
+        self._store_kind = methods.kind
         self._reserved_prefix = methods.reserved_prefix
         self._prepare = "always" if methods.prepare else "quota" if methods.state_size else "never"
         self._in_memory = methods.in_memory
@@ -86,6 +89,7 @@ class Opening:
             "answers_queries": self._answers_queries,
             "digest_version": self._digest_version,
             "language": language(),
+            "store_kind": self._store_kind,
             "format": self._format,
             "activate_format": self._activates_format,
             "prepare": self._prepare if self._format >= PREPARE_FORMAT else "never",
@@ -105,6 +109,8 @@ class Opening:
             settings["log_dir"] = expand_path("log_dir", settings["log_dir"], holding=f"node-{self._node_id}")
             with contextlib.suppress(OSError):  # without a working directory, the engine reports the error
                 self.directory = os.path.abspath(f"{settings['log_dir']}/node-{self._node_id}")
+        if self.directory is not None:
+            check_directory(Path(self.directory), self._store_kind)
         config = NativeConfig(settings)
         addr = self._addr.encode()
         pairs = [(node_id, str(peer).encode()) for node_id, peer in (self._peers or {}).items()]

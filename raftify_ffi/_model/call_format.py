@@ -29,3 +29,12 @@ def name_of_call(data: bytes, otherwise: str = "(raw bytes)") -> str:
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return otherwise
     return f"{call.cls}.{call.name}"
+
+
+def is_call(entry: bytes) -> bool:
+    """Returns whether a command is an encoded method call."""
+    try:
+        read_call(entry)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return False
+    return True

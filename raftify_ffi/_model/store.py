@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 from .._errors import InvalidArgument, InvalidConfig
 from .._util import introspect
 from .prepare import PREPARE_FORMAT, PrepareBatch, Verdict
+from .store_kind import BYTE_STORE
 
 Buffer = bytes | bytearray | memoryview
 #: The values that `apply` may return.
@@ -162,6 +163,8 @@ class StoreMethods(NamedTuple):
     query_on_thread: bool = False
     #: The index of watched queries. None if the store cannot tell which results a command changes.
     watched: WatchIndex | None = None
+    #: What the store is (`store_kind.py`). It must match the node's directory and the other members.
+    kind: str = BYTE_STORE
     #: The newest library format that the store supports. It must support all older ones too.
     format: int = 1
     #: The newest library format that the store wants activated, if that is older than `format`.

@@ -74,7 +74,7 @@ async def _write(raft: Raft[Any], machine: Machine) -> None:
                 else:
                     said = (
                         f"the command at index {machine.foreign.index} of this log belongs to another application, so "
-                        f"{machine.interface.cls.__name__} cannot use the log; use a separate directory"
+                        f"{machine.interface.cls.__name__} cannot use the log; use another log_dir, or the store that wrote it"
                     )
         except (Closed, Forked, FormatTooNew, MachineFailed):
             return

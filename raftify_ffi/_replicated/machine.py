@@ -24,9 +24,10 @@ from .._apply.faults import has_memory
 from .._apply.replies import text_of
 from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_error
 from .._ffi.logs import raft_log
-from .._model.call_format import EncodedCall, read_call
+from .._model.call_format import EncodedCall, is_call, read_call
 from .._model.digests import StateDigest
 from .._model.store import Applied, StoreMethods, placed
+from .._model.store_kind import CLASS_PREFIX
 from .._util.collector import collections_paused
 from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
@@ -170,6 +171,7 @@ class Machine:
             watched=self._watched,
             digest=self.digest,
             digest_version=DIGEST_VERSION,
+            kind=f"{CLASS_PREFIX}{self.interface.name}",
             format=NEWEST_FORMAT,
             requested_format=requested_format(type(self._own)),
             activates_format=False,
@@ -485,7 +487,7 @@ class Machine:
     def _begin(self, entry: bytes, applied: Applied) -> bytes:
         """Applies an entry that is not a call, or that precedes the initial state."""
         if not entry.startswith(ROW):
-            if self.foreign is None and not _is_call(entry):
+            if self.foreign is None and not is_call(entry):
                 self.foreign = applied
             raise Refused(f"{self.interface.name} has no state yet; retry the command", code="raftify.no_state")
         if self.has_begun:
@@ -579,14 +581,6 @@ class Machine:
         for problem in (*problems_of(interface), *self.problems):
             self._warn_once(problem, f"{problem}. A new cluster or class version would be rejected for this")
         self.begun.set(None)
-
-
-def _is_call(entry: bytes) -> bool:
-    try:
-        read_call(entry)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
-        return False
-    return True
 
 
 def machine_of(store: object) -> Machine | None:

@@ -153,7 +153,7 @@ class Reading:
     def _foreign(self) -> WrongDirectory:
         return WrongDirectory(
             "the stored state was not written by a Replicated class, but this node's store is "
-            f"{self.interface.cls.__name__}; use a separate directory, or run the store that wrote the state"
+            f"{self.interface.cls.__name__}; use another log_dir, or run the store that wrote the state"
         )
 
     def _row(self, contents: bytes) -> None:
@@ -199,8 +199,8 @@ class Reading:
         if found := _difference(mine, theirs):
             advice = cure(kind, mine, theirs, self.interface.version + 1)
             raise WrongDirectory(
-                f"the cluster's state does not match this {kind}: {found}; run the application that wrote the "
-                f"state{advice}"
+                f"the cluster's state does not match this {kind}: {found}; use another log_dir, or run the "
+                f"application that wrote the state{advice}"
             )
         recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)
         if change := next(renumbered(recorded, enums_of(self.interface)), ""):

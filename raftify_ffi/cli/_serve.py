@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -13,6 +12,7 @@ from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
 from .._model.paths import expand_path
 from .._model.quota import default_disk_quota, default_quota
+from .._model.store_kind import KIT_STORE, SQL_STORE
 from . import _arguments, _cluster
 from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
@@ -140,36 +140,22 @@ def _serve(
 
 
 def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:
-    """Returns the file of an SQL node. Raises `CliError` if `log_dir` holds the other kind of node."""
+    """Returns the file of an SQL node. Raises `CliError` if `log_dir` holds another kind of node."""
+    from .._bridge.stored_kind import other_kind
+
     own = f"node-{node_id}"
     parent = Path(expand_path("log_dir", log_dir, holding=own))
+    if (found := other_kind(parent / own, SQL_STORE if sql else KIT_STORE)) is not None:
+        reasons = {
+            SQL_STORE: "holds an SQL node; add --sql, or use another --log-dir",
+            KIT_STORE: "was not created with --sql; omit --sql, or use another --log-dir",
+        }
+        reason = reasons.get(found, f"holds the data of another application, {found}; use another --log-dir")
+        raise CliError(f"{parent / own} {reason}", ExitCode.USAGE)
     directory = parent / f"sql-{node_id}"
-    is_used = any((parent / own).glob("*"))
-    # A restored or recovered node has no database file yet.
-    holds_sql = directory.exists() or (is_used and _holds_sql(parent / own))
-    if holds_sql and not sql:
-        raise CliError(f"{parent} holds an SQL node; add --sql, or use another --log-dir", ExitCode.USAGE)
-    if sql and is_used and not holds_sql:
-        raise CliError(f"{parent / own} was not created with --sql; omit it, or use another --log-dir", ExitCode.USAGE)
     if sql:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     return directory / "data.db"
-
-
-def _holds_sql(directory: Path) -> bool:
-    """Returns whether a node's snapshot is an SQLite database, or else whether its log has SQL commands."""
-    from .._ffi.log_inspection import inspect
-    from ..kit._sqlite.format import is_sql_command
-
-    try:
-        for path in directory.glob("snapshots/*.snapshot"):
-            with path.open("rb") as file:
-                # The state follows the header, its checksum, and the first chunk's length and checksum.
-                file.seek(int.from_bytes(file.read(16)[12:], "little") + 12, os.SEEK_CUR)
-                return file.read(16) == b"SQLite format 3\0"
-        return any(is_sql_command(bytes.fromhex(entry["data"])) for entry in inspect(directory, limit=100)["entries"])
-    except (OSError, StorageError):
-        return False
 
 
 def _local_members(nodes: Mapping[int, str], node_id: int) -> int:

@@ -96,7 +96,14 @@ def three(place: Place) -> Iterator[list[Process]]:
         yield nodes
 
 
-def test_the_counter_of_the_readme_keeps_its_value_across_runs(place: Place) -> None:
+def test_the_readme_and_the_tutorial_work_in_one_directory(place: Place) -> None:
+    check_that_the_counter_keeps_its_value_across_runs(place)
+    check_the_kit_commands_against_serve(place)
+    with three_in(place):
+        pass
+
+
+def check_that_the_counter_keeps_its_value_across_runs(place: Place) -> None:
     (program,) = directed("save counter.py")
     text = program.text.replace("raft.call(", "raft.within(60).call(")
     (place.directory / "counter.py").write_text(place.adapt(text))
@@ -105,7 +112,7 @@ def test_the_counter_of_the_readme_keeps_its_value_across_runs(place: Place) -> 
         assert (done.returncode, done.stdout) == (0, expected), done.stderr
 
 
-def test_the_kit_commands_of_the_readme_work_against_serve(place: Place) -> None:
+def check_the_kit_commands_against_serve(place: Place) -> None:
     (serve,), (commands,) = directed("serve"), directed("run while it serves")
     printed = []
     # --peers moves the node from its default address to a free port.

@@ -29,6 +29,7 @@ from raftify_ffi import (
     Replicated,
     SnapshotFailed,
     StateDiverged,
+    WrongDirectory,
     command,
 )
 from raftify_ffi.testing import RaftClusters
@@ -371,7 +372,6 @@ async def test_a_class_with_other_commands_stops_and_names_the_difference(tmp_pa
         ),
         (More(), f"the field owner is str here, but does not exist in the cluster{to_write}"),
         (Longer(), r"the command close.*\(Replicated, version=2\)`, and `@command\(since=2\)` above close"),
-        (type("Other", (Accounts,), {})(), "the class is 'Accounts' in the cluster, but 'Other' here"),
     ]
     for snapshot in (False, True):
         for store, said in stopped:
@@ -379,13 +379,17 @@ async def test_a_class_with_other_commands_stops_and_names_the_difference(tmp_pa
             with pytest.raises(MachineFailed, match=said):
                 await node.run()
                 await node.wait()
+        with pytest.raises(WrongDirectory, match=r"log_dir.*`class Other\(Replicated, name='Accounts'\)`"):
+            await Raft.build(1, addr, type("Other", (Accounts,), {})(), config).run()
         if not snapshot:
             async with Raft.build(1, addr, Accounts(), config) as raft:
                 await raft.call(Accounts.deposit, "ann", 5)
                 await raft.snapshot()
 
 
-async def test_a_log_of_another_program_is_not_begun_in(tmp_path: Path) -> None:
+async def test_a_log_of_another_program_is_not_begun_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The check at startup does not cover data that arrives from a peer.
+    monkeypatch.setattr("raftify_ffi._bridge.open_node.check_directory", lambda directory, kind: None)
     addr = free_addrs(1)[0]
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path)) as other:
         await other.propose(b"a=1")

@@ -348,14 +348,6 @@ def read_command(command: bytes) -> list[list[Any]]:
     return statements
 
 
-def is_sql_command(data: bytes) -> bool:
-    """Returns whether a log entry holds SQL, in either library format."""
-    try:
-        return read_entry(data) is not None or bool(read_command(data))
-    except Refused:
-        return False
-
-
 def _are_usual(statements: list[list[Any]]) -> bool:
     """Returns whether every statement is SQL with one list of supported parameters. This is four times faster than
     checking them one by one."""

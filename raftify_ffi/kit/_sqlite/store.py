@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import inspect
 import os
 import sqlite3
@@ -18,6 +17,7 @@ from ..._ffi.durations import Duration
 from ..._model.native_config import checked
 from ..._model.paths import expand_path
 from ..._model.store import Applied, StoreMethods
+from ..._model.store_kind import SQL_STORE, sqlite_version_hash
 from ..._node.raft import Raft
 from ..._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
 from ..._util.threads import in_thread
@@ -172,10 +172,7 @@ class SqliteStore:
             return opened
 
         # Each SQLite version is a separate state machine version (S22 versions).
-        versions = tuple(
-            (number, hashlib.sha256(f"SQLite {name}".encode()).hexdigest()[:16])
-            for number, name in self._versions.items()
-        )
+        versions = tuple((number, sqlite_version_hash(name)) for number, name in self._versions.items())
         return StoreMethods(
             apply=lambda command, applied: now().apply(command, applied),
             wants_applied=True,
@@ -185,6 +182,7 @@ class SqliteStore:
             applied_index=open_file,
             versions=versions,
             activates=True,
+            kind=SQL_STORE,
             format=NEWEST_FORMAT,
             requested_format=SQL_FORMAT,
             query=self.query,

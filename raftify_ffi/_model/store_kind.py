@@ -1,0 +1,16 @@
+"""The kinds of stores. Nodes compare these names in their handshake, so they must never change."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+BYTE_STORE: Final = "a byte-level store"
+SQL_STORE: Final = "SqliteStore"
+CLASS_PREFIX: Final = "the class "
+KIT_STORE: Final = f"{CLASS_PREFIX}SharedState"
+
+
+def sqlite_version_hash(version: str) -> str:
+    """Returns the hash of the state machine version that stands for a release of SQLite."""
+    return hashlib.sha256(f"SQLite {version}".encode()).hexdigest()[:16]
