@@ -7,6 +7,7 @@ use crate::clock::Micros;
 use crate::log_cache::entry_context::{EntryKind, Origin};
 use crate::machine_versions::nodes;
 use crate::requests::propose::Proposed;
+use crate::requests::watches::Changed;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
@@ -100,6 +101,8 @@ impl Core {
                 self.divergence.forget_peers();
                 self.cancel_pass();
                 self.announce_repair();
+                // The source restores nothing, but its watchers may have read from a state that is now replaced.
+                self.watches.applied(Changed::All);
                 Ok(Reply::committed_at(entry.index))
             }
         };

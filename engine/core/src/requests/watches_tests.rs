@@ -48,6 +48,16 @@ fn all_who_watch_a_query_are_told_of_one_answer_once_it_has_changed() {
 }
 
 #[test]
+fn s26_a_repair_reruns_the_watched_queries_of_its_source() {
+    let mut core = asked_leader();
+    core.submit(1, watch("0", 0), None);
+    assert_eq!((pass(&mut core, 0, "0"), pass(&mut core, 1000, "?")), (1, 0));
+    core.submit(2, Request::Repair(1), None);
+    let runs: usize = (0..5).map(|_| pass(&mut core, 100, "0")).sum();
+    assert_eq!((core.cluster().repair.map(|repair| repair.source), runs), (Some(1), 1));
+}
+
+#[test]
 fn those_who_watch_are_told_at_most_every_50_ms_and_of_the_last_change() {
     for size in [0, 4096] {
         let mut core = asked_leader();
