@@ -19,6 +19,7 @@ mod founding;
 mod rules;
 mod sim;
 mod stories;
+mod transfers;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

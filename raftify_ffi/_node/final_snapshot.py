@@ -64,8 +64,10 @@ def _can_reach(status: Status, index: int) -> bool:
 
 
 async def _hand_over(node: RunningNode) -> None:
-    await asyncio.sleep(_TRANSFER_AFTER_S)
-    status = node.status()
-    if status.role is Role.LEADER and len(status.voters) > 1:
-        with suppress(RaftError):  # closing tries again
-            await node.request(lib.raftify_transfer_leader, 0, timeout=None, default=node.request_timeout)
+    """Transfers leadership whenever this node leads, until it is cancelled."""
+    while True:
+        await asyncio.sleep(_TRANSFER_AFTER_S)
+        status = node.status()
+        if status.role is Role.LEADER and len(status.voters) > 1:
+            with suppress(RaftError):
+                await node.request(lib.raftify_transfer_leader, 0, timeout=None, default=node.request_timeout)

@@ -13,7 +13,6 @@
 
 use prost::Message as _;
 
-use crate::clock::Micros;
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_context::{Context, EntryKind, Founding};
 use crate::requests::operation::Operation;
@@ -42,8 +41,6 @@ pub(crate) struct Program {
     ahead: Vec<(u64, u32)>,
     /// The term and number of the last change that this node proposed automatically.
     proposed: (u64, u32),
-    /// The earliest time for the next leadership transfer.
-    hands_over_at: Micros,
     /// Whether this node's state machine failed to switch to the active version. It keeps applying commands
     /// as before until the version is set again.
     machine_refused: bool,
@@ -458,18 +455,10 @@ impl Core {
     }
 
     fn hand_over_to_newer(&mut self) {
-        if self.now < self.program.hands_over_at || self.raw.raft.lead_transferee.is_some() {
-            return;
-        }
         let in_force = self.cluster.machine_version();
         let serves = |id: &NodeId| self.peers.info(*id).is_some_and(|info| knows(&info.versions, &in_force));
         let others: Vec<NodeId> = self.cluster.voters.iter().copied().filter(|id| !serves(id)).collect();
-        if let Ok(successor) = self.successor(&others) {
-            // This fails only if the target is not a voter.
-            let _ = self.transfer_leadership(successor);
-        }
-        // Raft aborts a transfer after one election timeout, and accepts no proposals until then.
-        self.program.hands_over_at = self.now.saturating_add(self.grace());
+        self.hand_over(&others);
     }
 
     // ---- the status

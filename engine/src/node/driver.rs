@@ -428,6 +428,9 @@ impl Driver {
         if self.sink.has_no_queries() {
             self.core.queries_taken();
         }
+        if self.retiring.is_some() {
+            self.core.transfer_before_close();
+        }
         self.watch_program();
         self.watch_members();
         self.watch_storage(now);

@@ -117,8 +117,7 @@ impl Core {
             }
             self.out.events.push(Event::RepairFinished { index: repair.index, source: repair.source });
         }
-        let donor = self.donor(repair);
-        let asked = donor.filter(|_| self.awaits_repair_snapshot());
+        let asked = self.donor(repair).filter(|_| self.awaits_repair_snapshot());
         let peers: Vec<NodeId> = self.cluster.members().iter().map(|member| member.id).collect();
         for peer in peers {
             if Some(peer) == asked || !self.has_finished_repair(peer) {
@@ -126,10 +125,10 @@ impl Core {
             }
         }
         // A leader that cannot save its backup applies nothing, so its clients would wait for ever.
-        let stuck = self.repairs.failure.is_some() && self.is_leader() && self.raw.raft.lead_transferee.is_none();
-        if let Some(successor) = donor.filter(|_| stuck) {
-            // This fails only if the donor is not a voter.
-            let _ = self.transfer_leadership(successor);
+        if self.repairs.failure.is_some() {
+            let voters = self.cluster.voters.iter().copied();
+            let unfinished: Vec<NodeId> = voters.filter(|id| !self.has_finished_repair(*id)).collect();
+            self.hand_over(&unfinished);
         }
     }
 

@@ -3,15 +3,27 @@
 //!
 //! A node that was told to take over may do so at any later time. A transfer is therefore reported as
 //! definitely failed only if no node can have been told.
+//!
+//! Raft aborts a transfer after one election timeout. A leader that cannot serve retries for as long as that
+//! lasts, and prefers a voter that it has not tried yet.
+
+use std::cmp::Reverse;
 
 use raft::eraftpb::{Message, MessageType};
 
+use super::micros;
 use super::pending::RequestState;
 use crate::clock::Micros;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::Reply;
 use crate::Core;
+
+/// For how many election timeouts the target of a transfer ranks behind the other voters. If this node leads again so
+/// soon, the target has either not taken over or could not serve.
+const RECENT_TARGET_TIMEOUTS: u32 = 10;
+/// The number of entries that a voter may lack and still be expected to catch up during a transfer.
+const MAX_LAG_ENTRIES: u64 = 1000;
 
 /// A leader transfer that a leader has begun.
 pub(crate) struct Transfer {
@@ -45,18 +57,30 @@ impl Core {
             self.raw.transfer_leader(target);
             if !under_way {
                 self.requests.transfers_begun = self.requests.transfers_begun.saturating_add(1);
+                self.requests.transfer_attempts.insert(target, self.now);
             }
         }
         Ok(target)
     }
 
-    /// Returns the most up-to-date other voter, excluding voters that are also about to lose their vote.
-    pub(crate) fn successor(&self, leaving: &[NodeId]) -> Result<NodeId> {
+    /// Returns the voter that is most likely to take over, other than those in `excluded`.
+    pub(crate) fn successor(&self, excluded: &[NodeId]) -> Result<NodeId> {
         let refuse = |message: &str| Error::not_done(ErrorCode::Membership, message);
-        let stays = |id: &&NodeId| **id != self.id && !leaving.contains(id);
-        let progress = |id: &NodeId| self.raw.raft.prs().get(*id).map(|p| (p.recent_active, p.matched, *id));
-        match self.cluster.voters.iter().filter(stays).filter_map(progress).max() {
-            Some((true, _, id)) => Ok(id),
+        let timeout = self.config.election_timeout();
+        let is_within = |span, at: Micros| self.now.saturating_sub(at) <= micros(span);
+        let rank = |id: &NodeId| {
+            let (progress, info) = (self.raw.raft.prs().get(*id)?, self.peers.info(*id));
+            // Raft clears `recent_active` at each quorum check, so a healthy voter lacks it until its next response.
+            let responds = progress.recent_active || info.is_some_and(|it| it.connected && is_within(timeout, it.at));
+            let is_connected = info.is_none_or(|it| it.connected);
+            let is_close = self.raw.raft.raft_log.last_index().saturating_sub(progress.matched) <= MAX_LAG_ENTRIES;
+            let attempt = self.requests.transfer_attempts.get(id);
+            let tried_at = attempt.filter(|at| is_within(timeout.saturating_mul(RECENT_TARGET_TIMEOUTS), **at));
+            Some((responds, is_connected, is_close, Reverse(tried_at), progress.matched, *id))
+        };
+        let candidates = self.cluster.voters.iter().filter(|id| **id != self.id && !excluded.contains(id));
+        match candidates.filter_map(rank).max() {
+            Some((true, .., id)) => Ok(id),
             Some(_) => Err(refuse("no other voter has responded recently, so this node stays the leader")),
             None => {
                 Err(refuse("there is no other voter to transfer leadership to; add or promote one first").lasting())
@@ -64,10 +88,33 @@ impl Core {
         }
     }
 
-    /// Transfers leadership before this node closes, or because its application is hung, so that the others
-    /// need not wait for an election timeout. Returns false if there is no successor.
+    /// Starts a transfer before this node closes, unless one is in progress, so that the others need not wait for an
+    /// election timeout. Call it on every tick. Returns false if there is no successor.
     pub fn transfer_before_close(&mut self) -> bool {
-        self.is_leader() && self.transfer_leadership(0).is_ok()
+        self.is_leader() && (self.raw.raft.lead_transferee.is_some() || self.transfer_leadership(0).is_ok())
+    }
+
+    /// Transfers leadership to a voter that is not in `excluded`, because this node cannot serve. Call it on every
+    /// tick while that lasts. Returns the target if it has started a transfer.
+    pub fn hand_over(&mut self, excluded: &[NodeId]) -> Option<NodeId> {
+        // A transfer blocks proposals for up to an election timeout, so accept them for as long before the next one.
+        let latest = self.requests.transfer_attempts.values().max();
+        let is_due = latest.is_none_or(|at| self.now.saturating_sub(*at) >= self.grace());
+        if !self.is_leader() || self.raw.raft.lead_transferee.is_some() || !is_due {
+            return None;
+        }
+        self.successor(excluded).and_then(|successor| self.transfer_leadership(successor)).ok()
+    }
+
+    /// Tells the target of a transfer again to take over. The message may have been lost with a stream, or ignored
+    /// while the target was writing. Once the target campaigns, copies are from an earlier term and have no effect.
+    pub(super) fn remind_successor(&mut self) {
+        let raft = &mut self.raw.raft;
+        let has_whole_log =
+            |id: &NodeId| raft.prs().get(*id).is_some_and(|it| it.matched == raft.raft_log.last_index());
+        if let Some(target) = raft.lead_transferee.filter(has_whole_log) {
+            raft.send_timeout_now(target);
+        }
     }
 
     /// Makes a request wait for a transfer that the leader has started. It completes when a new leader is
@@ -298,6 +345,17 @@ mod tests {
             sent(&mut core);
         }
         assert_eq!((core.is_leader(), core.positions().last), (true, last + 1));
+    }
+
+    #[test]
+    fn the_target_is_told_again_on_every_tick_once_it_has_the_whole_log() {
+        let mut core = handing_over();
+        core.tick();
+        assert!(!is_told(&mut core));
+        acknowledge(&mut core, 3, 11);
+        assert!(is_told(&mut core));
+        core.tick();
+        assert!(is_told(&mut core));
     }
 
     #[test]

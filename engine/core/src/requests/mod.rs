@@ -101,6 +101,8 @@ pub(crate) struct Requests {
     pub transfers: Vec<Transfer>,
     /// The number of leader transfers that raft has begun here.
     pub transfers_begun: u64,
+    /// When this node last began a transfer to each voter.
+    pub transfer_attempts: BTreeMap<NodeId, Micros>,
 }
 
 impl Requests {
@@ -543,6 +545,7 @@ impl Core {
         self.end_overdue_graces();
         self.give_up_forwards();
         self.settle_transfers();
+        self.remind_successor();
         self.tell_members_their_ids();
         self.check_goals();
     }

@@ -27,14 +27,15 @@ impl Driver {
     pub(super) fn watch_program(&mut self) {
         let ticks = self.program.tick(self.sink.untaken());
         let config = &self.options.config;
-        let Some(past) = ticks.checked_sub(config.hung_program_ticks()) else { return };
+        if ticks < config.hung_program_ticks() {
+            return;
+        }
         let seconds = config.tick_interval.as_secs_f64() * ticks as f64;
-        // Raft gives up a leader transfer after one election timeout.
-        if past.is_multiple_of(config.election_tick.saturating_mul(2)) && self.core.transfer_before_close() {
+        if let Some(successor) = self.core.hand_over(&[]) {
             self.log(slog::Level::Warning, "raft", || {
                 format!(
                     "the application has not read from this node for {seconds:.1} s, so its event loop may be \
-                     blocked; transferring leadership to another node"
+                     blocked; transferring leadership to node {successor}"
                 )
             });
         }

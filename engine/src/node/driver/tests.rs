@@ -11,7 +11,7 @@ use super::peers::by_lane;
 use super::*;
 use crate::cluster::{ClusterState, Uid};
 use crate::config::Config;
-use crate::core::test_cores::{append_of, forwarding, leader, next_for, pending, sends_snapshot, streams_to};
+use crate::core::test_cores::{append_of, forwarding, leader, message, next_for, pending, sends_snapshot, streams_to};
 use crate::core::{Append, Outbound, PeerMessage, SnapshotSend};
 use crate::entry::Entry;
 use crate::log::SnapshotMeta;
@@ -320,9 +320,56 @@ fn a_leader_whose_program_hangs_hands_over_and_one_without_a_successor_leads_on(
                 }));
             }
             // The first tick has no earlier value to compare with.
-            assert_eq!(told, [false, false, false, hands_over, false]);
+            assert_eq!(told, [false, false, false, hands_over, hands_over]);
             assert!(driver.core.is_leader());
         }
+    });
+}
+
+/// Runs six election timeouts in which nodes 2 and 3 answer heartbeats and never take over. Returns the nodes that were
+/// told to, without consecutive repetitions.
+fn ignored_transfers(driver: &mut Driver) -> Vec<NodeId> {
+    let config = driver.options.config.clone();
+    let mut targets = Vec::new();
+    for tick in 1..=6 * config.election_tick {
+        driver.core.begin_turn(3_600_000_000 + tick * config.tick_interval.as_micros() as u64, 1);
+        driver.next_tick = driver.origin;
+        driver.tick();
+        for Outbound { to, body } in driver.core.poll().messages {
+            let PeerMessage::Raft(raft) = body else { continue };
+            if raft.msg_type == MessageType::MsgTimeoutNow as i32 {
+                targets.push(to);
+            } else if raft.msg_type == MessageType::MsgHeartbeat as i32 {
+                driver.core.receive(to, message(MessageType::MsgHeartbeatResponse, to, 3));
+            }
+        }
+    }
+    assert!(driver.core.is_leader());
+    targets.dedup();
+    targets
+}
+
+#[test]
+fn a_leader_whose_program_hangs_retries_a_failed_transfer_with_another_voter() {
+    on_a_runtime(async {
+        // Each threshold meets raft's quorum check at another moment.
+        for threshold in 1..=Config::default().election_tick as u32 {
+            let dir = tempfile::tempdir().unwrap();
+            let (mut driver, _outbox) = driver(leads(), &dir).await;
+            driver.sink = Arc::new(Hangs);
+            driver.options.config.hung_program = driver.options.config.tick_interval * threshold;
+            assert_eq!(ignored_transfers(&mut driver), [3, 2, 3], "{threshold} ticks");
+        }
+    });
+}
+
+#[test]
+fn a_closing_leader_retries_a_failed_transfer_with_another_voter() {
+    on_a_runtime(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut driver, _outbox) = driver(leads(), &dir).await;
+        driver.input(Input::Close(Duration::MAX));
+        assert_eq!(ignored_transfers(&mut driver)[..2], [3, 2]);
     });
 }
 
