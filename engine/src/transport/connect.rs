@@ -1,24 +1,16 @@
 //! Connects to another node. A connection counts as established only once the other side has responded.
 
-use std::convert::Infallible;
 use std::error::Error as _;
-use std::future::{ready, Ready};
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 
-use http::Uri;
-use hyper_util::client::legacy::connect::dns::Name;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{timeout_at, Instant};
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 use tonic::Status;
-use tower::Service as _;
 
 use super::config::TransportConfig;
 use super::host_names::HostNames;
@@ -29,7 +21,6 @@ use super::tls::reason::{handshake, Side};
 use super::tls::Dialling;
 use super::unreachable::Unreachable;
 use crate::error::ErrorCode;
-use crate::sys::locks::lock;
 
 /// Timeouts for an outgoing connection.
 #[derive(Clone, Copy)]
@@ -90,50 +81,10 @@ impl Unreachable {
             None => format!("{addr}: {}", chain(error)).into(),
         }
     }
-
-    /// Finds this library's own error among the causes of one of tonic's.
-    fn within(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
-        let mut cause = Some(error);
-        while let Some(error) = cause {
-            if let Some(found) = error.downcast_ref::<Unreachable>() {
-                return Some(found.clone());
-            }
-            cause = error.source();
-        }
-        None
-    }
 }
 
-/// A resolver that returns the addresses already found for the host, replacing the connector's own lookup.
-#[derive(Clone)]
-struct Found(Vec<SocketAddr>);
-
-impl tower::Service<Name> for Found {
-    type Response = std::vec::IntoIter<SocketAddr>;
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Name) -> Self::Future {
-        ready(Ok(self.0.clone().into_iter()))
-    }
-}
-
-async fn open_socket(
-    mut tcp: HttpConnector<Found>,
-    uri: Uri,
-    addr: &str,
-    tls: Option<&Dialling>,
-) -> Result<Socket, Unreachable> {
-    let connected = tcp.call(uri).await.map_err(|e| {
-        let cause = e.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
-        let refused = cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::ConnectionRefused);
-        Unreachable { refused, ..format!("{addr}: {}", chain(&e)).into() }
-    })?;
-    let tcp = Tcp::new(connected.into_inner());
+/// Completes the TLS handshake, if certificates are in use.
+async fn secure(tcp: Tcp, addr: &str, tls: Option<&Dialling>) -> Result<Socket, Unreachable> {
     let Some(tls) = tls else { return Ok(Socket::plain(tcp)) };
     let shaken = TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp).await;
     let stream = shaken.map_err(|e| Unreachable::at(addr, &e, Some(tls)))?;
@@ -150,12 +101,12 @@ pub async fn connect(
     patience: Patience,
     tls: Option<Dialling>,
 ) -> Result<SanitizedChannel, Unreachable> {
-    let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
-    let found =
-        names.look_up(host, patience.connect).await.map_err(|why| Unreachable::from(format!("{addr}: {why}")))?;
+    let failed = |why: &str| Unreachable::from(format!("{addr}: {why}"));
+    let (host, port) = addr.rsplit_once(':').unwrap_or((addr, ""));
+    let port = port.parse().map_err(|_| failed("the address has no valid port; write it as host:port"))?;
+    let found = names.look_up(host, patience.connect).await.map_err(|why| failed(&why))?;
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))
-        .map_err(|e| Unreachable::from(format!("{addr}: {}", chain(&e))))?
-        .connect_timeout(patience.connect)
+        .map_err(|e| failed(&chain(&e)))?
         .http2_keep_alive_interval(patience.keepalive)
         .keep_alive_timeout(patience.keepalive)
         .keep_alive_while_idle(true)
@@ -165,49 +116,25 @@ pub async fn connect(
         // Late replies to timed-out calls count against this limit for the lifetime of the connection. The default
         // of 1,024 would close the connection, and fail calls that still have time left.
         .http2_max_local_error_reset_streams(None);
-    let mut tcp = HttpConnector::new_with_resolver(Found(found));
-    tcp.set_nodelay(true);
-    // The OS may pick a local port on which a node is about to listen. This option lets the node bind it anyway,
-    // including during the minute of TIME_WAIT after the connection closes.
-    tcp.set_reuse_address(true);
-    tcp.set_connect_timeout(Some(patience.connect));
-    let (to, secure) = (addr.to_owned(), tls.clone());
-    let hears = Arc::new(Mutex::new(None));
-    let heard = Arc::clone(&hears);
-    let once = Arc::new(AtomicBool::new(true));
-    let connector = tower::service_fn(move |uri| {
-        let (tcp, to, tls, hears, once) =
-            (tcp.clone(), to.clone(), secure.clone(), Arc::clone(&hears), Arc::clone(&once));
-        async move {
-            // Allow the channel to connect only once. An automatic reconnect would reuse the original certificates
-            // and would not wait for the other side's first bytes, so a request that was never accepted would get
-            // an unknown outcome. The caller opens a new connection instead.
-            if !once.swap(false, Ordering::Relaxed) {
-                return Err(Unreachable::from(format!("{to}: the connection was lost")));
-            }
-            let socket = open_socket(tcp, uri, &to, tls.as_ref()).await?;
-            let (first_word, heard) = oneshot::channel();
-            *lock(&hears) = Some(heard);
-            Ok::<_, Unreachable>(TokioIo::new(socket.telling(first_word)))
-        }
-    });
+    let deadline = Instant::now() + patience.connect;
+    let dialled = names.dial((host, port), found, patience.connect).await;
+    let tcp = Tcp::new(dialled.map_err(|why| Unreachable { refused: why.refused, ..failed(&why.reason) })?);
     let connected = async {
-        let channel = endpoint
-            .connect_with_connector(connector)
-            .await
-            .map_err(|e| Unreachable::within(&e).unwrap_or_else(|| format!("{addr}: {}", chain(&e)).into()))?;
-        let heard = lock(&heard).take();
-        if let Some(heard) = heard {
-            if let Ok(Err(e)) = heard.await {
-                return Err(Unreachable::at(addr, &e, tls.as_ref()));
-            }
+        let (first_word, heard) = oneshot::channel();
+        let mut socket = Some(TokioIo::new(secure(tcp, addr, tls.as_ref()).await?.telling(first_word)));
+        // The channel gets only this socket. An automatic reconnect would reuse the original certificates and would
+        // not wait for the other side's first bytes, so a request that was never accepted would get an unknown
+        // outcome. The caller opens a new connection instead.
+        let lost = failed("the connection was lost");
+        let connector = tower::service_fn(move |_| ready(socket.take().ok_or_else(|| lost.clone())));
+        let channel = endpoint.connect_with_connector(connector).await.map_err(|e| failed(&chain(&e)))?;
+        match heard.await {
+            Ok(Err(e)) => Err(Unreachable::at(addr, &e, tls.as_ref())),
+            _ => Ok(SanitizedChannel(channel)),
         }
-        Ok(SanitizedChannel(channel))
     };
-    match timeout(patience.connect, connected).await {
-        Ok(connected) => connected,
-        Err(_) => Err(format!("{addr}: no connection within {:?}", patience.connect).into()),
-    }
+    let late = |_| Err(failed(&format!("no connection within {:?}", patience.connect)));
+    timeout_at(deadline, connected).await.unwrap_or_else(late)
 }
 
 #[cfg(test)]

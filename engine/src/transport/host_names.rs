@@ -11,10 +11,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::net::lookup_host;
+use tokio::net::{lookup_host, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
+use super::dial_any::{dial_any, open_tcp, LastReached};
+use super::unreachable::Unreachable;
 use crate::sys::locks::lock;
 
 /// How long a cached result is used without a new lookup.
@@ -30,6 +32,8 @@ type Outcome = Option<Result<Vec<SocketAddr>, String>>;
 struct Name {
     found: Option<(Instant, Vec<SocketAddr>)>,
     under_way: Option<watch::Receiver<Outcome>>,
+    /// The address that last accepted a connection, by port.
+    reached: HashMap<u16, LastReached>,
 }
 
 /// The host names that one node or one client dials, with the addresses that were found.
@@ -62,6 +66,31 @@ impl HostNames {
             let before = lock(&self.0).get(host).and_then(|name| name.found.as_ref().map(|(_, found)| found.clone()));
             before.ok_or(why)
         })
+    }
+
+    /// Connects to `port` at one of the addresses that were `found` for `host`.
+    pub async fn dial(
+        &self,
+        (host, port): (&str, u16),
+        mut found: Vec<SocketAddr>,
+        patience: Duration,
+    ) -> Result<TcpStream, Unreachable> {
+        found.iter_mut().for_each(|addr| addr.set_port(port));
+        let before = lock(&self.0).get(host).and_then(|name| name.reached.get(&port).copied());
+        let mut last = before;
+        let result = dial_any(found, &mut last, patience, open_tcp).await;
+        // An attempt that has learned nothing must not overwrite what a concurrent one has.
+        if let (Some(last), Some(name)) = (last.filter(|_| last != before), lock(&self.0).get_mut(host)) {
+            name.reached.insert(port, last);
+        }
+        result
+    }
+
+    /// Makes `host` resolve to these addresses for longer than a test runs.
+    #[cfg(test)]
+    pub fn preset(&self, host: &str, addrs: &[IpAddr]) {
+        let found = addrs.iter().map(|ip| SocketAddr::new(*ip, 0)).collect();
+        lock(&self.0).entry(host.into()).or_default().found = Some((Instant::now() + FRESH * 100, found));
     }
 
     /// Returns a fresh cached result, or else the lookup in progress, starting one if necessary.
@@ -118,7 +147,7 @@ mod tests {
     async fn a_look_up_outlives_the_patience_of_who_asked_and_stands_in_while_name_servers_are_silent() {
         let names = HostNames::default();
         let (tell, answer) = watch::channel(None);
-        lock(&names.0).insert("node-1".into(), Name { found: None, under_way: Some(answer) });
+        lock(&names.0).insert("node-1".into(), Name { under_way: Some(answer), ..Name::default() });
         let patience = Duration::from_millis(20);
         let gave_up = names.look_up("node-1", patience).await.unwrap_err();
         assert!(gave_up.contains("lookup continues"), "{gave_up}");
@@ -128,7 +157,7 @@ mod tests {
         let (_silent, answer) = watch::channel(None);
         let long_ago = Instant::now().checked_sub(FRESH * 2).unwrap();
         let found = Some((long_ago, vec![addr("10.0.0.1")]));
-        lock(&names.0).insert("node-1".into(), Name { found, under_way: Some(answer) });
+        lock(&names.0).insert("node-1".into(), Name { found, under_way: Some(answer), ..Name::default() });
         assert_eq!(names.look_up("node-1", patience).await, Ok(vec![addr("10.0.0.1")]));
     }
 }

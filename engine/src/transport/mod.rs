@@ -37,6 +37,7 @@ mod bind;
 mod config;
 pub(crate) mod connect;
 mod connection_limiter;
+mod dial_any;
 mod envelope;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;

@@ -77,3 +77,27 @@ fn s31_a_proxy_that_accepts_and_resets_is_no_refusal() {
         assert_eq!(refusal(&mut a).await, 2);
     });
 }
+
+/// Linux routes all of 127.0.0.0/8 to the loopback interface, and drops connection attempts while a backlog is full.
+#[cfg(target_os = "linux")]
+#[test]
+fn s31_a_refusal_counts_although_another_address_of_the_name_is_silent() {
+    run(async {
+        for order in [["127.0.0.1", "127.0.0.2"], ["127.0.0.2", "127.0.0.1"]] {
+            // Longer than the test may take, so that waiting for the silent address fails it.
+            let connect_timeout = std::time::Duration::from_secs(3600);
+            let mut a = Host::start(super::TransportConfig { connect_timeout, ..settings(1, "127.0.0.1:0") }).await;
+            let mut b = Host::start(settings(2, "127.0.0.1:0")).await;
+            let port = b.transport.listen_addr().port();
+            let silent = tokio::net::TcpSocket::new_v4().unwrap();
+            silent.bind(([127, 0, 0, 2], port).into()).unwrap();
+            let silent = silent.listen(0).unwrap();
+            let _fills_the_backlog = tokio::net::TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
+            a.transport.local.shared.names.preset("node-2", &order.map(|ip| ip.parse().unwrap()));
+            a.dial(2, &format!("node-2:{port}"));
+            beside(&mut b, a.connected()).await;
+            b.transport.shutdown().await;
+            assert_eq!(refusal(&mut a).await, 2);
+        }
+    });
+}

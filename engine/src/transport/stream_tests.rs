@@ -62,11 +62,12 @@ impl Talk {
     }
 }
 
-/// Opens a stream. Returns `Err` if the stream was ended before its greeting was answered.
+/// Opens a stream. Returns `Err` if the stream or its connection was ended before its handshake was answered.
 async fn open(host: &mut Host, method: &'static str, greeting: Bytes) -> Result<Talk, Code> {
     let addr = host.transport.local_addr();
     let opened = async move {
-        let connection = connect(&addr, &HostNames::default(), Patience::from(&settings(7, "")), None).await.unwrap();
+        let connected = connect(&addr, &HostNames::default(), Patience::from(&settings(7, "")), None).await;
+        let connection = connected.map_err(|_| Code::Unavailable)?;
         let (say, body) = mpsc::channel(16);
         say.send(greeting).await.unwrap();
         let mut grpc = tonic::client::Grpc::new(connection.clone());

@@ -9,7 +9,8 @@ use crate::error::ErrorCode;
 pub struct Unreachable {
     pub code: ErrorCode,
     pub reason: String,
-    /// Whether the host refused the TCP connection, as it does when no process listens on the port.
+    /// Whether the host refused the TCP connection, as it does when no process listens on the port. If it has several
+    /// addresses, the one that accepted the last connection decides.
     pub refused: bool,
 }
 
