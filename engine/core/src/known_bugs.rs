@@ -128,11 +128,14 @@ pub enum Bug {
     /// A refused voter campaigns as in a leadership transfer, which overrides the others' leases (S31, fast
     /// failover).
     ForcesVotesAfterRefusal,
+    /// What was lost with a stream is not repeated on the next one, so requests wait for a timeout (S15, three
+    /// outcomes).
+    WaitsAfterReset,
 }
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 49] = [
+    pub const ALL: [Bug; 50] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -182,6 +185,7 @@ impl Bug {
         Bug::KeepsUnrepairedState,
         Bug::TakesResetsForDeaths,
         Bug::ForcesVotesAfterRefusal,
+        Bug::WaitsAfterReset,
     ];
 }
 

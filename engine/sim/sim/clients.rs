@@ -45,6 +45,8 @@ struct Pending {
     op: Op,
     at: Place,
     deadline: Option<u64>,
+    /// When it was asked and in which term, if it is a command or read and its node knew a leader.
+    asked: Option<(u64, u64)>,
     /// Whether the client has gone away, so that nobody looks at the answer.
     gone: bool,
 }
@@ -121,7 +123,10 @@ impl World {
         let token = self.clients.next_token;
         let deadline = timeout.map(|t| self.now + t);
         self.tell(|| format!("client asks node {id} ({token}): {op:?} within {timeout:?}"));
-        self.clients.pending.insert(token, Pending { op, at, deadline, gone: false });
+        let positions = self.life(at)?.core.positions();
+        let is_timed = positions.leader != 0 && matches!(op, Op::Propose(_) | Op::Open(_) | Op::Read(_));
+        let asked = is_timed.then_some((self.now, positions.term));
+        self.clients.pending.insert(token, Pending { op, at, deadline, asked, gone: false });
         let life = self.life(at)?;
         submit(&mut life.core, token);
         self.wake(at);
@@ -190,9 +195,10 @@ impl World {
         self.clients.next_token += 1;
         let token = self.clients.next_token;
         let timeout = 3 * SECOND;
-        self.clients
-            .pending
-            .insert(token, Pending { op: Op::Become, at, deadline: Some(self.now + timeout), gone: false });
+        self.clients.pending.insert(
+            token,
+            Pending { op: Op::Become, at, deadline: Some(self.now + timeout), asked: None, gone: false },
+        );
         if let Some(life) = self.life(at) {
             life.core.become_member(token, &ticket, Timeout::After(Duration::from_micros(timeout)));
         }
@@ -453,6 +459,9 @@ impl World {
         if let Some(deadline) = pending.deadline {
             let excused = self.hosts[&at.0].late_until.max(deadline) + deadline / 4;
             assert!(self.now <= excused, "VIOLATION: request {token} ended {} µs late", self.now - deadline);
+        }
+        if let Some((asked_at, term)) = pending.asked {
+            self.check_recovery(token, asked_at, term);
         }
         match &result {
             Err(error) if error.committed != Committed::No => self.may_have_removed(token),

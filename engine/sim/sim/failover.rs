@@ -2,14 +2,17 @@
 //!
 //! An election is *needless* if the leader is running, and a majority of the voters has been in uninterrupted
 //! contact with it. Lost messages, pauses and hung disks can cause one in any Raft cluster, so most runs only count
-//! them. In a *steady* run, whose only faults are resets, each one is a violation.
-
-use std::collections::BTreeSet;
+//! them. In a *steady* run, whose only faults are resets, each one is a violation. So is a request that is still waiting
+//! long after the last reset.
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::checks::voters_of;
 use super::world::{Event, Place, World, MILLI};
+
+/// How long a request may take in a steady run once connections work again. It covers a redial, a heartbeat and a few
+/// round trips, and is shorter than the election timeout of such a run.
+const RECOVERY: u64 = 300 * MILLI;
 
 /// A period in which a node has regularly heard from the leader of a term, and was not refused by it.
 #[derive(Clone, Copy)]
@@ -38,12 +41,30 @@ impl World {
     /// Resets the connections between `node` and `peers`, and refuses new ones for `long`, like a firewall.
     pub fn reset(&mut self, node: u64, peers: &[u64], long: u64) {
         self.count("resets without a death");
-        let links: BTreeSet<(u64, u64)> = peers.iter().flat_map(|peer| [(node, *peer), (*peer, node)]).collect();
-        self.break_streams(|from, to| links.contains(&(from, to)), (0, MILLI));
-        for link in links {
+        for link in peers.iter().flat_map(|peer| [(node, *peer), (*peer, node)]) {
+            self.reset_stream(link.0, link.1);
             let until = self.network.rejected.entry(link).or_default();
             *until = (self.now + long).max(*until);
         }
+    }
+
+    /// Resets the stream in one direction. The messages in flight are lost.
+    pub fn reset_stream(&mut self, from: u64, to: u64) {
+        self.break_streams(|sender, receiver| (sender, receiver) == (from, to), (0, MILLI));
+        if let Some(life) = self.place(to).and_then(|at| self.life(at)) {
+            life.accepted.retain(|(sender, _)| *sender != from);
+        }
+    }
+
+    /// Checks that a command or read that has just ended did not wait for a timeout because of a reset.
+    pub fn check_recovery(&self, token: u64, asked_at: u64, asked_in_term: u64) {
+        // With a new leader, a request may wait for its grace period.
+        if !self.profile.steady || asked_in_term != self.oracle.newest_election {
+            return;
+        }
+        let Some(last_reset) = self.network.rejected.values().max() else { return };
+        let waited = self.now.saturating_sub(asked_at.max(*last_reset));
+        assert!(waited <= RECOVERY, "VIOLATION: request {token} still waited {waited} µs after a reset (S15)");
     }
 
     /// Whether a dial from one node to another is refused now.

@@ -244,6 +244,7 @@ impl Core {
         if let Some(info) = self.peers.infos.get_mut(&peer) {
             info.connected = connected;
         }
+        self.stream_changed(peer, connected);
         if !connected {
             self.unreachable(peer);
             if known_bugs::on(Bug::TakesResetsForDeaths) {

@@ -7,7 +7,8 @@
 //!   Unsent ─► Forwarded ─┼─ refused for a reason ─────────────────► certainly not done
 //!                        ├─ taken at (index, term) ───────────────► Appended; if the core has applied it already, the entry there decides
 //!                        ├─ held by the prepare step ─────────────► one of these, or a result, for each request
-//!                        ├─ no answer: lost with its stream ──────► outcome unknown, after a patience
+//!                        ├─ its stream, or the answer's, ended ───► repeated on the next stream (`resend`)
+//!                        ├─ no answer all the same ───────────────► outcome unknown, after a patience
 //!                        └─ the leader lost meanwhile ────────────► outcome unknown, after a grace (`lost_leader`)
 //! ```
 //!
@@ -16,12 +17,14 @@
 //! forward that reaches another process, gets no response: an earlier process may have accepted it, so no
 //! other can report it as rejected.
 
+use std::collections::BTreeSet;
+
 use prost::Message as _;
 
 use super::operation::{Operation, ProposalPayload};
 use super::pending::RequestState;
 use super::propose::Proposed;
-use super::Requests;
+use super::{micros, Requests};
 use crate::clock::Micros;
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_context::{note_session, EntryKind, Origin};
@@ -41,19 +44,35 @@ const FORWARD_BYTES: u64 = 4 << 20;
 /// The time allowed per byte for a forward to reach the leader and its disk, in microseconds. This assumes
 /// 250 kB/s on a busy machine.
 const PATIENCE_PER_BYTE: Micros = 4;
-/// How many starts of each other node we remember forward numbers for.
-const STARTS_KEPT: usize = 8;
 
 /// A forward that is awaiting its response.
-#[derive(Default)]
 pub(crate) struct SentForward {
     /// When it was sent, or when it became the oldest unanswered forward.
     at: Micros,
     /// The bytes of its commands.
     bytes: u64,
-    /// The term of the leader that it is for.
+    pub(super) to: NodeId,
+    pub(super) message: Forward,
+    /// Whether it may have been lost with a stream, and has not been repeated since.
+    pub(super) needs_resend: bool,
+    pub(super) was_resent: bool,
+}
+
+impl SentForward {
+    pub(super) fn requests(&self) -> impl Iterator<Item = u64> + '_ {
+        self.message.proposals.iter().map(|proposal| proposal.sequence)
+    }
+}
+
+/// A forward that the leader's prepare step holds.
+pub(crate) struct HeldForward {
+    /// When the leader last said so.
+    at: Micros,
+    bytes: u64,
     term: u64,
-    requests: Vec<u64>,
+    /// The requests without an answer. One that was answered may since have been retried in another forward, so a
+    /// repeated answer must not affect it.
+    requests: BTreeSet<u64>,
 }
 
 impl Requests {
@@ -68,9 +87,12 @@ impl Core {
         let (leader, term) = (self.leader_id(), self.raw.raft.term);
         // Nothing can be sent to a leader that has not accepted our stream yet.
         let Some(to_start) = self.peers.info(leader).and_then(|info| info.listener) else { return };
+        // The leader ignores a forward that a later one has overtaken.
+        if self.requests.forwards.values().any(|sent| sent.needs_resend && sent.message.term == term) {
+            return;
+        }
         while !self.requests.unsent.is_empty() {
             let mut proposals = Vec::new();
-            let mut requests = Vec::new();
             let mut bytes = 0u64;
             while let Some(request) = self.requests.unsent.front().copied() {
                 let Some(pending) = self.requests.pending.get_mut(request) else {
@@ -89,15 +111,17 @@ impl Core {
                 }
                 self.requests.unsent.pop_front();
                 pending.state = RequestState::Forwarded { term };
-                let time_left = pending.time_left(self.now).filter(|_| self.config.prepare != PrepareMode::Never);
                 proposals.push(ForwardedProposal {
-                    timeout_ms: time_left.map_or(0, |left| u32::try_from(left / 1000).map_or(0, |ms| ms.max(1))),
+                    timeout_ms: if self.config.prepare == PrepareMode::Never {
+                        0
+                    } else {
+                        pending.timeout_ms(self.now)
+                    },
                     sequence: request,
                     data,
                     kind: kind.to_number(),
                     place: place.map(ForwardedPlace::from),
                 });
-                requests.push(request);
                 if alone {
                     break;
                 }
@@ -108,45 +132,50 @@ impl Core {
             self.requests.next_forward = self.requests.next_forward.saturating_add(1);
             let number = self.requests.next_forward;
             let bytes = proposals.iter().map(|proposal| proposal.data.len() as u64).sum();
-            self.requests.forwards.insert(number, SentForward { at: self.now, bytes, term, requests });
-            let forward = Forward { term, start: self.start, number, proposals, to_start };
-            self.out.messages.push(Outbound { to: leader, body: PeerMessage::Forward(forward) });
+            let message = Forward { term, start: self.start, number, proposals, to_start };
+            self.out.messages.push(Outbound { to: leader, body: PeerMessage::Forward(message.clone()) });
+            let sent = SentForward { at: self.now, bytes, to: leader, message, needs_resend: false, was_resent: false };
+            self.requests.forwards.insert(number, sent);
         }
     }
 
     /// Retries the requests of a forward that, according to the transport, never left this process.
     pub fn forward_not_sent(&mut self, number: u64) {
-        let SentForward { term, requests, .. } = self.requests.forwards.remove(&number).unwrap_or_default();
-        for request in requests {
-            self.try_again(request, term);
+        if let Some(sent) = self.requests.forwards.get_mut(&number).filter(|sent| sent.was_resent) {
+            // An earlier copy may have arrived, so the requests must not go into a new forward.
+            sent.needs_resend = true;
+        } else if let Some(sent) = self.requests.forwards.remove(&number) {
+            sent.requests().for_each(|request| self.try_again(request, sent.message.term));
         }
     }
 
-    /// Times out forwards that got no response although the leader did not change. Either the forward or its
-    /// response was lost with the stream, and there is no way to tell which (S15, three outcomes). Large
-    /// forwards get extra time.
+    /// Times out forwards that got no response although the leader did not change. There is no way to tell whether
+    /// they arrived (S15, three outcomes). Large forwards get extra time.
     pub(crate) fn give_up_forwards(&mut self) {
-        let patience = u64::try_from(self.config.election_timeout().as_micros()).unwrap_or(u64::MAX).saturating_mul(5);
-        let now = self.now;
-        let is_overdue = |SentForward { at, bytes, .. }: &SentForward| {
+        let (now, patience) = (self.now, micros(self.config.election_timeout()).saturating_mul(5));
+        let is_overdue = |at: Micros, bytes: u64| {
             let until = at.saturating_add(patience).saturating_add(bytes.saturating_mul(PATIENCE_PER_BYTE));
             until <= now && !known_bugs::on(Bug::ForwardsWithoutEnd)
         };
-        while let Some(oldest) = self.requests.forwards.first_entry().filter(|oldest| is_overdue(oldest.get())) {
-            let forward = oldest.remove();
-            self.give_up_forward(forward);
+        while let Some(oldest) =
+            self.requests.forwards.first_entry().filter(|it| is_overdue(it.get().at, it.get().bytes))
+        {
+            let sent = oldest.remove();
+            self.give_up_forward(sent.message.term, sent.requests());
         }
-        for (number, mut forward) in std::mem::take(&mut self.requests.held_forwards) {
-            forward.requests.retain(|request| self.requests.is_forwarded(*request, forward.term));
-            if is_overdue(&forward) {
-                self.give_up_forward(forward);
-            } else if !forward.requests.is_empty() {
-                self.requests.held_forwards.insert(number, forward);
+        for (number, mut held) in std::mem::take(&mut self.requests.held_forwards) {
+            held.requests.retain(|request| self.requests.is_forwarded(*request, held.term));
+            if is_overdue(held.at, held.bytes) {
+                self.give_up_forward(held.term, held.requests.into_iter());
+            } else if !held.requests.is_empty() {
+                self.requests.held_forwards.insert(number, held);
             }
         }
+        // Other nodes give up just as soon, and then need no answer.
+        self.requests.accepted_forwards.drop_answers_before(now.saturating_sub(patience));
     }
 
-    fn give_up_forward(&mut self, SentForward { term, requests, .. }: SentForward) {
+    fn give_up_forward(&mut self, term: u64, requests: impl Iterator<Item = u64>) {
         for request in requests {
             if known_bugs::on(Bug::SendsForwardsAgain) {
                 self.try_again(request, term);
@@ -181,25 +210,11 @@ impl Core {
             // that process could report otherwise (S15, three outcomes; seed 700489).
             return;
         }
-        let (start, number) = (forward.start, forward.number);
-        let at = self.requests.accepted_forwards.iter().position(|(node, s, _)| *node == from && *s == start);
-        let newest = at.and_then(|i| self.requests.accepted_forwards.get(i)).map_or(0, |(_, _, n)| *n);
-        if number <= newest && !known_bugs::on(Bug::TakesForwardsTwice) {
+        if !self.requests.accepted_forwards.accept(from, &forward) {
             // A duplicate. It was already answered, and must not be appended twice (S15, three outcomes).
             return;
         }
-        match at.and_then(|i| self.requests.accepted_forwards.get_mut(i)) {
-            Some(entry) => entry.2 = number,
-            None => {
-                self.requests.accepted_forwards.push_back((from, start, number));
-                let of_it = self.requests.accepted_forwards.iter().filter(|(node, _, _)| *node == from).count();
-                let oldest = self.requests.accepted_forwards.iter().position(|(node, _, _)| *node == from);
-                if let Some(oldest) = oldest.filter(|_| of_it > STARTS_KEPT) {
-                    self.requests.accepted_forwards.remove(oldest);
-                }
-            }
-        }
-        let mut answer = ForwardAnswer { start, number, ..Default::default() };
+        let mut answer = ForwardAnswer { start: forward.start, number: forward.number, ..Default::default() };
         if !self.takes_proposals() || forward.term != self.raw.raft.term || self.not_serving().is_some() {
             self.answer_forward(from, answer);
             return;
@@ -230,6 +245,7 @@ impl Core {
     }
 
     pub(crate) fn answer_forward(&mut self, to: NodeId, answer: ForwardAnswer) {
+        self.requests.accepted_forwards.keep_answer(to, &answer, self.now);
         self.out.messages.push(Outbound { to, body: PeerMessage::ForwardAnswer(answer) });
     }
 
@@ -351,23 +367,14 @@ impl Core {
             next.get_mut().at = self.now;
         }
         if answer.held {
-            self.requests.held_forwards.extend(sent.map(|sent| (answer.number, sent)));
-            let Some(held) = self.requests.held_forwards.get_mut(&answer.number) else { return };
-            held.at = self.now;
-            let term = held.term;
-            if let Some(request) = answer.sequence {
-                self.held_request_answered(request, term, answer);
-            }
-            return;
+            return self.receive_held_answer(sent, answer);
         }
-        let SentForward { term, requests, .. } = sent.unwrap_or_default();
+        let Some(sent) = sent else { return };
+        let term = sent.message.term;
         if !answer.taken {
-            for request in requests {
-                self.forward_rejected(request, term, &answer);
-            }
-            return;
+            return sent.requests().for_each(|request| self.forward_rejected(request, term, &answer));
         }
-        for (offset, request) in (0u64..).zip(requests) {
+        for (offset, request) in (0u64..).zip(sent.requests()) {
             if !self.requests.is_forwarded(request, term) {
                 // The request's entry arrived before this response, or the request has since been sent to a
                 // later leader.
@@ -376,6 +383,23 @@ impl Core {
             let index = if answer.first_index == 0 { 0 } else { answer.first_index.saturating_add(offset) };
             self.forward_appended_at(request, index, answer.term, answer.already_at);
         }
+    }
+
+    /// Handles an answer from the leader's prepare step. `sent` is the forward, if this is its first answer.
+    fn receive_held_answer(&mut self, sent: Option<SentForward>, answer: ForwardAnswer) {
+        let held_forwards = &mut self.requests.held_forwards;
+        if let Some(sent) = sent {
+            let (bytes, term, requests) = (sent.bytes, sent.message.term, sent.requests().collect());
+            held_forwards.insert(answer.number, HeldForward { at: self.now, bytes, term, requests });
+        }
+        let Some(held) = held_forwards.get_mut(&answer.number) else { return };
+        held.at = self.now;
+        let Some(request) = answer.sequence.filter(|request| held.requests.remove(request)) else { return };
+        let term = held.term;
+        if held.requests.is_empty() {
+            held_forwards.remove(&answer.number);
+        }
+        self.held_request_answered(request, term, answer);
     }
 
     /// Fails or retries a request that the leader of `term` did not log.

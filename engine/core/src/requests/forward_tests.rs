@@ -164,7 +164,7 @@ fn of_one_that_forwards_under_ever_new_starts_little_is_kept() {
             core.receive_forward(3, Forward { term: 3, start, number, proposals: proposals(), to_start: 7 });
         }
     }
-    assert!(core.requests.accepted_forwards.len() <= 8, "{:?}", core.requests.accepted_forwards);
+    assert!(core.requests.accepted_forwards.senders() <= 8);
     assert_eq!(core.positions().last, 10 + 2 * 99, "each is taken once");
 }
 

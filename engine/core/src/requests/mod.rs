@@ -13,6 +13,7 @@
 //! A request's timeout starts in `Core::accept` and is enforced by `Core::expire`. Reads (`read_index`) and
 //! queries (`queries`, `watches`) are not written to the log.
 
+mod accepted_forwards;
 mod deadlines;
 #[cfg(test)]
 mod fate_tests;
@@ -31,6 +32,9 @@ pub(super) mod queries;
 #[cfg(test)]
 mod queries_tests;
 pub(super) mod read_index;
+mod resend;
+#[cfg(test)]
+mod resend_tests;
 pub(super) mod watches;
 #[cfg(test)]
 mod watches_tests;
@@ -46,8 +50,9 @@ use crate::types::cluster::NodeId;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
 use crate::types::raft_message::decode_message;
 use crate::types::request::{Completion, Reply, Request, Ticket, Timeout, Token};
+use accepted_forwards::AcceptedForwards;
 use deadlines::Deadlines;
-use forward::SentForward;
+use forward::{HeldForward, SentForward};
 use leader_transfer::Transfer;
 use lost_leader::Grace;
 use operation::Operation;
@@ -79,11 +84,9 @@ pub(crate) struct Requests {
     /// Forwards without an answer, by number.
     pub forwards: BTreeMap<u64, SentForward>,
     /// Forwards that the leader's prepare step holds, by number. Each of their requests gets its own answer.
-    pub held_forwards: BTreeMap<u64, SentForward>,
+    pub held_forwards: BTreeMap<u64, HeldForward>,
     pub next_forward: u64,
-    /// The newest forward accepted from each start of another node: (node, start, number). Oldest
-    /// start first.
-    pub accepted_forwards: VecDeque<(NodeId, u64, u64)>,
+    pub accepted_forwards: AcceptedForwards,
     /// Bytes of the commands that are pending here.
     pub bytes: u64,
     /// Bytes of entries that this node appended as the leader and has not yet applied.
@@ -491,8 +494,9 @@ impl Core {
             let committed = self.requests.pending.get(request).map_or(Committed::No, fate);
             self.end(request, Err(Error { committed, ..error.clone() }));
         }
-        let pending = std::mem::take(&mut self.requests.pending);
-        self.requests = Requests { pending, next_forward: self.requests.next_forward, ..Default::default() };
+        // A repeated forward must still be recognised, or it would be rejected although it was appended.
+        let Requests { pending, next_forward, accepted_forwards, .. } = std::mem::take(&mut self.requests);
+        self.requests = Requests { pending, next_forward, accepted_forwards, ..Default::default() };
     }
 
     /// Completes the requests whose deadline has passed.
@@ -544,6 +548,7 @@ impl Core {
         self.requests.own.resume();
         self.end_overdue_graces();
         self.give_up_forwards();
+        self.resend_forwards();
         self.settle_transfers();
         self.remind_successor();
         self.tell_members_their_ids();

@@ -33,6 +33,11 @@ impl Pending {
     pub fn time_left(&self, now: Micros) -> Option<Micros> {
         (self.caller_deadline < Micros::MAX).then(|| self.caller_deadline.saturating_sub(now))
     }
+
+    /// The same time as a forward states it: in milliseconds, and 0 without a deadline.
+    pub fn timeout_ms(&self, now: Micros) -> u32 {
+        self.time_left(now).map_or(0, |left| u32::try_from(left / 1000).map_or(0, |ms| ms.max(1)))
+    }
 }
 
 /// How many slots the row of [`PendingRequests`] may have beyond twice the number of its pending requests.

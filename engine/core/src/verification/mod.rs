@@ -43,6 +43,8 @@ pub(crate) struct Checks {
     /// The newest applied entry that may have changed the state or the members.
     changed_index: u64,
     due: Option<DueSlice>,
+    /// The latest encoded digest that this node has sent, and its recipient.
+    sent: Option<(NodeId, Bytes)>,
     /// The term and progress of the newest slice, until a report ends its pass.
     running: Option<(u64, PassProgress)>,
     /// The number of differences reported as events since the alarm was raised.
@@ -58,6 +60,11 @@ impl Checks {
     /// The index at which the state machine's next batch must end, so that a slice is hashed there.
     pub fn due_index(&self) -> Option<u64> {
         self.due.as_ref().map(|due| due.index).filter(|_| !known_bugs::on(Bug::HashesAtAnyIndex))
+    }
+
+    /// The digest that this peer may have lost with a stream. It ignores one that it no longer waits for.
+    pub fn digest_sent_to(&self, peer: NodeId) -> Option<Bytes> {
+        self.sent.as_ref().filter(|(to, _)| *to == peer).map(|(_, digest)| digest.clone())
     }
 
     /// Notes that the entries in `from..=upto` were committed. `internal` are those that the core applies itself.
@@ -109,8 +116,9 @@ impl Core {
         if self.is_leader() {
             self.collect_digest(self.id, digest);
         } else if leader != 0 && self.listens_to(leader) {
-            let body = PeerMessage::SliceDigest(digest.encode_to_vec().into());
-            self.out.messages.push(Outbound { to: leader, body });
+            let encoded = Bytes::from(digest.encode_to_vec());
+            self.checks.sent = Some((leader, encoded.clone()));
+            self.out.messages.push(Outbound { to: leader, body: PeerMessage::SliceDigest(encoded) });
         }
     }
 
