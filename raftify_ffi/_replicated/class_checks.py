@@ -1,7 +1,7 @@
 """Checks on a class version that its hash does not cover.
 
 The hash must stay the same across releases, and existing clusters must keep starting. These checks therefore
-only reject a new cluster or a new version, or use keys of a state's head that older releases ignore.
+only warn, reject a new version, or use keys of a state's head that older releases ignore.
 """
 
 from __future__ import annotations
@@ -20,17 +20,19 @@ if TYPE_CHECKING:
 Enums = dict[str, dict[str, str]]
 
 
-def problems_of(interface: Interface) -> list[str]:
-    """Returns the reasons why this version must not be bootstrapped or activated."""
+def warnings_of(interface: Interface) -> list[str]:
+    """Returns the warnings about the types of this version."""
     places = [(f"{interface.cls.__name__}.{name}", field.own) for name, field in interface.fields.items()]
     for signature in (interface.commands | interface.part_commands | queries_of(interface)).values():
         places += [(f"{signature.where}({name})", kind) for name, kind in signature.kinds.items()]
-    return [f"{where}: {problem}" for where, kind in places for problem in kind.problems]
+    return [f"{where}: {warning}" for where, kind in places for warning in kind.warnings]
 
 
 def problems_of_upgrade(old: Interface, new: Interface) -> list[str]:
-    """Like `problems_of`. Callers of a part send no version, so its commands must also keep their enum values."""
-    problems = problems_of(new)
+    """Returns the reasons why a version must not be activated. Callers of a part send no version, so its commands must
+    keep their enum values.
+    """
+    problems = []
     for name in sorted(old.part_commands.keys() & new.part_commands.keys()):
         before, now = (enums_of_command(name, one.part_commands[name]) for one in (old, new))
         problems += [f"{change}; keep its value, or rename the command" for change in renumbered(before, now)]

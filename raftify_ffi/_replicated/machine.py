@@ -31,7 +31,7 @@ from .._model.store_kind import CLASS_PREFIX
 from .._util.collector import collections_paused
 from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
-from .class_checks import enums_of, problems_of, problems_of_upgrade
+from .class_checks import enums_of, problems_of_upgrade, warnings_of
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digests import DIGEST_VERSION, ClassDigests
 from .fingerprint import command_name
@@ -85,7 +85,7 @@ class Machine:
         except TypeError as error:
             raise InvalidConfig(f"store: {error}", field="store", value=state) from None
         #: The reasons why this node refuses to bootstrap a new cluster.
-        self.problems = [*problems_of(self.interface), *(f"after __init__, {text}" for text in lost.values())]
+        self.problems = [f"after __init__, {text}" for text in lost.values()]
         #: Set when this node leads a new cluster and has refused to bootstrap it.
         self.rejected: Latch[InvalidConfig] = Latch()
         #: The warnings that have already been logged.
@@ -465,6 +465,8 @@ class Machine:
         self.interfaces, self._moment._format = in_format(self.declared, interface.format), interface.format
         self._moment._strict, self._moment.version = self.versions.strict, interface.version
         self._has_inactive = guard_fields(interface)
+        for warning in warnings_of(interface):
+            self._warn_once(warning, warning)
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._name_at = len(interface.beginning("")) - 1
@@ -578,8 +580,8 @@ class Machine:
         self._on_replay(None, 0)
         if versions.enums is None and enums_of(interface):
             self.snapshot_is_due.set()
-        for problem in (*problems_of(interface), *self.problems):
-            self._warn_once(problem, f"{problem}. A new cluster or class version would be rejected for this")
+        for problem in self.problems:
+            self._warn_once(problem, f"{problem}. A new cluster would be rejected for this")
         self.begun.set(None)
 
 

@@ -96,13 +96,22 @@ class HallV1(Replicated, name="Hall"):
 
 
 class Hall(Replicated, version=2, before=HallV1):
+    seats: list[Seat]
+
+    def __init__(self) -> None:
+        self.seats = []
+
+    def upgrade(self, old: HallV1) -> None:
+        self.seats = []
+
     @command
     def count(self) -> int:
         return 0
 
     @command
-    def book(self, seat: Seat) -> int:
-        return seat.row
+    def book(self, seat: Seat) -> list[Seat]:
+        self.seats.append(seat)
+        return self.seats
 
 
 @dataclasses.dataclass
@@ -124,52 +133,36 @@ class Till(Replicated):
         return self.price.cents
 
 
-REJECTED = [
-    (Hall, r"Hall\.book\(seat\): Seat is a pydantic dataclass"),
-    (Till, r"after __init__, Till\.price holds 500, which would be restored as 50000"),
-]
+LOSSY_INITIAL_STATE = r"after __init__, Till\.price holds 500, which would be restored as 50000"
 
 
-@pytest.mark.parametrize(("cls", "message"), REJECTED)
-async def test_a_new_cluster_is_rejected(cls: Any, message: str, tmp_path: Path) -> None:
-    async with one_node(tmp_path, cls()) as raft:
-        with pytest.raises(InvalidConfig, match=f"cannot bootstrap a cluster with {cls.__name__}: {message}"):
-            await raft.within(60.0).call(cls.count)
-    with pytest.raises(CheckFailed, match=message):
-        check(cls, [cls.count])
+async def test_a_new_cluster_is_rejected(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Till()) as raft:
+        with pytest.raises(InvalidConfig, match=f"cannot bootstrap a cluster with Till: {LOSSY_INITIAL_STATE}"):
+            await raft.within(60.0).call(Till.count)
+    with pytest.raises(CheckFailed, match=LOSSY_INITIAL_STATE):
+        check(Till, [Till.count])
 
 
-@pytest.mark.parametrize(("cls", "message"), REJECTED)
-async def test_an_existing_cluster_starts_with_a_warning(cls: Any, message: str, caplog: Any) -> None:
-    replica = Replica(cls, legacy=True)
-    before = replica.call(cls.count)
+async def test_an_existing_cluster_starts_with_a_warning(caplog: Any) -> None:
+    replica = Replica(Till, legacy=True)
+    before = replica.call(Till.count)
     caplog.clear()
     await replica.restart()
-    assert replica.call(cls.count) == before == (50000 if cls is Till else 0)
-    assert re.search(f"WARNING .*{message}", caplog.text)
+    assert replica.call(Till.count) == before == 50000
+    assert re.search(f"WARNING .*{LOSSY_INITIAL_STATE}", caplog.text)
 
 
-@pytest.mark.parametrize(("format", "version"), [(1, 2), (2, 1)])
-async def test_a_new_version_is_rejected_except_in_an_old_log(format: int, version: int) -> None:
-    replica = Replica(HallV1, format=format)
-    snapshot, replica.machine = await replica.snapshot(), Machine(Hall())
-    replica.machine.restore(snapshot)
-    if format == 1:
-        await replica.upgrade(2)
-    else:
-        with pytest.raises(TypeError, match=r"version 1 of Hall stays active: .* pydantic"):
-            await replica.upgrade(2)
-    assert replica.machine.interface.version == version
-
-
-async def test_set_version_reports_why_a_new_version_is_rejected(tmp_path: Path) -> None:
-    async with one_node(tmp_path, HallV1()) as raft:
-        await raft.read(timeout=60)
-    async with Raft.build(1, raft.addr, Hall(), quick_config(tmp_path)) as again:
-        await again.read(timeout=60)
-        with pytest.raises(ApplyError, match=r"version 1 of Hall stays active: .* pydantic"):
+@pytest.mark.parametrize("first", [HallV1, Hall], ids=["a new version", "a new cluster"])
+async def test_pydantic_dataclasses_work_with_a_warning(first: Any, tmp_path: Path, caplog: Any) -> None:
+    async with one_node(tmp_path, first()) as raft:
+        await raft.within(60.0).call(first.count)
+    for row in (1, 2):
+        async with Raft.build(1, raft.addr, Hall(), quick_config(tmp_path)) as again:
             await again.set_version(2, timeout=60)
-        assert await again.within(60.0).call(Hall.count) == 0
+            assert await again.within(60.0).call(Hall.book, Seat(row)) == [Seat(1), Seat(2)][:row]
+            await again.snapshot()
+    assert re.search(r"WARNING .*Hall\.book\(seat\): Seat is a pydantic dataclass", caplog.text)
 
 
 class Cart(Replicated):

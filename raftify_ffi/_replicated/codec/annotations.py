@@ -93,8 +93,8 @@ class Kind(NamedTuple):
     named_tuples: bool
     #: The enums in it, by their path within the type. Each maps member names to values as JSON.
     enums: dict[str, dict[str, str]]
-    #: The reasons why a new cluster rejects the type. Existing clusters only log a warning.
-    problems: tuple[str, ...]
+    #: What a node logs about the type when it starts.
+    warnings: tuple[str, ...]
     #: Whether it is a plain scalar or a union of them, with or without limits.
     scalar: bool
     #: The Python types whose values need no further check. Empty if every value needs one.
@@ -124,7 +124,7 @@ class _Look:
             self.unassigned
         ) = False
         self.enums: dict[str, dict[str, str]] = {}
-        self.problems: list[str] = []
+        self.warnings: list[str] = []
         #: The classes whose fields are currently being inspected.
         self._within: list[Any] = []
 
@@ -216,9 +216,9 @@ class _Look:
                     f"{cls.__name__} is an attrs class, which is not supported; use a dataclass or a msgspec.Struct"
                 )
             if any(hasattr(cls, marker) for marker in ("__pydantic_validator__", "__pydantic_model__")):
-                self.problems.append(
-                    f"{cls.__name__} is a pydantic dataclass, whose validators and constraints do not run on the nodes; use a "
-                    "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"
+                self.warnings.append(
+                    f"{cls.__name__} is a pydantic dataclass, which is only validated where it is created, and not when "
+                    "a node decodes it; to enforce a constraint for every caller, use Annotated[..., msgspec.Meta(...)]"
                 )
             self.sparse = True
             self.unassigned |= not all(field.init for field in dataclasses.fields(cls))
@@ -321,7 +321,7 @@ def look(annotation: Any, version: int | None = None) -> Kind:
         unassigned=found.unassigned,
         named_tuples=found.named_tuples,
         enums=found.enums,
-        problems=tuple(found.problems),
+        warnings=tuple(found.warnings),
         scalar=all(type(bare(part)) in _LOSSLESS_TYPES for part in parts),
         exact=frozenset(_LOSSLESS_TYPES[type(part)] for part in parts) if plain else frozenset(),
         flat=frozenset(
