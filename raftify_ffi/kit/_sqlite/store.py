@@ -113,6 +113,10 @@ class SqliteStore:
         #: The open database, while the node is running.
         self._opened: OpenDatabase | None = None
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Gives an older release's pickle the defaults of the settings that were added since."""
+        vars(self).update(vars(SqliteStore(state["_path"])) | state)
+
     def __repr__(self) -> str:
         return f"SqliteStore({str(self._path)!r})"
 
