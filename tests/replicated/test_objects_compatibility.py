@@ -15,7 +15,7 @@ from cluster import one_node, quick_config
 from machines import Replica, holder_of
 from msgspec import Meta, msgpack
 
-from raftify_ffi import ApplyError, InvalidArgument, InvalidConfig, Raft, Refused, Replicated, WrongDirectory, command
+from raftify_ffi import InvalidArgument, InvalidConfig, Raft, Refused, Replicated, WrongDirectory, command
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.testing import CheckFailed, check
