@@ -597,6 +597,49 @@ fn s17_a_durable_machine_that_is_stopped_before_it_is_found_out_is_found_out_whe
     assert!(found.contains(&true) && found.contains(&false));
 }
 
+/// Restarts a node whose durable state machine is ahead of its notes, as it is after a stop during a batch.
+fn restart_ahead_of_notes(world: &mut World, id: u64) {
+    let leader = world.settle();
+    let notes = world.hosts[&id].notes.clone();
+    world.done(leader, 5);
+    world.run_for(SECOND);
+    let machine = std::mem::take(&mut world.hosts.get_mut(&id).unwrap().life.as_mut().unwrap().machine).reopen(0);
+    assert!(machine.applied > raftify_engine::core::noted_applied(&notes[0]));
+    world.kill(id, false);
+    let host = world.hosts.get_mut(&id).unwrap();
+    (host.kept, host.notes) = (Some(machine), notes);
+    world.start(id);
+}
+
+#[test]
+fn s17_outcomes_are_compared_after_a_durable_machine_restarts_ahead_of_its_notes() {
+    for restarted in [&[1][..], &[2], &[3], &[1, 2, 3]] {
+        for (leader, wrong, raises) in [(1, 1, true), (1, 2, true), (1, 2, false)] {
+            let mut profile = Profile::quiet(3);
+            (profile.durable_machine, profile.config.verify_results) = (true, !raises);
+            let mut world = World::scripted(7, profile);
+            restarted.iter().for_each(|id| restart_ahead_of_notes(&mut world, *id));
+            let first = world.settle();
+            if first != leader {
+                let token = world.ask(first, Op::Other, Request::TransferLeader(Some(leader)), Some(5 * SECOND));
+                world.outcome(token.unwrap()).unwrap();
+            }
+            // With verified results, these outcomes need more than one report.
+            world.done(leader, if raises { 20 } else { 300 });
+            world.run_for(SECOND);
+            lies(&mut world, wrong, raises);
+            world.done(3, 1);
+            world.run_for(3 * SECOND);
+            let stopped: Vec<u64> = (1..=3).filter(|id| world.hosts[id].life.is_none()).collect();
+            assert_eq!(stopped, [wrong], "after a restart of {restarted:?}");
+            let others = world.others(wrong);
+            let next = world.settle_among(&others);
+            world.done(next, 5);
+            finish(&mut world);
+        }
+    }
+}
+
 #[test]
 fn s17_a_node_that_diverged_answers_no_reads_until_the_command_has_come_to_the_same() {
     for mended in [true, false] {

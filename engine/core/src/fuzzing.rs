@@ -151,12 +151,24 @@ impl Shell {
                     sums: marks.clone(),
                     details_for: index,
                     details_from,
-                    details: marks,
+                    details: marks.clone(),
+                    outcomes_after: details_from,
+                    outcomes_upto: index,
+                    outcomes: marks,
                     state: input.int_in_range(0..=3)?,
                 };
                 core.receive_digest_report(from, &report);
                 let state = input.int_in_range(0..=3)?;
-                let answer = DigestAnswer { term, upto: index, details_for: details_from, diverged_at: 0, state };
+                let (listed_upto, gap_after) = (Some(index), Some(details_from));
+                let answer = DigestAnswer {
+                    term,
+                    upto: index,
+                    details_for: details_from,
+                    diverged_at: 0,
+                    state,
+                    listed_upto,
+                    gap_after,
+                };
                 core.receive_digest_answer(from, &answer);
             }
             11 => {

@@ -13,19 +13,21 @@
 //! ```
 //!
 //! Reports are sent on every tick until they are answered, so a lost message costs one tick. A new leader
-//! starts from scratch. See `restart` for how a node that was stopped here resumes.
+//! starts from scratch. Where either node does not know its sums, reports list the outcomes themselves (see
+//! `recent_outcomes`). See `restart` for how a node that was stopped here resumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::digest_notes::DigestPoint;
 use super::restart::{majority, remedy};
+use super::result_digest::ResultDigest;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::status::Event;
 use crate::types::wire::{DigestAnswer, DigestMark, DigestReport};
 use crate::{Core, Micros, Outbound, PeerMessage};
 
-/// The maximum number of sums in one report.
+/// The maximum number of sums, and of listed outcomes, in one report.
 const MARKS: usize = 256;
 /// The number of windows that a follower reports again to a new leader.
 const WINDOWS_AGAIN: u64 = 64;
@@ -39,6 +41,8 @@ struct Compared {
     from: u64,
     /// … up to this index.
     upto: u64,
+    /// The outcomes that the peer has listed are the leader's after the first index, up to the second.
+    listed: (u64, u64),
     differs: Option<Difference>,
 }
 
@@ -58,7 +62,24 @@ struct Difference {
 impl Compared {
     /// Whether the peer's command at this index had the same outcome as the leader's.
     fn agrees_at(&self, index: u64) -> bool {
-        self.from <= index && self.differs.map_or(index <= self.upto, |differs| index < differs.index)
+        (self.listed.0 < index && index <= self.listed.1)
+            || (self.from <= index && self.differs.map_or(index <= self.upto, |differs| index < differs.index))
+    }
+
+    /// Compares the outcomes that a report lists with `ours`, except those up to the latest repair.
+    fn compare_listed(&mut self, report: &DigestReport, ours: &ResultDigest, repair_index: u64, now: Micros) {
+        let after = report.outcomes_after.max(ours.recent().complete_after()).max(repair_index);
+        let upto = report.outcomes_upto.min(ours.applied());
+        if after >= upto || self.differs.is_some() {
+            return;
+        }
+        let first = ours.recent().first_difference(after, upto, &report.outcomes);
+        let start = if after <= self.listed.1 { self.listed.0.min(after) } else { after };
+        self.listed = (start, first.map_or(upto, |index| index.saturating_sub(1)));
+        self.differs = first.map(|index| Difference { index, since: now, told: false, settled: false });
+        if first.is_some() && self.upto == 0 {
+            self.from = after.saturating_add(1);
+        }
     }
 }
 
@@ -71,6 +92,10 @@ pub(crate) struct Divergence {
     /// node.
     leader_term: u64,
     upto: u64,
+    /// As a follower: the index up to which the leader has compared the listed outcomes.
+    listed_upto: u64,
+    /// As a follower: the index after which the leader has a gap in its sums.
+    leader_gap_after: Option<u64>,
     /// Identifies the state whose outcomes are reported. It changes on each start and each restore.
     state: u64,
     /// The command at which this node diverged when it ran before. It is set until the command's
@@ -87,6 +112,28 @@ impl Divergence {
     /// Records that the state machine's state was replaced.
     pub fn restored(&mut self) {
         self.state = self.state.wrapping_add(1).max(1);
+        self.listed_upto = 0;
+    }
+
+    /// As a follower: the applied entries in its own gap or the leader's whose outcomes it has yet to list. They
+    /// come after the first index, up to the second.
+    fn unlisted(&self, digest: &ResultDigest) -> Option<(u64, u64)> {
+        let first = self.listed_upto.max(digest.recent().complete_after());
+        let gaps = [digest.gap_after(), self.leader_gap_after].into_iter().flatten();
+        let ranges = gaps.map(|after| (after.max(first), digest.window_end(after).min(digest.applied())));
+        ranges.filter(|(after, upto)| after < upto).min()
+    }
+
+    /// As a follower: returns a report of what the leader has not compared yet, if there is anything.
+    fn next_report(&self, digest: &ResultDigest) -> Option<DigestReport> {
+        let sums = digest.marks_after(self.upto, MARKS).iter().map(to_wire).collect();
+        let mut report = DigestReport { term: self.leader_term, sums, state: self.state, ..Default::default() };
+        if let Some((after, upto)) = self.unlisted(digest) {
+            report.outcomes = digest.recent().between(after, upto).take(MARKS).collect();
+            report.outcomes_after = after;
+            report.outcomes_upto = report.outcomes.get(MARKS - 1).map_or(upto, |last| last.index);
+        }
+        (!report.sums.is_empty() || report.outcomes_upto != 0).then_some(report)
     }
 
     /// As a leader: whether this peer's outcomes were compared up to `index` at least, and no
@@ -121,18 +168,14 @@ impl Core {
         }
         if self.divergence.leader_term != term {
             self.divergence.leader_term = term;
+            (self.divergence.listed_upto, self.divergence.leader_gap_after) = (0, None);
             let again = self.outcomes_window.saturating_mul(WINDOWS_AGAIN);
             let from =
                 self.result_digest.applied().saturating_sub(again).min(self.divergence.suspect.unwrap_or(u64::MAX));
             self.divergence.upto = self.result_digest.window_start(from).saturating_sub(1);
         }
-        let marks = self.result_digest.marks_after(self.divergence.upto, MARKS);
-        if !marks.is_empty() {
-            let sums = marks.iter().map(to_wire).collect();
-            self.send_digest_report(
-                leader,
-                DigestReport { term, sums, state: self.divergence.state, ..Default::default() },
-            );
+        if let Some(report) = self.divergence.next_report(&self.result_digest) {
+            self.send_digest_report(leader, report);
         }
     }
 
@@ -154,7 +197,14 @@ impl Core {
         }
         let known = self.divergence.peers.get(&from).copied().filter(|known| known.state == report.state);
         let mut compared = known.unwrap_or(Compared { state: report.state, ..Compared::default() });
-        let mut answer = DigestAnswer { term, state: report.state, ..Default::default() };
+        let mut answer = DigestAnswer {
+            term,
+            state: report.state,
+            listed_upto: Some(report.outcomes_upto.min(self.result_digest.applied())),
+            gap_after: self.result_digest.gap_after(),
+            ..Default::default()
+        };
+        compared.compare_listed(report, &self.result_digest, self.cluster.repair_index(), self.now);
         for mark in report.sums.iter().take(MARKS) {
             if mark.index > self.result_digest.applied() || mark.index < compared.upto {
                 continue;
@@ -191,8 +241,8 @@ impl Core {
                     answer.details_for = mark.index;
                     break;
                 }
-                // This node does not know its own sum there, so nothing can be said about the
-                // peer's outcomes up to this index.
+                // This node does not know its own sum there, so the peer's sum says nothing
+                // about its outcomes up to this index.
                 None => {
                     compared = Compared { from: mark.index.saturating_add(1), upto: mark.index, ..compared };
                 }
@@ -261,6 +311,11 @@ impl Core {
             return;
         }
         self.divergence.upto = self.divergence.upto.max(answer.upto.min(self.result_digest.applied()));
+        // A leader on an older release compares no listed outcomes, so it is sent no more of them.
+        self.divergence.listed_upto = self.divergence.listed_upto.max(answer.listed_upto.unwrap_or(u64::MAX));
+        self.divergence.leader_gap_after = answer.gap_after;
+        let unlisted = self.divergence.unlisted(&self.result_digest);
+        let compared_upto = unlisted.map_or(self.divergence.upto, |(after, _)| after.min(self.divergence.upto));
         if answer.diverged_at > self.cluster.repair_index() {
             self.diverged(answer.diverged_at, "a majority of the voters computed a different outcome");
         } else if let Some(sum) = self.result_digest.sum_at(answer.details_for).filter(|_| answer.details_for != 0) {
@@ -272,9 +327,10 @@ impl Core {
                 details_from,
                 details: details.iter().map(to_wire).collect(),
                 state,
+                ..Default::default()
             };
             self.send_digest_report(from, report);
-        } else if self.divergence.suspect.is_some_and(|index| index <= self.divergence.upto) {
+        } else if self.divergence.suspect.is_some_and(|index| index <= compared_upto) {
             self.clear_suspect();
         }
     }

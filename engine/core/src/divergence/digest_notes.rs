@@ -1,6 +1,6 @@
 //! Notes on a node's outcomes, saved for its next start. They let a node with a durable state machine be
-//! compared after a restart as if it had never stopped (S17 divergence). If the node was killed after
-//! applying commands beyond its last notes, comparison resumes with the next window.
+//! compared after a restart as if it had never stopped (S17 divergence). If the state machine is ahead
+//! of the last notes, the rest of that window is compared through `recent_outcomes`.
 //!
 //! The notes are one page, written on a tick and not synced. They are still guaranteed to describe the state
 //! machine's current state: they make no claim about entries after their end, and at startup they are durably

@@ -12,11 +12,12 @@
 //! none raised costs nothing.
 //!
 //! Each snapshot stores the sum. A node that skipped replay gets it from its notes. Without them, it does not
-//! know its sum until the next window starts.
+//! know its sum until the next window starts. See `recent_outcomes` for how that gap is compared.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::digest_notes::{DigestNotes, DigestPoint};
+use super::recent_outcomes::RecentOutcomes;
 use crate::types::checksum;
 
 /// The maximum numbers of events and of window ends that are remembered. They limit how far back a slow peer
@@ -41,6 +42,9 @@ pub(crate) struct ResultDigest {
     known_from: u64,
     /// The last index of each complete window → the sum there.
     ends: BTreeMap<u64, u64>,
+    /// The index after which the sums are unknown, to the end of its window.
+    gap_after: Option<u64>,
+    recent: RecentOutcomes,
 }
 
 fn mix(sum: u64, index: u64, digest: u64) -> u64 {
@@ -71,6 +75,8 @@ impl ResultDigest {
             events: VecDeque::new(),
             known_from: 0,
             ends: BTreeMap::new(),
+            gap_after: None,
+            recent: RecentOutcomes::default(),
         };
         digest.restored(applied, sum);
         digest
@@ -83,7 +89,7 @@ impl ResultDigest {
             return None;
         }
         let mut digest = ResultDigest::new(window, applied, None);
-        digest.known_from = notes.known_from;
+        (digest.known_from, digest.gap_after) = (notes.known_from, None);
         digest.events = notes.events.iter().copied().filter(|mark| mark.index <= applied).collect();
         digest.sum = Some(digest.sum_after(applied));
         let now = digest.window_of(applied);
@@ -117,6 +123,14 @@ impl ResultDigest {
         self.applied
     }
 
+    pub fn gap_after(&self) -> Option<u64> {
+        self.gap_after
+    }
+
+    pub fn recent(&self) -> &RecentOutcomes {
+        &self.recent
+    }
+
     fn window_of(&self, index: u64) -> u64 {
         index / self.window
     }
@@ -126,7 +140,7 @@ impl ResultDigest {
         self.window_of(index).saturating_mul(self.window)
     }
 
-    fn window_end(&self, index: u64) -> u64 {
+    pub fn window_end(&self, index: u64) -> u64 {
         self.window_start(index).saturating_add(self.window - 1)
     }
 
@@ -138,6 +152,8 @@ impl ResultDigest {
         self.applied = index;
         self.sum = sum;
         self.known_from = index;
+        self.gap_after = sum.is_none().then_some(index);
+        self.recent = RecentOutcomes::starting_after(index);
         match sum {
             Some(sum) => self.events.push_back(DigestPoint { index, sum }),
             None => self.known_from = self.window_end(index).saturating_add(1),
@@ -153,6 +169,7 @@ impl ResultDigest {
         self.advance(index.saturating_sub(1));
         self.enter(index);
         self.applied = index;
+        self.recent.add(index, digest);
         let Some(sum) = &mut self.sum else { return };
         *sum = mix(*sum, index, digest);
         self.events.push_back(DigestPoint { index, sum: *sum });

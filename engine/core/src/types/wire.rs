@@ -311,6 +311,15 @@ pub struct DigestReport {
     /// invalidates earlier comparisons. 0 from a release that does not send it.
     #[prost(fixed64, tag = "6")]
     pub state: u64,
+    /// `outcomes` is complete after this index …
+    #[prost(uint64, tag = "7")]
+    pub outcomes_after: u64,
+    /// … up to this index. 0 if the report lists no outcomes.
+    #[prost(uint64, tag = "8")]
+    pub outcomes_upto: u64,
+    /// The digests of single outcomes in ascending order, where the follower or its leader knows no sums.
+    #[prost(message, repeated, tag = "9")]
+    pub outcomes: Vec<DigestMark>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -340,6 +349,13 @@ pub struct DigestAnswer {
     /// The number of the state, copied from the report.
     #[prost(fixed64, tag = "5")]
     pub state: u64,
+    /// The report's `outcomes` were compared up to this index. `None` from a release that ignores them.
+    #[prost(uint64, optional, tag = "6")]
+    pub listed_upto: Option<u64>,
+    /// The index after which the leader knows no sums, to the end of that window. The follower is to list its
+    /// outcomes there.
+    #[prost(uint64, optional, tag = "7")]
+    pub gap_after: Option<u64>,
 }
 
 /// The description of a snapshot, sent ahead of its chunks. The receiver completes the file before passing
@@ -365,7 +381,7 @@ pub struct SnapshotHeader {
     /// The length of the table of client sessions at the end of the file. `size` includes it.
     #[prost(uint64, tag = "8")]
     pub sessions: u64,
-    /// Set if the sender's cluster has had a repair (S26, repair).
+    /// Set if the sender's cluster has had a repair (S26, repair), or during an alarm (S33, catch-up backups).
     #[prost(message, optional, tag = "9")]
     pub purpose: Option<TransferPurpose>,
 }

@@ -34,7 +34,7 @@ pub fn decode_frame(bytes: &Bytes) -> Result<Vec<Item>, Status> {
                 Ok(())
             }),
             4 => walk(body, &mut |tag, _| {
-                marks = marks.saturating_add(usize::from(tag == 2 || tag == 5));
+                marks = marks.saturating_add(usize::from(matches!(tag, 2 | 5 | 9)));
                 Ok(())
             }),
             _ => Ok(()),
@@ -110,12 +110,23 @@ mod tests {
             });
         let marks =
             || prop::collection::vec(any::<(u64, u64)>().prop_map(|(index, sum)| DigestMark { index, sum }), 0..4);
-        let report = (any::<[u64; 4]>(), marks(), marks()).prop_map(|(n, sums, details)| {
-            let [term, details_for, details_from, state] = n;
-            ItemBody::DigestReport(DigestReport { term, sums, details_for, details_from, details, state })
+        let report = (any::<[u64; 6]>(), marks(), marks(), marks()).prop_map(|(n, sums, details, outcomes)| {
+            let [term, details_for, details_from, state, outcomes_after, outcomes_upto] = n;
+            ItemBody::DigestReport(DigestReport {
+                term,
+                sums,
+                details_for,
+                details_from,
+                details,
+                state,
+                outcomes_after,
+                outcomes_upto,
+                outcomes,
+            })
         });
-        let compared = any::<[u64; 5]>().prop_map(|[term, upto, details_for, diverged_at, state]| {
-            ItemBody::DigestAnswer(DigestAnswer { term, upto, details_for, diverged_at, state })
+        let compared = any::<([u64; 5], [Option<u64>; 2])>().prop_map(|(n, [listed_upto, gap_after])| {
+            let [term, upto, details_for, diverged_at, state] = n;
+            ItemBody::DigestAnswer(DigestAnswer { term, upto, details_for, diverged_at, state, listed_upto, gap_after })
         });
         prop_oneof![any::<Vec<u8>>().prop_map(|bytes| ItemBody::Raft(bytes.into())), forward, answer, report, compared]
             .prop_map(|body| Item { body: Some(body) })
@@ -151,9 +162,11 @@ mod tests {
         assert!(decoded(&empty_items).unwrap_err().message().contains("too many"));
         let frame = Frame { items: vec![] }.encode_to_vec();
         assert!(decoded(&frame).unwrap().is_empty());
-        // The cases are a forward full of empty proposals, a report full of empty sums, and one
-        // full of empty details.
-        for (body, element, count) in [(0x12, 0x22, 2_000_000), (0x22, 0x12, 4_000_000), (0x22, 0x2a, 4_000_000)] {
+        // The cases are a forward full of empty proposals, and reports full of empty sums, details
+        // and outcomes.
+        for (body, element, count) in
+            [(0x12, 0x22, 2_000_000), (0x22, 0x12, 4_000_000), (0x22, 0x2a, 4_000_000), (0x22, 0x4a, 4_000_000)]
+        {
             let elements: Vec<u8> = [element, 0x00].repeat(count);
             let mut item = vec![body];
             prost::encoding::encode_varint(elements.len() as u64, &mut item);
