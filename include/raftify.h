@@ -378,6 +378,7 @@
  * - state_diverged: node_id, index; CLOSED follows, with RAFTIFY_ERR_STATE_DIVERGED
  * - states_differ: index, label, groups ([[1,2],[3]]: the nodes with equal content); all nodes keep running
  * - states_agree: index; the states are equal again
+ * - state_replaced: index, source, backup. See raftify_acknowledge_replaced_states
  * - repair_started, repair_finished: index, source. See raftify_repair
  * - backup_saved: index (of the repair), path
  *
@@ -1406,6 +1407,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * block all checks. "running" and "last" describe passes, and may be null. The states differ unless "differences"
  * is empty.
  *
+ * "verification" also has "replaced_states":[{"index", "source", "backup"}] until you call
+ * raftify_acknowledge_replaced_states.
+ *
  * After raftify_repair there is "repair":{"index", "source", "waiting_for", "phase", "backup", "error"}.
  * "waiting_for" lists the members that have not finished. "phase" is this node's step: "snapshot", "backup",
  * "transfer" or "done".
@@ -2400,6 +2404,33 @@ raftify_status raftify_repair(struct raftify_node *node,
                               uint64_t source,
                               int64_t timeout_ms,
                               struct raftify_error **error);
+
+/**
+ * Stops reporting this node's replaced states. While the members' states differ, a node saves its own state in
+ * `backups/` before it catches up from another group's snapshot. It lists that backup in "replaced_states" in
+ * raftify_node_status, also after a restart, until you call this function. The backups stay. COMPLETION: `data` is
+ * the acknowledged list, [{"index", "source", "backup"}].
+ *
+ * token, timeout_ms, error: as for raftify_propose.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_acknowledge_replaced_states(struct raftify_node *node,
+                                                   uint64_t token,
+                                                   int64_t timeout_ms,
+                                                   struct raftify_error **error);
+
+/**
+ * Like raftify_acknowledge_replaced_states, for the node that replies. Only the client's own addresses are asked.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_acknowledge_replaced_states(struct raftify_client *client,
+                                                          uint64_t token,
+                                                          int64_t timeout_ms,
+                                                          struct raftify_error **error);
 
 /**
  * Like raftify_verify, but for a client.

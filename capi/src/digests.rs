@@ -176,6 +176,41 @@ pub unsafe extern "C" fn raftify_repair(
     unsafe { requests::submit(node, token, timeout_ms, error, || Ok(Request::Repair(source))) }
 }
 
+/// Stops reporting this node's replaced states. While the members' states differ, a node saves its own state in
+/// `backups/` before it catches up from another group's snapshot. It lists that backup in "replaced_states" in
+/// raftify_node_status, also after a restart, until you call this function. The backups stay. COMPLETION: `data` is
+/// the acknowledged list, [{"index", "source", "backup"}].
+///
+/// token, timeout_ms, error: as for raftify_propose.
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_acknowledge_replaced_states(
+    node: *mut NodeHandle,
+    token: u64,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { requests::submit(node, token, timeout_ms, error, || Ok(Request::AcknowledgeReplacedStates)) }
+}
+
+/// Like raftify_acknowledge_replaced_states, for the node that replies. Only the client's own addresses are asked.
+///
+/// token, timeout_ms, error: as for raftify_client_propose.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+///   CLOSED, FORKED. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_client_acknowledge_replaced_states(
+    client: *mut ClientHandle,
+    token: u64,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { client::submit(client, token, timeout_ms, error, || Ok(Request::AcknowledgeReplacedStates)) }
+}
+
 /// Like raftify_verify, but for a client.
 ///
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least

@@ -259,6 +259,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// block all checks. "running" and "last" describe passes, and may be null. The states differ unless "differences"
 /// is empty.
 ///
+/// "verification" also has "replaced_states":[{"index", "source", "backup"}] until you call
+/// raftify_acknowledge_replaced_states.
+///
 /// After raftify_repair there is "repair":{"index", "source", "waiting_for", "phase", "backup", "error"}.
 /// "waiting_for" lists the members that have not finished. "phase" is this node's step: "snapshot", "backup",
 /// "transfer" or "done".

@@ -53,6 +53,7 @@ pub const RAFTIFY_EVENT_RESTORE: i32 = 4;
 /// - state_diverged: node_id, index; CLOSED follows, with RAFTIFY_ERR_STATE_DIVERGED
 /// - states_differ: index, label, groups ([[1,2],[3]]: the nodes with equal content); all nodes keep running
 /// - states_agree: index; the states are equal again
+/// - state_replaced: index, source, backup. See raftify_acknowledge_replaced_states
 /// - repair_started, repair_finished: index, source. See raftify_repair
 /// - backup_saved: index (of the repair), path
 ///

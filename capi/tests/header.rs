@@ -144,6 +144,7 @@ fn the_header_lists_every_event_with_its_keys() {
         Event::StateDiverged { node_id: 1, index: 1 },
         Event::StatesDiffer(Default::default()),
         Event::StatesAgree { index: 1 },
+        Event::StateReplaced(Default::default()),
         Event::RepairStarted { index: 1, source: 1 },
         Event::BackupSaved { index: 1, path: String::new() },
         Event::RepairFinished { index: 1, source: 1 },
@@ -165,6 +166,7 @@ fn the_header_lists_every_event_with_its_keys() {
             | Event::VersionChanged { .. }
             | Event::HeldBack { .. }
             | Event::StatesDiffer(_)
+            | Event::StateReplaced(_)
             | Event::StatesAgree { .. }
             | Event::RepairStarted { .. }
             | Event::BackupSaved { .. }
@@ -237,6 +239,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         verification: Some(VerificationStatus {
             running: Some(PassProgress { started_index: 1, slices: 1, progress: 0.5 }),
             last: Some(Default::default()),
+            replaced_states: vec![Default::default()],
             ..Default::default()
         }),
         repair: Some(RepairStatus {

@@ -21,7 +21,7 @@ from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2
-from .._model.digests import CheckProgress, RepairStatus, Verification
+from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.members import MemberChanges
 from .._model.native_config import checked
 from .._model.reentrancy import refuse_inside_store
@@ -191,6 +191,12 @@ class BlockingClient:
     ) -> RepairStatus:
         """Replaces the other members' states with that of `source`, like `Raft.repair`."""
         return self._run("repair()", lambda client: client.repair(source, on_progress=on_progress, timeout=timeout))
+
+    def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
+        """Acknowledges one node's replaced states, like `RaftServiceClient.acknowledge_replaced_states`."""
+        return self._run(
+            "acknowledge_replaced_states()", lambda client: client.acknowledge_replaced_states(timeout=timeout)
+        )
 
     def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""

@@ -26,7 +26,7 @@ from .._legacy.aliases import also
 from .._legacy.eraftpb import checked_message, encode_message
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
 from .._model.address import checked_address, checked_node_id
-from .._model.digests import CheckProgress, RepairStatus, Verification
+from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.members import Change, MemberChanges, changes_of, native_changes
 from .._model.native_config import checked
 from .._model.paths import expand_path
@@ -234,6 +234,15 @@ class RaftServiceClient:
             on_progress,
             timeout,
         )
+
+    async def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
+        """Acknowledges the replaced states of the node that replies, like `Raft.acknowledge_replaced_states`.
+
+        To choose the node, create the client with only that node's address.
+        """
+        function = lib.raftify_client_acknowledge_replaced_states
+        reply = await self._request("acknowledge_replaced_states()", function, milliseconds(timeout))
+        return tuple(map(ReplacedState.from_json, json.loads(reply)))
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""

@@ -77,6 +77,23 @@ class CheckResult:
 
 
 @dataclass(frozen=True)
+class ReplacedState:
+    """A state that a node gave up for a catch-up snapshot while the members' states differed. It may be the right one."""
+
+    #: The index of the saved state.
+    index: int
+    #: The member that sent the snapshot.
+    source: int
+    #: The path of the backup, on that node's machine.
+    backup: str
+
+    @classmethod
+    def from_json(cls, facts: Mapping[str, Any]) -> ReplacedState:
+        """Converts the decoded JSON of the native library."""
+        return cls(facts["index"], facts["source"], facts["backup"])
+
+
+@dataclass(frozen=True)
 class Verification:
     """The status of the comparison of the members' states."""
 
@@ -88,6 +105,8 @@ class Verification:
     last: CheckResult | None = None
     #: The known differences, at most 16. They remain listed until a later pass finds the states equal.
     differences: tuple[StateDifference, ...] = ()
+    #: This node's replaced states. They remain listed until you call `acknowledge_replaced_states`.
+    replaced_states: tuple[ReplacedState, ...] = ()
 
     @classmethod
     def from_json(cls, facts: Mapping[str, Any]) -> Verification:
@@ -99,9 +118,9 @@ class Verification:
             skipped = {int(node_id): reason for node_id, reason in last["skipped"].items()}
             indexes = last["started_index"], last["finished_index"]
             last = CheckResult(*indexes, last["time"], last["slices"], tuple(last["compared"]), skipped)
-        return cls(
-            tuple(facts["waiting_for"]), running, last, tuple(map(StateDifference.from_json, facts["differences"]))
-        )
+        differences = tuple(map(StateDifference.from_json, facts["differences"]))
+        replaced = tuple(map(ReplacedState.from_json, facts.get("replaced_states", ())))
+        return cls(tuple(facts["waiting_for"]), running, last, differences, replaced)
 
 
 @dataclass(frozen=True)

@@ -186,6 +186,18 @@ class StatesAgree(Event):
 
 
 @dataclass(frozen=True)
+class StateReplaced(Event):
+    """This node saved its state at `index` to `backup`, to accept a snapshot from `source`, whose state may differ.
+
+    Each start repeats this event until you call `acknowledge_replaced_states`.
+    """
+
+    index: int
+    source: int
+    backup: str
+
+
+@dataclass(frozen=True)
 class RepairStarted(Event):
     """The state of member `source` replaces that of all other members at `index`. Commands wait until it has."""
 
@@ -238,6 +250,7 @@ _EVENT_FACTORIES: Final[Mapping[str, Callable[[dict[str, Any]], Event]]] = {
     "state_diverged": lambda facts: NodeDiverged(facts["node_id"], facts["index"]),
     "states_differ": lambda facts: StatesDiffer(facts["index"], facts["label"], tuple(map(tuple, facts["groups"]))),
     "states_agree": lambda facts: StatesAgree(facts["index"]),
+    "state_replaced": lambda facts: StateReplaced(facts["index"], facts["source"], facts["backup"]),
     "repair_started": lambda facts: RepairStarted(facts["index"], facts["source"]),
     "backup_saved": lambda facts: BackupSaved(facts["index"], facts["path"]),
     "repair_finished": lambda facts: RepairFinished(facts["index"], facts["source"]),

@@ -37,9 +37,11 @@ def frame(status: Status, disk: Disk | None, overview: Overview | None, is_ready
 def _warnings(status: Status, now: float) -> list[str]:
     quota, expires = status.quota, status.certificate_expires
     differs = status.verification is not None and status.verification.differences
+    replaced = status.verification is not None and status.verification.replaced_states
     return [
         "this node reports an error; for details, run raftify_cli status" if status.error else "",
         "the members' states differ; for details, run raftify_cli status" if differs else "",
+        "a snapshot replaced a state that differed; for details, run raftify_cli status" if replaced else "",
         quota_warning(quota.size, quota.limit, quota.enforced, status.addr) if quota else "",
         certificate_warning(status.node_id, expires, now) if expires is not None else "",
     ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable
 from typing import TypeVar
@@ -10,7 +11,7 @@ from .._client import integrity
 from .._ffi.durations import Duration
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
-from .._model.digests import CheckProgress, RepairStatus, Verification
+from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.native_config import checked
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import SnapshotInfo, Status
@@ -76,6 +77,14 @@ class RaftMaintenance(RaftBase[S]):
             on_progress,
             timeout,
         )
+
+    async def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
+        """Stops reporting this node's `Verification.replaced_states`, and returns them. Their backups stay."""
+        refuse_inside_store("acknowledge_replaced_states()")
+        reply = await self._request(
+            lib.raftify_acknowledge_replaced_states, timeout=timeout, default=self._change_timeout
+        )
+        return tuple(map(ReplacedState.from_json, json.loads(reply)))
 
     async def _running_status(self, timeout: Timeout) -> Status:
         """Returns the status, or raises the reason why this node has stopped."""

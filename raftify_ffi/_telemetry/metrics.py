@@ -105,6 +105,12 @@ def metrics_of(
         "The known differences between the members' states.",
         len(verification.differences),
     )
+    page.add_one(
+        "replaced_states",
+        "gauge",
+        "The unacknowledged states that this node gave up for a snapshot while the members' states differed.",
+        len(verification.replaced_states),
+    )
     if verification.last is not None:
         page.add_one(
             "state_check_timestamp_seconds", "gauge", "When states were last compared.", verification.last.time

@@ -1,4 +1,4 @@
-"""Describes differences between the members' states, and unfinished repairs, from the JSON of a status."""
+"""Describes differences between the members' states, replaced states and unfinished repairs, from the JSON of a status."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from typing import Any, Final
 from .._util.escape import escape
 
 REPAIR_ADVICE: Final = "Find out which node is right (the majority can be wrong), fix the cause, and run"
+ACKNOWLEDGE_ADVICE: Final = (
+    "A replaced state may be the right one. Recover what you need from its backup, and then clear the report"
+)
 
 
 def repair_command(addr: str) -> str:
@@ -26,6 +29,22 @@ def describe(difference: Mapping[str, Any]) -> str:
 def known(status: Mapping[str, Any] | None) -> list[str]:
     """Describes each difference that this node knows of."""
     return [describe(one) for one in ((status or {}).get("verification") or {}).get("differences", ())]
+
+
+def describe_replaced(node: int, state: Mapping[str, Any]) -> str:
+    return (
+        f"node {node} gave up its state at index {state['index']} for a snapshot from node {state['source']} while "
+        f"the states differed; its backup is {escape(state['backup'])}"
+    )
+
+
+def replaced(statuses: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Describes each replaced state that has not been acknowledged."""
+    return [
+        describe_replaced(status["node_id"], state)
+        for status in statuses
+        for state in (status.get("verification") or {}).get("replaced_states", ())
+    ]
 
 
 def failed_repairs(statuses: Iterable[Mapping[str, Any]]) -> list[str]:

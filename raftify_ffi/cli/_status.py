@@ -229,7 +229,11 @@ class View:
         missing = list(self.failures().values())
         errors = [reason for reason in self.reasons() if reason not in missing]
         refused = list(self.refused().values())[:1]
-        diverged = (*_differences.failed_repairs(self.statuses), *_differences.known(newest))
+        diverged = (
+            *_differences.failed_repairs(self.statuses),
+            *_differences.known(newest),
+            *_differences.replaced(self.statuses),
+        )
         wrong = [reason for reason in (*errors, *diverged, *refused, *missing, *self.behind.values()) if reason]
         if newest["leader_id"] is None:
             # Candidates do not count as up, because a majority cannot rely on them. They are running, though, so
@@ -289,6 +293,8 @@ class View:
         found = []
         if _differences.known(newest):
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))
+        if _differences.replaced(self.statuses):
+            found.append(Advice(_differences.ACKNOWLEDGE_ADVICE, (f"raftify_cli acknowledge {newest['addr']}",)))
         for node in missing:
             if node in refused:
                 reason = f"node {node} is refused. If its data is lost or too old"

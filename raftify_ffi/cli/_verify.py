@@ -1,4 +1,4 @@
-"""The commands `verify` and `repair`, which compare the members' states and make them equal again."""
+"""The commands `verify`, `repair` and `acknowledge`, which compare the members' states and handle differences."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ def verify(addr: str, timeout: float, output: str) -> None:
 
     The exit code is 0 if all states are equal, and 5 if they differ or a member could not be compared.
     """
-    _, newest = _cluster_view(addr, timeout)
+    view, newest = _cluster_view(addr, timeout)
+    # The states may be equal only because the wrong one has replaced the others.
+    for text in _differences.replaced(view.statuses):
+        _render.line(f"warning: {text}", err=True)
     if len(newest["voters"]) + len(newest["learners"]) == 1:
         _render.say(output, "the cluster has one member, so there is nothing to compare", {"equal": True})
         return
@@ -153,4 +156,37 @@ def _report_repair(result: RepairStatus, others: list[int], view: _status.View, 
             _render.line(f"node {node} saved its previous state as {backups.get(node) or in_directory}")
 
 
-COMMANDS = (verify, repair)
+@click.command(short_help="Clear the reports of replaced states.")
+@_options.any_node
+@_timeout_option
+@_options.sentence_option
+def acknowledge(addr: str, timeout: float, output: str) -> None:
+    """Clear the reports of replaced states on all members. Their backups stay.
+
+    While the members' states differ, a node saves its own state as a backup before it catches up from another group's
+    snapshot. The cluster counts as unhealthy until you acknowledge that. The exit code is 5 if a member does not answer.
+    """
+    view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout)).members_only()
+    if not view.statuses:
+        raise view.first_failure()
+    cleared = [
+        {"node_id": status["node_id"], **dataclasses.asdict(state)}
+        for node_addr, status in view.answers.items()
+        # Older releases report nothing, and would reject the request.
+        if not isinstance(status, CliError) and _differences.replaced([status])
+        for state in _cluster.change([node_addr], timeout, lambda client: client.acknowledge_replaced_states())
+    ]
+    if output == "json":
+        _render.print_json({"acknowledged": cleared})
+    else:
+        lines = [f"acknowledged: {_differences.describe_replaced(state['node_id'], state)}" for state in cleared]
+        for text in lines or ["there is nothing to acknowledge"]:
+            _render.line(text)
+    if silent := view.failures():
+        raise CliError(
+            f"{', '.join(silent)} did not answer; run acknowledge again once all members are available",
+            ExitCode.UNHEALTHY,
+        )
+
+
+COMMANDS = (verify, repair, acknowledge)

@@ -22,6 +22,15 @@ def test_a_difference_is_unhealthy_and_its_key_stays_text() -> None:
     assert "raftify_cli repair n:1 --from NODE" in explained(diverged).plain
 
 
+def test_a_replaced_state_is_unhealthy_after_the_alarm_has_cleared() -> None:
+    state = {"index": 7, "source": 3, "backup": "logs/\x1b[2J.snapshot"}
+    replaced = view(verification={"waiting_for": [], "differences": [], "replaced_states": [state]})
+    healthy, reason = replaced.judge()
+    assert not healthy
+    assert reason.endswith(r"from node 3 while the states differed; its backup is logs/\x1b[2J.snapshot")
+    assert "raftify_cli acknowledge n:1" in explained(replaced).plain
+
+
 def test_a_rolling_upgrade_is_healthy_although_states_are_not_compared() -> None:
     healthy, reason = view(verification={"waiting_for": [3], "differences": []}).judge()
     assert healthy

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from cli_runner import failure, raftify_cli
+from cluster import STABLE_LEADER
 from polling import eventually
 from sqlite_clusters import rows_of, stores
 
@@ -115,6 +116,52 @@ async def test_a_database_diverges_and_is_repaired(tmp_path: Path) -> None:
         assert (await cluster[1].raft.verify()).differences == ()
         assert rows_of(path) == rows_of(tmp_path / "1.db")
         assert "four legs" in "".join(rows_of(path))
+
+
+@pytest.mark.deep
+async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_until_acknowledged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with Cluster(stores(tmp_path), tmp_path, trailing_entries=0, raft_config=STABLE_LEADER) as cluster:
+        leader, followers = cluster.leader, cluster.followers
+        addr, db = cluster.addrs[leader.id], SqliteStore.on(leader.raft)
+        await db.execute("CREATE TABLE stock (item TEXT)")
+        await db.execute("INSERT INTO stock VALUES ('four legs')")
+        await cluster.settle()
+        await leader.raft.snapshot()
+        await leader.stop()
+        path = tmp_path / f"{leader.id}.db"
+        path.write_bytes(path.read_bytes().replace(b"four legs", b"five legs"))
+        await leader.start()
+        await cluster.settle()
+        await leader.raft.transfer_leader(leader.id)
+        db = SqliteStore.on(leader.raft)
+        assert (await leader.raft.verify()).differences
+        for node in followers:
+            await node.stop()
+            await db.execute("INSERT INTO stock VALUES ('a table')")
+            await leader.raft.snapshot()
+            await node.start()
+            await cluster.settle()
+        assert (await leader.raft.verify()).differences == ()
+
+        caplog.clear()
+        await followers[0].restart()
+        await cluster.settle()
+        backups = sorted(tmp_path.rglob("backups/*.snapshot"))
+        assert [b"four legs" in path.read_bytes() for path in backups] == [True, True]
+        assert any(one.levelno == logging.ERROR and str(backups[0]) in one.getMessage() for one in caplog.records)
+        assert f'raftify_replaced_states{{node_id="{followers[0].id}"}} 1\n' in followers[0].raft.metrics()
+        health = await cli(tmp_path, "health", addr)
+        assert health.returncode == ExitCode.UNHEALTHY and f"snapshot from node {leader.id}" in health.stdout
+
+        acknowledged = await cli(tmp_path, "acknowledge", addr, "-o", "json")
+        assert acknowledged.returncode == 0, acknowledged.stderr
+        assert sorted(Path(one["backup"]) for one in json.loads(acknowledged.stdout)["acknowledged"]) == backups
+        await followers[0].restart()
+        await cluster.settle()
+        assert [node.status.verification.replaced_states for node in followers] == [(), ()]
+        assert all(path.is_file() for path in backups)
 
 
 async def test_equal_states_raise_no_alarm_during_writes_snapshots_and_restarts(

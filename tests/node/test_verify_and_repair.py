@@ -122,6 +122,36 @@ async def test_verify_checks_an_idle_cluster_afresh_and_lists_who_was_left_out(t
         assert second.is_running
 
 
+async def test_a_member_that_missed_the_alarm_catches_up_only_after_it_has_saved_its_state(tmp_path: Path) -> None:
+    async with Cluster(Whole, tmp_path, verify_interval=0, trailing_entries=0, raft_config=STABLE_LEADER) as cluster:
+        await cluster.propose(b"a=right")
+        await cluster.settle()
+        leader, away = cluster.leader, cluster.followers[0]
+        await away.stop()
+        leader.store.data["a"] = "wrong"
+        await cluster.propose(b"b=1")
+        await leader.raft.snapshot()  # its header has no alarm yet
+        assert (await leader.raft.verify(timeout=DEADLINE_S)).differences
+
+        (directory,) = tmp_path.rglob(f"node-{away.id}")
+        (directory / "backups").write_text("not a directory")
+        await away.start()
+        await until(away, lambda status: "cannot be saved as a backup" in (status.error or ""))
+        assert away.store.data == {"a": "right"}
+        await away.stop()
+        (directory / "backups").unlink()
+        await away.start()
+        await cluster.settle()
+        assert away.store.data == {"a": "wrong", "b": "1"}
+
+        assert away.status.verification is not None
+        (state,) = away.status.verification.replaced_states
+        assert state.source == leader.id and b'{"a": "right"}' in Path(state.backup).read_bytes()
+        assert await away.raft.acknowledge_replaced_states() == (state,)
+        assert away.status.verification.replaced_states == ()
+        assert await away.raft.acknowledge_replaced_states() == ()
+
+
 @pytest.mark.parametrize("compacted", [False, True])
 async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_path: Path, compacted: bool) -> None:
     async with Cluster(

@@ -2,6 +2,7 @@
 //! Only messages may be lost.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -63,7 +64,7 @@ pub struct SnapshotSend {
     pub to: NodeId,
     pub meta: Arc<SnapshotMeta>,
     pub message: Message,
-    /// Set if the cluster has had a repair (S26, repair).
+    /// Set if the cluster has had a repair (S26, repair), or during an alarm (S33, catch-up backups).
     pub purpose: Option<TransferPurpose>,
 }
 
@@ -100,6 +101,8 @@ pub struct Actions {
     /// Whether the record of an earlier divergence can be cleared
     /// ([`CoreOptions::suspect`](super::CoreOptions)).
     pub suspicion_ended: bool,
+    /// The backups that later starts must no longer report (S33, catch-up backups).
+    pub acknowledged: Vec<PathBuf>,
     /// Whether the state machine has just reached its starting state. Reported once.
     pub restored: bool,
     /// Set when the node stops: `Ok` after its removal, or the error that it failed with.

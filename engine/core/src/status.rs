@@ -108,6 +108,7 @@ impl Core {
                 .or_else(|| self.held_back_because())
                 .or_else(|| self.jump_error())
                 .or_else(|| self.repair_error())
+                .or_else(|| self.snapshots.catch_up.error(self.core_applied))
                 .or_else(|| self.storage_error.clone())
                 .or_else(|| self.rivals())
                 .or_else(|| self.founders_without_version())

@@ -454,7 +454,7 @@ impl World {
             "VIOLATION: node {} is sent a snapshot in a library format that it does not support (S24)",
             to.0
         );
-        if life.core.accepts_transfer(from.0, meta.index, purpose).is_err() {
+        if life.core.accepts_transfer(from.0, meta.index, Some(&meta.cluster), purpose).is_err() {
             self.wake(to);
             return self.after(delay, Event::SnapshotSent { at: from, peer: to.0, send, delivered: false });
         }

@@ -132,10 +132,11 @@ impl Cluster {
         *lock(&self.learnt) = addrs;
     }
 
-    /// Returns the addresses of other members that can serve the request instead of `addr`. Status requests go only
-    /// to configured addresses, because the application may be monitoring those particular nodes.
+    /// Returns the addresses of other members that can serve the request instead of `addr`. Status requests and
+    /// acknowledgements go only to configured addresses, because they concern those particular nodes.
     pub(super) fn others(&self, addr: &str, request: &Request) -> Vec<String> {
-        let learnt = if *request == Request::Status { Vec::new() } else { lock(&self.learnt).clone() };
+        let is_local = matches!(request, Request::Status | Request::AcknowledgeReplacedStates);
+        let learnt = if is_local { Vec::new() } else { lock(&self.learnt).clone() };
         let learnt = learnt.into_iter().filter(|addr| !self.addrs.contains(addr));
         self.addrs.iter().cloned().chain(learnt).filter(|other| other != addr).collect()
     }

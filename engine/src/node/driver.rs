@@ -273,6 +273,9 @@ impl Driver {
             let damaged = driver.snapshot_damaged(snapshot.index);
             driver.shared.files.check(snapshot, damaged);
         }
+        for state in opened.replaced_states {
+            driver.core.report_replaced_state(state);
+        }
         driver.turn(|_| {});
         Ok((driver, outbox, incoming))
     }
@@ -500,6 +503,11 @@ impl Driver {
         }
         if actions.suspicion_ended {
             let _ = self.threads.work.send(Work::ClearSuspect(directory(&self.options).join(LOG_DIR)));
+        }
+        for backup in actions.acknowledged {
+            self.status_due = true;
+            self.publish();
+            let _ = self.threads.work.send(Work::Acknowledge(backup));
         }
         if let Some(peers) = actions.peers {
             self.transport.set_peers(&peers);

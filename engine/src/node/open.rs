@@ -17,10 +17,11 @@ use crate::log::outcome_files::{self, Page};
 use crate::log::{
     open_or_create, DirectoryLock, Identity, LogOptions, LogReader, LogState, LogWriter, NewLog, SnapshotMeta,
 };
-use crate::snapshots::SnapshotDir;
+use crate::snapshots::{replaced, SnapshotDir};
 use crate::status::Event;
 use crate::transport::tls::Tls;
 use crate::transport::validate;
+use crate::verification::ReplacedState;
 
 /// The opened directory of a node, and the data that was read from it.
 pub(super) struct Opened {
@@ -53,6 +54,8 @@ pub(super) struct Opened {
     pub outcomes: Page,
     /// The notes that were in that file.
     pub digest_notes: Vec<u8>,
+    /// The catch-up backups that no operator has acknowledged (S33, catch-up backups).
+    pub replaced_states: Vec<ReplacedState>,
 }
 
 /// Returns a random number from the operating system.
@@ -285,6 +288,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         suspect: outcome_files::suspect(&log_dir),
         digest_notes: outcomes.read(),
         outcomes,
+        replaced_states: replaced::list(&dir)?,
     })
 }
 

@@ -17,6 +17,7 @@ use crate::core::Fetch;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::outcome_files::{clear_suspect, Page};
 use crate::log::{LogReader, SnapshotMeta};
+use crate::snapshots::replaced;
 use crate::sys::threads;
 
 /// A task for the worker thread.
@@ -31,6 +32,8 @@ pub(super) enum Work {
     Note(Vec<u8>),
     /// Clears the record of an earlier divergence from this log directory.
     ClearSuspect(PathBuf),
+    /// Records that this catch-up backup is acknowledged.
+    Acknowledge(PathBuf),
 }
 
 /// The driver's handles to both threads. When this is dropped, the threads finish their queued work and exit.
@@ -100,6 +103,8 @@ fn do_work(
             Work::Note(notes) => drop(outcomes.write(&notes, false)),
             // On failure, the next start waits again until the command's outcome has been compared.
             Work::ClearSuspect(log_dir) => drop(clear_suspect(&log_dir)),
+            // On failure, the next start reports the backup again.
+            Work::Acknowledge(backup) => drop(replaced::acknowledge(&backup)),
         }
     }
 }

@@ -22,6 +22,7 @@ pub(crate) mod fuzzing;
 mod incoming;
 mod reader;
 mod readers;
+pub(crate) mod replaced;
 #[cfg(test)]
 mod tests;
 mod writer;

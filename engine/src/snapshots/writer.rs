@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::file::{ChunkWriter, HeaderBody};
-use super::{remove, SnapshotDir, UNFINISHED};
+use super::{remove, replaced, SnapshotDir, UNFINISHED};
 use crate::cluster::ClusterState;
 use crate::error::{Error, Result};
 use crate::log::files::{make_directory, sync_parent};
@@ -104,7 +104,8 @@ fn keep_backup(unfinished: &Path, backup: &Path) -> Result<()> {
     if !backup.is_file() {
         std::fs::rename(unfinished, backup).map_err(|e| Error::io(backup, "save the backup", &e))?;
     }
-    sync_parent(backup)
+    sync_parent(backup)?;
+    replaced::mark(backup)
 }
 
 impl Drop for SnapshotWriter {

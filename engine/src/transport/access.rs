@@ -50,6 +50,7 @@ impl Action<'_> {
             Request::SetQuota(_) => (Role::Admin, "set the quota"),
             Request::Verify => (Role::Admin, "verify the state"),
             Request::Repair(_) => (Role::Admin, "repair the state"),
+            Request::AcknowledgeReplacedStates => (Role::Admin, "acknowledge replaced states"),
             Request::Snapshot => (Role::Admin, "take a snapshot"),
             Request::Message(_) => Action::Replicate.needs(),
         }

@@ -35,7 +35,7 @@ const RIGHTS: [(&str, &str); 4] = [
     (
         "admin",
         "ReserveId Join ChangeMembers Leave TransferLeader StepDown SetVersion SetQuota Verify Repair Snapshot \
-         backup py:ChangeConfig py:LeaveJoint py:CreateSnapshot",
+         AcknowledgeReplacedStates backup py:ChangeConfig py:LeaveJoint py:CreateSnapshot",
     ),
     ("node", "Message peer-stream snapshot-stream"),
 ];

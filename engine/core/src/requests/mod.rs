@@ -178,6 +178,11 @@ impl Core {
                 // A leader drops the request silently if the source does not catch up, so it needs a deadline.
                 self.accept(token, Operation::Repair(source), timeout.or(Some(self.patience_for_leader())));
             }
+            Request::AcknowledgeReplacedStates => {
+                let states = std::mem::take(&mut self.snapshots.catch_up.replaced);
+                self.out.acknowledged.extend(states.iter().map(|state| state.backup.clone().into()));
+                self.answer(token, Ok(Reply::Text(serde_json::json!(states).to_string())));
+            }
             Request::ChangeMembers(changes) => self.accept(token, Operation::Change(Change::of(&changes)), timeout),
             Request::Leave => {
                 // A join in progress continues until this node is a member, because only a member can leave.

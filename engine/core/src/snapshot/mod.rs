@@ -20,6 +20,9 @@ use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{MachineRequest, Outcome};
 use crate::types::request::{Reply, SnapshotInfo};
 use crate::types::status::Event;
+use crate::types::verification::ReplacedState;
+use catch_up::CatchUpBackups;
+use repair::BackupFor;
 use send_retries::SendRetries;
 use stagger::{ByteStagger, SnapshotStagger};
 
@@ -39,8 +42,8 @@ struct SnapshotInProgress {
     index: u64,
     /// The index that the snapshot is labelled with instead, in a recovered cluster (see `index_jump`).
     jump_to: Option<u64>,
-    /// The index of the repair for which this is a backup. The log never references a backup (see `repair`).
-    backup_for: Option<u64>,
+    /// Set if this is a backup. The log never references a backup (see `repair`).
+    backup_for: Option<BackupFor>,
     term: u64,
     cluster: ClusterState,
     asked: Vec<u64>,
@@ -83,6 +86,7 @@ pub(crate) struct Snapshots {
     installing: Option<(u64, Sessions)>,
     /// The same for a snapshot that was received for a repair.
     repairing: Option<(u64, Sessions)>,
+    pub catch_up: CatchUpBackups,
 }
 
 impl Snapshots {
@@ -107,6 +111,7 @@ impl Snapshots {
             received: None,
             installing: None,
             repairing: None,
+            catch_up: CatchUpBackups::default(),
         }
     }
 
@@ -306,8 +311,13 @@ impl Core {
     /// Records a snapshot in the log, once its file is complete and synced.
     pub fn snapshot_made(&mut self, id: u64, file: SnapshotFile) {
         let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
-        if let Some(repair_index) = making.backup_for {
-            return self.backup_saved(repair_index);
+        match making.backup_for {
+            Some(BackupFor::Repair(index)) => return self.backup_saved(index),
+            Some(reason @ BackupFor::CatchUp(source)) => {
+                let backup = self.backup_file(reason, making.index).display().to_string();
+                return self.report_replaced_state(ReplacedState { index: making.index, source, backup });
+            }
+            None => {}
         }
         self.snapshots.taken_at = self.now;
         if making.index <= self.snapshot_index() {
@@ -365,7 +375,11 @@ impl Core {
         let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
         self.snapshots.not_before = self.now.saturating_add(10_000_000);
         self.snapshots.last_failure = Some(reason.clone());
-        if making.backup_for.is_some() || self.pending_repair().is_some_and(|repair| repair.index <= making.index) {
+        if let Some(BackupFor::CatchUp(_)) = making.backup_for {
+            self.snapshots.catch_up.failure = Some(reason.clone());
+        } else if making.backup_for.is_some()
+            || self.pending_repair().is_some_and(|repair| repair.index <= making.index)
+        {
             self.repairs.failure = Some(reason.clone());
         }
         for request in making.asked {
@@ -425,7 +439,8 @@ impl Core {
         match self.present_snapshot().filter(|meta| meta.index == index && self.listens_to(to)) {
             Some(meta) => {
                 self.snapshots.sending.insert(to, index);
-                self.out.snapshot_sends.push(SnapshotSend { to, meta, message, purpose: self.transfer_purpose(false) });
+                let purpose = self.catch_up_purpose(to, index);
+                self.out.snapshot_sends.push(SnapshotSend { to, meta, message, purpose });
             }
             None => self.unsent.push((to, MessageType::MsgSnapshot)),
         }
@@ -604,6 +619,7 @@ fn info(meta: &SnapshotMeta) -> SnapshotInfo {
     SnapshotInfo { index: meta.index, term: meta.term, size: meta.state_size(), path: String::new() }
 }
 
+mod catch_up;
 mod disk_quota;
 mod index_jump;
 mod repair;

@@ -1,40 +1,57 @@
 //! The snapshots of a repair (S26, repair): the source's, the other members' backups, and the transfer between
 //! them. Raft takes no part in that transfer, because the receiver's log already has the snapshot's entries.
+//! The backups of `catch_up` are saved in the same way.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use raft::eraftpb::Message;
 
+use super::catch_up::may_differ;
 use super::SnapshotInProgress;
 use crate::apply::sessions::Sessions;
 use crate::known_bugs::{self, Bug};
-use crate::types::cluster::NodeId;
+use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::MachineRequest;
-use crate::types::verification::TransferPurpose;
+use crate::types::status::Event;
+use crate::types::verification::{Alarm, ReplacedState, TransferPurpose};
 use crate::{Core, SnapshotSend, FOUNDING_INDEX};
 
+/// The reason for a backup.
+#[derive(Clone, Copy)]
+pub(super) enum BackupFor {
+    /// The repair at this index.
+    Repair(u64),
+    /// A snapshot from this member, whose state may differ.
+    CatchUp(NodeId),
+}
+
 impl Core {
-    /// Begins the snapshot or backup that a repair needs, if it is time. Returns whether a repair is pending,
+    /// Begins a due backup, or the snapshot that a repair needs, if it is time. Returns whether either is pending,
     /// in which case no other snapshot may be taken.
     pub(super) fn snapshot_for_repair(&mut self) -> bool {
-        let backup = self.backup_due();
-        let Some(index) = backup.or(self.pending_repair().map(|repair| repair.index)) else { return false };
+        let (repair, catch_up) = (self.pending_repair(), &self.snapshots.catch_up);
+        let sender = catch_up.due(self.core_applied).filter(|_| repair.is_none());
+        let backup = self.backup_due().map(BackupFor::Repair).or(sender.map(BackupFor::CatchUp));
+        if backup.is_none() && repair.is_none() {
+            return false;
+        }
         let at = self.pipeline.queued();
         let has_arrived = at == self.applicable() && at >= self.pipeline.applied();
-        let retries = self.repairs.failure.is_some() && self.now < self.snapshots.not_before;
+        let has_failed = self.repairs.failure.is_some() || (sender.is_some() && catch_up.failure.is_some());
+        let retries = has_failed && self.now < self.snapshots.not_before;
         if has_arrived && !retries && !self.pipeline.is_replaced() && !self.is_held_back() {
             match backup {
-                Some(_) => self.begin_backup(at, index),
-                None if at >= index => self.begin_snapshot(at),
+                Some(reason) => self.begin_backup(at, reason),
+                None if repair.is_some_and(|repair| at >= repair.index) => self.begin_snapshot(at),
                 None => {}
             }
         }
         true
     }
 
-    fn begin_backup(&mut self, index: u64, repair_index: u64) {
+    fn begin_backup(&mut self, index: u64, reason: BackupFor) {
         let Some(term) = self.raw.store().known_term(index) else { return };
         let mut cluster = self.cluster.for_backup_at(index);
         cluster.time_us = self.time_us;
@@ -43,7 +60,7 @@ impl Core {
             id,
             index,
             jump_to: None,
-            backup_for: Some(repair_index),
+            backup_for: Some(reason),
             term,
             cluster,
             asked: Vec::new(),
@@ -56,7 +73,22 @@ impl Core {
     /// If snapshot request `id` is a backup, returns the path of its file. An existing file must be kept.
     pub fn backup_destination(&self, id: u64) -> Option<PathBuf> {
         let making = self.snapshots.making.as_ref().filter(|making| making.id == id)?;
-        making.backup_for.map(|index| self.backup_path(index))
+        making.backup_for.map(|reason| self.backup_file(reason, making.index))
+    }
+
+    pub(super) fn backup_file(&self, reason: BackupFor, index: u64) -> PathBuf {
+        match reason {
+            BackupFor::Repair(repair_index) => self.backup_path(repair_index),
+            BackupFor::CatchUp(source) => {
+                self.backup_path(index).with_file_name(ReplacedState::file_name(index, source))
+            }
+        }
+    }
+
+    /// Reports a catch-up backup until it is acknowledged. At startup, call this for each unacknowledged one.
+    pub fn report_replaced_state(&mut self, state: ReplacedState) {
+        self.out.events.push(Event::StateReplaced(state.clone()));
+        self.snapshots.catch_up.saved(state);
     }
 
     /// Whether this node has saved its backup, and now needs the source's state.
@@ -70,8 +102,25 @@ impl Core {
         self.snapshots.repairing.as_ref().is_some_and(|(index, _)| *index == self.snapshots.naming_index)
     }
 
-    pub(super) fn transfer_purpose(&self, requested: bool) -> Option<TransferPurpose> {
-        self.cluster.repair.map(|repair| TransferPurpose { repair_index: repair.index, requested })
+    fn transfer_purpose(&self, requested: bool) -> Option<TransferPurpose> {
+        self.cluster.repair.map(|repair| TransferPurpose { repair_index: repair.index, requested, alarm: None })
+    }
+
+    /// The purpose of the snapshot at `index` that raft sends to a peer. It announces an alarm, because the peer
+    /// and the snapshot may both be from before it.
+    pub(super) fn catch_up_purpose(&mut self, to: NodeId, index: u64) -> Option<TransferPurpose> {
+        let repair_index = self.cluster.repair_index();
+        let replaced = self.snapshots.catch_up.was_replaced_since(repair_index);
+        if !replaced && !may_differ(&self.cluster, repair_index, [self.id, to]) {
+            return self.transfer_purpose(false);
+        }
+        let (term, matched) = (self.term(), self.raw.raft.prs().get(to).map_or(0, |progress| progress.matched));
+        let first = self.snapshots.catch_up.first_offer(to, term, index, matched);
+        Some(TransferPurpose {
+            repair_index: first.max(repair_index),
+            requested: false,
+            alarm: Some(Alarm { repair_index }),
+        })
     }
 
     pub(crate) fn send_repair_snapshot(&mut self, to: NodeId) {
@@ -84,25 +133,37 @@ impl Core {
     }
 
     /// Whether to accept the snapshot at `index` that a peer offers. This is decided before any data is sent.
+    /// `cluster` is from the snapshot's header.
     pub fn accepts_transfer(
         &mut self,
         from: NodeId,
         index: u64,
+        cluster: Option<&ClusterState>,
         purpose: Option<TransferPurpose>,
     ) -> Result<(), String> {
-        let TransferPurpose { repair_index, requested } = purpose.unwrap_or_default();
+        let TransferPurpose { repair_index, requested, alarm } = purpose.unwrap_or_default();
+        let repair_index = alarm.map_or(repair_index, |alarm| alarm.repair_index);
         if requested {
             return self.accepts_repair_snapshot(from, index);
         }
         self.accepts_snapshot(from, index)?;
         // A node that has applied nothing has no state to save.
-        if self.core_applied > FOUNDING_INDEX && !known_bugs::on(Bug::ReplacesStateWithoutBackup) {
+        let has_state = self.core_applied > FOUNDING_INDEX;
+        if has_state && !known_bugs::on(Bug::ReplacesStateWithoutBackup) {
             self.repairs.offered_index = self.repairs.offered_index.max(repair_index);
         }
-        match self.backup_due() {
-            Some(index) => Err(format!("it first saves its state as a backup, for the repair at index {index}")),
-            None => Ok(()),
+        if let Some(index) = self.backup_due() {
+            return Err(format!("it first saves its state as a backup, for the repair at index {index}"));
         }
+        // A repair that this node has yet to finish has its own backup.
+        let repair_index = repair_index.max(self.cluster.repair_index());
+        let needs_saving = has_state && self.config.repairs && repair_index <= self.snapshot_index();
+        let mut known = cluster.into_iter().chain([&*self.cluster]);
+        let differs = alarm.is_some() || known.any(|cluster| may_differ(cluster, repair_index, [self.id, from]));
+        if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, self.core_applied) {
+            return Err("it first saves its state as a backup, because the members' states differ".into());
+        }
+        Ok(())
     }
 
     fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {

@@ -123,6 +123,8 @@ pub enum Request {
     /// Replaces the state of all other members with that of this member. The reply is the index of the repair's
     /// entry; the status then shows the progress (S26, repair).
     Repair(NodeId),
+    /// Stops reporting this node's replaced states. The reply lists them, as JSON (S33, catch-up backups).
+    AcknowledgeReplacedStates,
     /// Permanently removes this node from the cluster.
     Leave,
     /// Transfers leadership to this node, or with `None` to the most up-to-date one.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::cluster::NodeId;
-use crate::types::verification::{Difference, RepairStatus, VerificationStatus};
+use crate::types::verification::{Difference, RepairStatus, ReplacedState, VerificationStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -204,6 +204,9 @@ pub enum Event {
     StatesAgree {
         index: u64,
     },
+    /// This node has saved its state, to accept a snapshot from a member whose state may differ. Each start repeats
+    /// the event until it is acknowledged (S33, catch-up backups).
+    StateReplaced(ReplacedState),
     /// The state of `source` replaces that of the other members at `index` (S26, repair).
     RepairStarted {
         index: u64,

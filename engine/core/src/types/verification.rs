@@ -2,6 +2,7 @@
 //! returns, what goes into the log, and what the status shows.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use prost::Message as _;
 
@@ -184,15 +185,55 @@ pub struct RepairNotice {
     pub wants: u64,
 }
 
-/// How a snapshot transfer relates to repairs.
+/// How a snapshot transfer relates to repairs and alarms.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct TransferPurpose {
-    /// The index of the latest repair that the sender knows; 0 if there is none.
+    /// The index of the latest repair that the sender knows; 0 if there is none. If `alarm` is set, it is an index
+    /// above the receiver's snapshot instead. Release 0.2.0 takes that for a repair, and so saves a backup too.
     #[prost(uint64, tag = "1")]
     pub repair_index: u64,
     /// Whether the receiver asked for the snapshot to finish that repair. Raft takes no part in such a transfer.
     #[prost(bool, tag = "2")]
     pub requested: bool,
+    /// Set if the sender's state may differ from the receiver's (S33, catch-up backups).
+    #[prost(message, optional, tag = "3")]
+    pub alarm: Option<Alarm>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Alarm {
+    /// The index of the latest repair that the sender knows; 0 if there is none.
+    #[prost(uint64, tag = "1")]
+    pub repair_index: u64,
+}
+
+/// A state that this node saved as a backup, to accept a snapshot from a member whose state may differ (S31,
+/// catch-up backups).
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ReplacedState {
+    /// The index of the saved state.
+    pub index: u64,
+    /// The member that sent the snapshot.
+    pub source: NodeId,
+    /// The path of the backup.
+    pub backup: String,
+}
+
+impl ReplacedState {
+    pub fn file_name(index: u64, source: NodeId) -> String {
+        format!("before-catch-up-{index}-from-{source}.snapshot")
+    }
+
+    /// Returns `None` if this is not the path of a catch-up backup.
+    pub fn of_backup(path: &Path) -> Option<Self> {
+        let name = path.file_name()?.to_str()?;
+        let (index, source) = name.strip_prefix("before-catch-up-")?.strip_suffix(".snapshot")?.split_once("-from-")?;
+        Some(ReplacedState {
+            index: index.parse().ok()?,
+            source: source.parse().ok()?,
+            backup: path.display().to_string(),
+        })
+    }
 }
 
 /// The progress of a running pass.
@@ -211,6 +252,9 @@ pub struct VerificationStatus {
     pub running: Option<PassProgress>,
     pub last: Option<PassResult>,
     pub differences: Vec<Difference>,
+    /// This node's replaced states that no operator has acknowledged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_states: Vec<ReplacedState>,
 }
 
 /// A node's step in a repair.

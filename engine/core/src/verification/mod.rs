@@ -215,6 +215,7 @@ impl Core {
             running: self.checks.running.filter(|(term, _)| *term == self.term()).map(|(_, progress)| progress),
             last: self.cluster.checks.as_ref().and_then(|record| record.last.clone()),
             differences: differences(&self.cluster).to_vec(),
+            replaced_states: self.snapshots.catch_up.replaced.clone(),
         })
     }
 }

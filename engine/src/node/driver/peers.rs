@@ -116,7 +116,12 @@ impl Driver {
             Incoming::Said { level, message } => self.log(level, "transport", || message),
             Incoming::NotSent { to, items, .. } => self.not_sent(to, items),
             Incoming::SnapshotHeader { from, header, answer } => {
-                let _ = answer.send(self.core.accepts_transfer(from, header.index, header.purpose));
+                let _ = answer.send(self.core.accepts_transfer(
+                    from,
+                    header.index,
+                    header.cluster.as_ref(),
+                    header.purpose,
+                ));
             }
             Incoming::SnapshotReceived { from, header, raft_message } => {
                 self.snapshot_received(from, header, &raft_message)

@@ -11,7 +11,7 @@ use crate::request::{Completion, Reply};
 use crate::status::{Event, Status};
 use crate::sys::locks::lock;
 use crate::transport::MembersWire;
-use crate::verification::{Difference, Group};
+use crate::verification::{Difference, Group, ReplacedState};
 use crate::Uid;
 
 /// Returns the log message for a difference between the members' states.
@@ -142,6 +142,15 @@ impl Driver {
             Event::StatesDiffer(difference) => self.log(slog::Level::Error, "raft", || describe(difference)),
             Event::StatesAgree { index } => {
                 self.log(slog::Level::Info, "raft", || format!("the members' states are equal again at index {index}"));
+            }
+            Event::StateReplaced(ReplacedState { index, source, backup }) => {
+                self.log(slog::Level::Error, "raft", || {
+                    format!(
+                        "this node gave up its state at index {index} for a snapshot from node {source} while the members' states \
+                         differed. The previous state may be the right one, and is saved in {backup}. Check it, and then run \
+                         `raftify_cli acknowledge ADDR`"
+                    )
+                });
             }
             Event::RepairStarted { index, source } => {
                 self.log(slog::Level::Warning, "raft", || {

@@ -30,7 +30,7 @@ pub(in crate::transport) struct CallWire {
     timeout_ms: Option<u64>,
     #[prost(
         oneof = "RequestWire",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31, 32"
     )]
     request: Option<RequestWire>,
 }
@@ -79,6 +79,8 @@ enum RequestWire {
     /// The state quota to set, in bytes. 0 returns to the members' own settings.
     #[prost(uint64, tag = "31")]
     SetQuota(u64),
+    #[prost(message, tag = "32")]
+    AcknowledgeReplacedStates(()),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -399,6 +401,7 @@ fn request_to_wire(request: &Request) -> RequestWire {
         Request::ChangeMembers(changes) => {
             RequestWire::ChangeMembers(ChangesWire { changes: changes.iter().map(change_to_wire).collect() })
         }
+        Request::AcknowledgeReplacedStates => RequestWire::AcknowledgeReplacedStates(()),
         Request::Verify => RequestWire::Verify(()),
         Request::Repair(source) => RequestWire::Repair(*source),
         Request::Leave => RequestWire::Leave(()),
@@ -452,6 +455,7 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
         RequestWire::ChangeMembers(ChangesWire { changes }) => {
             Request::ChangeMembers(changes.into_iter().map(change_from_wire).collect::<Result<_>>()?)
         }
+        RequestWire::AcknowledgeReplacedStates(()) => Request::AcknowledgeReplacedStates,
         RequestWire::Verify(()) => Request::Verify,
         RequestWire::Repair(source) => Request::Repair(source),
         RequestWire::Leave(()) => Request::Leave,
@@ -636,6 +640,7 @@ pub(in crate::transport) mod tests {
             any::<u32>().prop_map(Request::SetVersion),
             any::<u64>().prop_map(Request::SetQuota),
             Just(Request::Verify),
+            Just(Request::AcknowledgeReplacedStates),
             any::<u64>().prop_map(Request::Repair),
             prop::collection::vec(any_change(), 0..5).prop_map(Request::ChangeMembers),
             Just(Request::Leave),
