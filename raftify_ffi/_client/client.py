@@ -542,5 +542,10 @@ class RaftServiceClient:
         """
         checked_peers(peers)
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Gives an older release's pickle the attributes that were added since."""
+        RaftServiceClient.__init__(self, *state["_addrs"])
+        vars(self).update(state)
+
     def __repr__(self) -> str:
         return f"<RaftServiceClient of {', '.join(self._addrs)}{', closed' if self._closed else ''}>"
