@@ -1,11 +1,14 @@
-"""Values that release 5ebaf16 has pickled still load, although their classes have moved to other modules."""
+"""Values that earlier releases have pickled still load, although their classes have moved or gained attributes."""
 
+import asyncio
 import pickle
 import subprocess
 import sys
 
 import pytest
+from cluster import one_node
 from locations import DATA
+from pickled_values import ADDR, Reminders, values
 
 RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
@@ -22,3 +25,49 @@ def test_a_pickle_loads_before_the_package_is_imported(name, tmp_path):
     program = f"import pickle; print(repr(pickle.loads(bytes.fromhex({PICKLES[name]!r}))))"
     loaded = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
     assert name in loaded.stdout
+
+
+def recorded(commit):
+    lines = (DATA / "pickles" / f"{commit}.txt").read_text().splitlines()
+    return {name: bytes.fromhex(data) for name, data in map(str.split, lines)}
+
+
+@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16", "f1f01b3"])
+def test_every_public_value_equals_the_one_that_is_built_today(commit):
+    for name, data in recorded(commit).items():
+        if name != "reminders":
+            loaded, built = pickle.loads(data), pickle.loads(pickle.dumps(values()[name]))
+            assert type(loaded) is type(built), name
+            assert repr(loaded) == repr(built) or " object at " in repr(built), name
+            assert [one for one in dir(built) if hasattr(built, one) and not hasattr(loaded, one)] == [], name
+
+
+@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3"])
+def test_a_replicated_object_keeps_its_alarms_and_runs_commands(commit):
+    reminders = pickle.loads(recorded(commit)["reminders"])
+    reminders.remind("middle", 15)
+    assert reminders.raft.index == 3
+    reminders.pass_time(0, 30.0, 3)
+    assert reminders.fired == ["early", "middle", "late"]
+
+
+@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3"])
+async def test_a_client_reaches_a_cluster(commit, tmp_path):
+    async with one_node(tmp_path, Reminders()) as raft:
+        for name in ("BlockingClient", "RaftServiceClient"):
+            data = recorded(commit)[f"raftify_ffi.{name}"]
+            client = pickle.loads(with_address(data, raft.addr))
+            if name == "BlockingClient":
+                await asyncio.to_thread(client.call, Reminders.remind, name, 1000.0)
+                await asyncio.to_thread(client.close)
+            else:
+                async with client:
+                    await client.call(Reminders.remind, name, 1000.0)
+        assert list(raft.store.alarms.times) == ["BlockingClient", "RaftServiceClient"]
+
+
+def with_address(data, addr):
+    """Replaces the recorded address. The frame's header is dropped, because its length changes."""
+    old, new = (bytes([len(one)]) + one.encode() for one in (ADDR, addr))
+    assert old in data
+    return data[:2] + data[11:].replace(old, new)
