@@ -6,8 +6,8 @@
 # tests are built with the same flags (RUST). Otherwise their dependencies would have different features and be
 # recompiled.
 #
-# To keep `make test` to minutes, randomized searches and checks that rarely change rotate between commits.
-# RAFTIFY_TURN selects which of them run.
+# The checks form three tiers: `check`, `test` and `test-deep`. A tier runs the same parts for every commit, and
+# .ci/gate schedules them.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -28,10 +28,10 @@ SOURCES := $(shell find engine capi interop include raftify_ffi -type f \
 	-not -name '*.pyc' -not -name '*.so' -not -name '_native.py' 2>/dev/null) \
 	$(wildcard Cargo.toml Cargo.lock pyproject.toml setup.py MANIFEST.in)
 
-.PHONY: help setup tools lock install demo test test-deep bench bench-stress bench-scale bench-kit bench-parts plots clean rust-fmt rust-lint rust-test sim known-bugs soak fuzz memcheck header wheel symbols py-lint py-types py-test
+.PHONY: help setup tools lock install demo check test test-deep bench bench-stress bench-scale bench-kit bench-parts plots clean rust-fmt rust-lint rust-test sim known-bugs soak fuzz memcheck header wheel symbols py-lint py-types py-test
 
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 20
 
 setup: $(INSTALLED) ## create .venv, then build the package and install it with the test dependencies
 	@echo "ready: make demo, make test, or . $(VENV)/bin/activate"
@@ -67,19 +67,16 @@ dist: $(INSTALLED) ## build wheels, and archives for other languages, in dist/re
 demo: $(INSTALLED) ## run three nodes with a web page whose buttons kill them; Ctrl-C stops it
 	@$(BIN)/raftify_cli demo
 
-test: ## run everything CI runs, report each part's duration, and write the passing commit to target/gate-passed
-	@MAKE=$(MAKE) .ci/gate
+check: ## run the linters, the type checks and the tests that need no real node (5 minutes)
+	@MAKE=$(MAKE) .ci/gate check
 
-test-deep: export RAFTIFY_TURN = all
-test-deep: ## run `test` without rotation, plus slow checks: all known bugs and mistakes, full valgrind, long simulations, the upstream crate (takes hours)
-	@$(MAKE) --no-print-directory test LONG_SEEDS=2000
-	@$(MAKE) --no-print-directory test-upstream
-	@$(MAKE) --no-print-directory test-older
-	@$(MAKE) --no-print-directory test-integrations
-	@$(MAKE) --no-print-directory test-raftify-py
-	@$(MAKE) --no-print-directory sanitize
-	@$(MAKE) --no-print-directory test-dist
-	cargo check --manifest-path fuzz/Cargo.toml --locked
+test: ## run everything CI runs, and write the passing commit to target/gate-passed (15 minutes)
+	@MAKE=$(MAKE) .ci/gate test
+
+DEEP_PARTS := deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging deep-languages \
+	deep-upgrades deep-integrations
+test-deep: ## run all deep-* parts, which `test` leaves out (90 minutes)
+	@MAKE=$(MAKE) .ci/gate deep $(DEEP_PARTS)
 
 bench: $(INSTALLED) ## compare proposals per second with other libraries, which it builds, in alternating windows
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/run.py $(BENCH)
@@ -148,7 +145,7 @@ $(INSTALLED): $(TOOLS) $(SOURCES)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --force-reinstall --no-deps dist/raftify_ffi-*.whl
 	@touch $@
 
-# ---- the parts of `make test`; each can be run alone
+# ---- the steps of the tiers; each can be run alone
 
 rust-fmt: $(TOOLS) ## check the formatting of the Rust code
 	cargo fmt --all --check
@@ -157,9 +154,8 @@ rust-fmt: $(TOOLS) ## check the formatting of the Rust code
 CLIPPY := 1.95.0
 DENY := $(if $(findstring $(CLIPPY),$(shell rustc --version 2>/dev/null)),-D warnings)
 
-# Lints only one variant of the concurrency tests, because all variants share the same sources.
 rust-lint: $(TOOLS) ## run clippy with warnings as errors
-	RAFTIFY_TURN=0/100 cargo clippy $(RUST) --all-targets -- $(DENY)
+	cargo clippy $(RUST) --all-targets -- $(DENY)
 
 # The known bugs are compiled in but disabled by default, so one build serves all tests.
 RUST := --workspace --locked --features raftify-engine/known-bugs
@@ -167,30 +163,32 @@ RUST := --workspace --locked --features raftify-engine/known-bugs
 # optimising.
 PLAIN := --config 'profile.dev.package.raftify-engine.opt-level=0' --config 'profile.dev.package.raftify-core.opt-level=0'
 
+# The seed of the simulator, the property tests and the model checker. Only `deep-seeds` and `soak` change it.
+SEED ?= 1
+export PROPTEST_RNG_SEED = $(SEED)
+export SCHEDULES_SEED = $(SEED)
+# `sim` and `known-bugs` run these two tests.
+SEARCHES := --skip seeds_keep_every_promise --skip every_known_bug_is_found
+
 .PHONY: rust-build
 rust-build: $(TOOLS) ## compile all Rust tests without running them
 	cargo test $(RUST) --no-run --test '*'
 	cargo test $(RUST) --no-run --lib $(PLAIN)
 
-rust-test: $(TOOLS) ## run the unit, simulation, concurrency and C ABI tests, and check that the header is current (dev profile)
+rust-test: $(TOOLS) ## run the unit, scenario, concurrency and C ABI tests, and check that the header is current
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN)
-	cargo test $(RUST) --no-fail-fast --test '*' -- --skip seeds_keep_every_promise --skip every_known_bug_is_found
-
-# The commit determines the seeds and the turn, so each commit tries new seeds and a rerun repeats them.
-COMMIT := $(shell printf %d 0x$$(git rev-parse HEAD 2>/dev/null | cut -c 1-7))
-SIM_BASE ?= $(COMMIT)
-LONG_SEEDS ?= 60
-export RAFTIFY_TURN ?= $(shell echo $$(($(COMMIT) % 4)))/4
-# Selects this turn's word from a list of four, or the whole list with RAFTIFY_TURN=all.
-this_turn = $(if $(findstring /,$(RAFTIFY_TURN)),$(word $(shell echo $$(($(subst /,%,$(RAFTIFY_TURN)) + 1))),$(1)),$(1))
+	cargo test $(RUST) --no-fail-fast --test '*' -- $(SEARCHES)
 
 SIM := cargo test $(RUST) --test sim -- seeds_keep_every_promise --nocapture
 
-sim: $(TOOLS) ## run the simulator with seeds from the commit (or SIM_BASE=time): 1,000 runs of a few seconds in any cluster, LONG_SEEDS of a minute with 3 to 5 nodes
-	RAFTIFY_SIM_BASE=$(SIM_BASE) RAFTIFY_SIM_SEEDS=1000 $(SIM)
-	RAFTIFY_SIM_BASE=$(SIM_BASE) RAFTIFY_SIM_SEEDS=$(LONG_SEEDS) RAFTIFY_SIM_SECONDS=60 $(SIM)
+SIM_SEEDS ?= 500
+LONG_SEEDS ?= 20
 
-known-bugs: $(TOOLS) ## reintroduce this turn's known bugs and check that the simulator finds each (RAFTIFY_TURN=all for every bug)
+sim: $(TOOLS) ## run the simulator from SEED: SIM_SEEDS runs of a few seconds in any cluster, LONG_SEEDS of a minute with 3 to 5 nodes
+	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=$(SIM_SEEDS) $(SIM)
+	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=$(LONG_SEEDS) RAFTIFY_SIM_SECONDS=60 $(SIM)
+
+known-bugs: $(TOOLS) ## reintroduce each known bug of the engine, and check that the simulator finds it
 	cargo test $(RUST) --test known_bugs -- every_known_bug_is_found --nocapture
 
 soak: $(TOOLS) ## run the simulator on all cores for HOURS (default 1) or until a seed fails, and save the shrunk script
@@ -210,17 +208,15 @@ fuzz: $(TOOLS) ## fuzz every decoder, or only TARGETS, for MINUTES (default 1) e
 	done; \
 	[ -z "$$broken" ] || { echo "fuzz: broken promises:$$broken; what broke them lies in fuzz/artifacts"; exit 1; }
 
-# The C ABI's test programs, one per turn.
-CAPI_TESTS := arguments client node fork
-MEMCHECKED = $(call this_turn,$(CAPI_TESTS))
+MEMCHECKED := arguments client node fork
 # Cargo runs test programs through the runner that this platform-specific variable names.
 RUNNER = CARGO_TARGET_$(shell rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')_RUNNER
 
 memcheck: export RAFTIFY_TEST_TICK = 0.2
-memcheck: $(TOOLS) ## run this turn's C ABI tests under valgrind, if it is installed (RAFTIFY_TURN=all for every test)
+memcheck: $(TOOLS) ## run the C ABI tests under valgrind, if it is installed
 	@if command -v valgrind >/dev/null; then \
 		export $(RUNNER)=$(CURDIR)/capi/tests/memcheck.sh; \
-		$(if $(filter arguments,$(MEMCHECKED)),cargo test $(RUST) --lib $(PLAIN);) \
+		cargo test $(RUST) --lib $(PLAIN); \
 		cargo test $(RUST) $(MEMCHECKED:%=--test %); \
 	elif [ "$(CI)" = true ]; then echo "memcheck: valgrind is not installed, and CI=true does not allow skipping it" >&2; exit 1; \
 	else echo "memcheck: skipped, valgrind is not installed"; fi
@@ -246,34 +242,27 @@ test-upstream: $(TOOLS) ## regenerate tests/data/upstream with the raftify 0.1.x
 # The releases whose nodes and clients interoperate with the current code. Each is built once, and they share
 # compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
 # sources the current time.
-OLDER := 6caa62d 5ebaf16
+OLDER := 6caa62d 5ebaf16 f1f01b3
 $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	rm -rf $(@D)
 	mkdir -p $(@D)
 	git archive $* | tar -xm -C $(@D)
-	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi --target-dir $(dir $(@D))target
+	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(PLAIN) --target-dir $(dir $(@D))target
 	cp $(dir $(@D))target/debug/libraftify_capi.[sd][oy]* $(@D)/raftify_ffi
 	$(BIN)/python $(@D)/raftify_ffi/_build_ffi.py
 	@touch $@
 
 .PHONY: test-older
 test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## test rolling upgrades from earlier releases, which are built from the git history
-	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest tests/compat/test_older_release.py
+	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest -n 3 tests/compat/test_older_release*.py
 
-.PHONY: test-integrations test-integrations-quick
+.PHONY: test-integrations
 test-integrations: $(INSTALLED) ## run the integrated frameworks' own test suites, from their source distributions, against our nodes
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations --asyncio
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations celery
-	RAFTIFY_TURN=all $(BIN)/pytest tests/contrib/test_celery_failures.py -n 3
 	$(BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations
-
-test-integrations-quick: $(INSTALLED) ## the slice of test-integrations that `make test` runs
-	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations --quick $(firstword $(call this_turn,kombu celery kombu celery))
-	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations test/dialect/test_suite.py test/orm/test_transaction.py \
-		-k 'LastrowidTest or RowCountTest or AutocommitIsolationTest or CleanSavepointTest or RollbackRecoverTest'
-	$(BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations --quick $(sort $(call this_turn,apscheduler django limits apscheduler))
 
 .PHONY: test-raftify-py
 test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client programs against current nodes
@@ -315,24 +304,18 @@ docs: $(DOCS_ENV)/.tools $(INSTALLED) ## build the searchable documentation site
 	RAFTIFY_PYTHON=$(BIN)/python NO_MKDOCS_2_WARNING=1 $(DOCS_ENV)/bin/mkdocs build --strict
 	@echo "to read it, run: $(PYTHON) -m http.server --bind 127.0.0.1 --directory target/site"
 
-# The environments of the Python suite, one per turn:
+# The environments of the Python tests:
 #   default  .venv
 #   newest   the newest supported Python
 #   oldest   the oldest supported Python
 #   lowest   the oldest supported Python, with the lowest dependency versions that pyproject.toml allows
-TEST_ENVS := default newest oldest lowest
+TEST_ENV ?= default
 ENVS ?= $(VENV)/envs
 env_dir = $(if $(filter default,$(1)),$(VENV),$(ENVS)/$(1))
 env_python = $(if $(filter newest,$(1)),$(NEWEST_PYTHON),$(OLDEST_PYTHON))
-# Outside CI, a turn whose Python is not installed uses the default environment.
-or_default = $(if $(or $(filter default,$(1)),$(filter true,$(CI)),$(shell .ci/python $(call env_python,$(1)))),$(1),\
-	$(info Using the default environment instead of $(1).)default)
-TEST_ENV ?= $(sort $(foreach env,$(call this_turn,$(TEST_ENVS)),$(call or_default,$(env))))
-# $(call each_env,TARGET) makes TARGET-ENV for each chosen environment.
-each_env = for env in $(TEST_ENV); do \
-	[[ " $(TEST_ENVS) " = *" $$env "* ]] || { echo "TEST_ENV=$$env is unknown; choose from: $(TEST_ENVS)" >&2; exit 1; }; \
-	$(MAKE) --no-print-directory $(1)-$$env; done
-PYTEST_ARGS ?= tests -n 6 --durations=30
+ifeq ($(filter $(TEST_ENV),default newest oldest lowest),)
+$(error TEST_ENV=$(TEST_ENV) is unknown; choose default, newest, oldest or lowest)
+endif
 
 $(ENVS)/%/.tools: tests/requirements.txt tests/requirements-lowest.txt
 	@echo "creating $(@D)"
@@ -345,18 +328,72 @@ $(ENVS)/%/.installed: $(ENVS)/%/.tools $(INSTALLED)
 	@touch $@
 
 .PRECIOUS: $(ENVS)/%/.tools
-.PHONY: py-env $(TEST_ENVS:%=py-env-%) $(TEST_ENVS:%=py-test-%)
 
-py-env: ## create the environment for py-test, and collect the tests in it
-	+@$(call each_env,py-env)
+# Tests with real nodes mostly wait, so six processes help even on two cores.
+PYTEST = RAFTIFY_TEST_PROFILE=release $(<D)/bin/pytest -q -n 6 --durations=10
+PYTEST_ARGS ?= -m 'not deep'
+SMOKE_ENVS := oldest newest
 
-py-test: ## pytest against the installed wheel, in this turn's environment or in TEST_ENV (default, newest, oldest, lowest)
-	+@$(call each_env,py-test)
+.PHONY: py-collect py-unit py-smoke
 
-.SECONDEXPANSION:
 # Collecting caches the bytecode of the tests, which every pytest worker would otherwise compile for itself.
-$(TEST_ENVS:%=py-env-%): py-env-%: $$(call env_dir,$$*)/.installed
-	PYTHONDONTWRITEBYTECODE= $(<D)/bin/pytest tests --collect-only --quiet | tail -n 5
+py-collect: $(INSTALLED)
+	PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only --quiet | tail -n 5
 
-$(TEST_ENVS:%=py-test-%): py-test-%: $$(call env_dir,$$*)/.installed
-	RAFTIFY_TEST_PROFILE=release $(<D)/bin/pytest $(PYTEST_ARGS)
+py-unit: $(INSTALLED) ## run the Python tests that need no real node
+	$(PYTEST) -n 2 -m 'unit and not deep'
+
+py-test: $(call env_dir,$(TEST_ENV))/.installed ## run the main Python suite against the installed wheel, in TEST_ENV (default, newest, oldest, lowest)
+	$(PYTEST) $(PYTEST_ARGS)
+
+py-smoke: ## run the smoke tests on the oldest and the newest Python
+	@for env in $(SMOKE_ENVS); do \
+		python=$(OLDEST_PYTHON); [ $$env = oldest ] || python=$(NEWEST_PYTHON); \
+		if [ "$(CI)" != true ] && ! .ci/python $$python >/dev/null; then echo "py-smoke: skipped Python $$python"; continue; fi; \
+		$(MAKE) --no-print-directory py-test TEST_ENV=$$env PYTEST_ARGS="-n 3 -m smoke"; \
+	done
+
+# ---- the parts of `make test-deep`; each can be run alone
+
+.PHONY: $(DEEP_PARTS)
+
+deep-newest: ## the main Python suite on the newest Python
+	@$(MAKE) --no-print-directory py-test TEST_ENV=newest
+
+deep-oldest: ## the main Python suite on the oldest Python, with the locked and then with the lowest dependency versions
+	@$(MAKE) --no-print-directory py-test TEST_ENV=oldest
+	@$(MAKE) --no-print-directory py-test TEST_ENV=lowest
+
+# The deep tests in these paths belong to other parts. `deep-slow` runs all the rest.
+KIT_SIMULATOR := tests/kit/test_kit_simulator.py
+LANGUAGES := tests/examples/test_examples.py
+PACKAGING := tests/release
+UPGRADES := $(wildcard tests/compat/test_older_release*.py)
+
+deep-slow: $(INSTALLED) ## the Python tests that take too long for `make test`
+	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES))
+
+deep-seeds: SEED := $(shell date +%s)
+deep-seeds: $(INSTALLED) ## both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
+	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
+	@$(MAKE) --no-print-directory sim SEED=$(SEED) SIM_SEEDS=2000 LONG_SEEDS=60
+	cargo test $(RUST) --no-fail-fast --lib $(PLAIN)
+	TEST_SEED=$(SEED) $(PYTEST) -m seeded
+	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=400 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
+
+deep-known-bugs: known-bugs $(INSTALLED) ## check that both simulators and the model checker find their known bugs
+	cargo test $(RUST),raftify-concurrency-tests/mistakes --lib $(PLAIN) found::
+	$(BIN)/pytest -q -n 2 -m deep $(KIT_SIMULATOR)
+
+deep-memory: memcheck sanitize ## the C ABI under valgrind and AddressSanitizer
+
+deep-packaging: $(INSTALLED) test-dist ## the source distribution, the wheels on every Python, `make install`, and the fuzz targets' build
+	$(PYTEST) -m deep $(PACKAGING)
+	cargo check --manifest-path fuzz/Cargo.toml --locked
+
+deep-languages: $(INSTALLED) ## the examples in C, C++, Go, Java and JavaScript
+	$(PYTEST) $(LANGUAGES)
+
+deep-upgrades: test-older test-upstream test-raftify-py ## rolling upgrades from every release, and interoperation with raftify and raftify-py
+
+deep-integrations: test-integrations ## the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django and limits

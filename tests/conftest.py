@@ -69,6 +69,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if not config.pluginmanager.has_plugin("raftify"):  # the entry point of an installed package names it
         config.pluginmanager.register(importlib.import_module("_raftify_pytest"), "raftify")
     config.pluginmanager.import_plugin("skips")
+    config.pluginmanager.import_plugin("tiers")
     # This is the real stderr, even if pytest captures it later.
     config.stash[_stderr] = os.dup(2)
 

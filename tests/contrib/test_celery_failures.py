@@ -11,7 +11,6 @@ from celery import chord
 from celery.exceptions import BackendGetMetaError
 from celery_cluster import PATIENCE_S, app_for, cluster_of, kill_group, wait_until
 from kombu.exceptions import OperationalError
-from turns import in_turns
 
 from raftify_ffi import kit
 
@@ -24,9 +23,7 @@ def is_empty(url: str) -> bool:
         return shared.queue("celery").counts()[:4] == (0, 0, 0, 0)
 
 
-@pytest.mark.parametrize(
-    "pool", [pytest.param("prefork", marks=in_turns(0, 2)), pytest.param("threads", marks=in_turns(1, 3))]
-)
+@pytest.mark.parametrize("pool", ["prefork", pytest.param("threads", marks=pytest.mark.deep)])
 def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path) -> None:
     with cluster_of(3, tmp_path) as cluster, app_for(url := cluster.url()) as app:
         run = app.signature("run")
@@ -112,7 +109,7 @@ def test_a_publish_that_is_retried_after_an_unknown_outcome_is_enqueued_once(tmp
         assert errors and shared.queue("celery").counts().waiting == 2
 
 
-@in_turns(2)
+@pytest.mark.deep
 def test_an_idle_worker_reports_an_outage_and_reconnects(tmp_path: Path) -> None:
     with cluster_of(1, tmp_path) as cluster, app_for(cluster.url()) as app:
         worker = cluster.worker(cluster.url(timeout=1), "threads")
@@ -123,7 +120,7 @@ def test_an_idle_worker_reports_an_outage_and_reconnects(tmp_path: Path) -> None
         assert app.signature("run").delay("after").get(PATIENCE_S) == "after"
 
 
-@in_turns(0, 1)
+@pytest.mark.deep
 def test_beat_continues_after_a_scheduler_and_the_leader_are_killed(tmp_path: Path) -> None:
     with cluster_of(3, tmp_path) as cluster, kit.connect_blocking(url := cluster.url()) as shared:
         first = cluster.celery(url, "beat")
@@ -141,7 +138,7 @@ def test_beat_continues_after_a_scheduler_and_the_leader_are_killed(tmp_path: Pa
         assert ticks - 3 <= sent <= ticks  # each killed scheduler may have claimed a tick without sending it
 
 
-@in_turns(0, 1)
+@pytest.mark.deep
 def test_a_gevent_worker_is_rejected(tmp_path: Path) -> None:
     with cluster_of(1, tmp_path) as cluster:
         worker = cluster.worker(cluster.url(), "gevent")

@@ -13,14 +13,13 @@ import pytest
 from locations import ROOT
 from processes import free_ports
 from skips import need
-from turns import in_turns
 
 BENCHES = ROOT / "benches"
 #: Compiling raftify-py takes minutes, so it is measured only where it has been built already.
 RAFTIFY_PY = ["raftify-py"] if (BENCHES / "out/peers/raftify/.installed").exists() else []
 #: The packages of the other libraries have to be fetched and compiled first.
 PATIENCE = 600.0
-pytestmark = pytest.mark.hangs_after(PATIENCE)
+pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(PATIENCE)]
 
 
 def run(arguments: list[str], data: Path, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -48,7 +47,6 @@ def run(arguments: list[str], data: Path, **environment: str) -> subprocess.Comp
                 # These run in the process of the Go example, because they share its cache of
                 # compiled packages.
                 pytest.mark.xdist_group("go"),
-                in_turns(),
             ],
         ),
     ],
@@ -96,14 +94,12 @@ def test_what_programs_share_is_measured(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
-@in_turns(1)
 def test_typed_calls_are_compared_with_proposals(tmp_path: Path) -> None:
     done = run(["run.py", "--only", "128x16", "--windows", "1", "python", "python-call"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.count("times the rate of propose") == 2, done.stdout
 
 
-@in_turns(3)
 def test_blocking_calls_are_measured(tmp_path: Path) -> None:
     done = run(["-m", "kit", "--only", "blocking", "--windows", "1", "raftify"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr

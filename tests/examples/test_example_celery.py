@@ -12,17 +12,17 @@ from pathlib import Path
 from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
+import pytest
 from celery_cluster import PATIENCE_S, kill_group, wait_until
 from locations import ROOT
 from processes import Process, free_ports
-from turns import in_turns
 
 from raftify_ffi import kit
 
 EXAMPLE = ROOT / "examples" / "celery"
 
 
-@in_turns(2, 3)
+@pytest.mark.deep
 def test_an_order_is_packed_and_beat_restocks(tmp_path: Path) -> None:
     ports = dict(zip(["7001", "7002", "7003", "8001"], map(str, free_ports(4))))
 

@@ -21,9 +21,10 @@ from installed import install
 from locations import PROGRAMS, ROOT
 from processes import Process, free_ports, run_command
 from skips import need
-from turns import in_turns
 
 from raftify_ffi._ffi.library import library_path
+
+pytestmark = pytest.mark.deep
 
 EXAMPLES = ROOT / "examples"
 # The programs are built wherever the library is: also in a directory with a blank in its name.
@@ -93,9 +94,8 @@ def in_one_process(make: Callable[[Path], Program]) -> Any:
     """Runs all tests of a program in one process, so that it is built once. The static library is
     built in the process of everything else that cargo builds, because they would wait for each other.
     """
-    is_static = make is c_static
-    marks = [pytest.mark.xdist_group("cargo" if is_static else make.__name__), *([in_turns(1, 3)] if is_static else [])]
-    return pytest.param(make, marks=marks, id=make.__name__)
+    group = "cargo" if make is c_static else make.__name__
+    return pytest.param(make, marks=pytest.mark.xdist_group(group), id=make.__name__)
 
 
 _built: dict[str, Program] = {}

@@ -1,10 +1,9 @@
 """Runs kombu's or Celery's own integration tests against a node of `raftify_cli serve`.
 
-    python tests/integrations/celery_suites.py DIRECTORY kombu|celery [--quick] [--redis] [--shards N] [PYTEST_ARGUMENT]...
+    python tests/integrations/celery_suites.py DIRECTORY kombu|celery [--redis] [--shards N] [PYTEST_ARGUMENT]...
 
 The suites come from the source distributions that requirements.txt pins, which are unpacked in DIRECTORY. `--redis` runs
-them on Redis instead, for comparison. Celery's tests record what their tasks did in Redis, so they need redis-server,
-except for the slice that `--quick` selects.
+them on Redis instead, for comparison. Celery's tests record what their tasks did in Redis, so they need redis-server.
 """
 
 from __future__ import annotations
@@ -37,10 +36,6 @@ SUITES = {
         "-pcelery_plugin",
         *(f"t/integration/test_{name}.py" for name in CELERY_FILES),
     ],
-}
-QUICK = {
-    "kombu": "test_Message or test_Priority or test_fanout or test_topic",
-    "celery": "test_simple_chain or test_eager_chord_inside_task or test_chord_in_chain_with_args or (test_inspect and test_ping)",
 }
 #: Celery's tests spend most of their time waiting for replies from workers, so several shards run at a time.
 DEFAULT_SHARDS = 4
@@ -75,7 +70,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(usage=__doc__, allow_abbrev=False)
     parser.add_argument("directory", type=Path)
     parser.add_argument("suite", choices=SUITES)
-    parser.add_argument("--quick", action="store_true")
     parser.add_argument("--redis", action="store_true")
     parser.add_argument("--shards", type=int, default=DEFAULT_SHARDS)
     args, extra = parser.parse_known_args()
@@ -83,9 +77,9 @@ def main() -> int:
     command = [sys.executable, "-m", "pytest", "-q", "-rfE", "--disable-warnings", "-pno:cacheprovider"]
     command += ["-c", os.devnull, "--rootdir", str(root), "-o", "python_classes=test_*", *SUITES[args.suite]]
     command += ["-o", "faulthandler_timeout=600", "-o", "faulthandler_exit_on_timeout=true"]
-    command += [*(["-k", QUICK[args.suite]] if args.quick else []), *extra]
-    needs_redis = args.redis or (args.suite == "celery" and not args.quick)
-    shards = args.shards if args.suite == "celery" and not args.quick else 1
+    command += extra
+    needs_redis = args.redis or args.suite == "celery"
+    shards = args.shards if args.suite == "celery" else 1
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # so that the servers are stopped too
     with contextlib.ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory()))

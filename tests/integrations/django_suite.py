@@ -7,8 +7,6 @@ import django
 from django.conf import settings
 
 CACHE = {"BACKEND": "raftify_ffi.contrib.django.RaftifyCache", "LOCATION": os.environ["SUITE_URL"]}
-#: The tests that sleep until keys expire.
-SLOW = ("test_expiration", "test_touch", "test_forever_timeout", "test_set_many_expiration")
 
 settings.configure(
     CACHES={"default": CACHE},
@@ -43,6 +41,4 @@ class OurSessionEngineTests(session_tests.CacheSessionTests):
 
 
 if __name__ == "__main__":
-    for name in SLOW if "--quick" in sys.argv else ():
-        setattr(CacheTests, name, None)
     sys.exit(bool(DiscoverRunner().run_tests(["__main__"])))

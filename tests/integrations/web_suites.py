@@ -1,10 +1,9 @@
 """Runs the test suites of APScheduler, Django and limits against a node of `raftify_cli serve`.
 
-    python tests/integrations/web_suites.py DIRECTORY [--quick] [apscheduler | django | limits]...
+    python tests/integrations/web_suites.py DIRECTORY [apscheduler | django | limits]...
 
 The suites come from the source distributions that requirements.txt pins, which are unpacked in DIRECTORY. The files
-`*_suite.py` select the tests that apply to every backend, and point them at the node. `--quick` leaves out the tests
-that sleep or depend on the speed of the machine.
+`*_suite.py` select the tests that apply to every backend, and point them at the node.
 """
 
 from __future__ import annotations
@@ -23,24 +22,20 @@ from sdists import sources  # noqa: E402
 
 PYTEST = ["-m", "pytest", "-q", "-rfE", "--noconftest", "-c", "pytest.ini", "--disable-warnings"]
 PYTEST_INI = "[pytest]\nasyncio_mode = auto\nasyncio_default_fixture_loop_scope = function\n"
-#: By project: the folder to import its tests from, the command, and the arguments for `--quick`.
+#: By project: the folder to import its tests from, and the command.
 SUITES = {
-    "apscheduler": (".", [*PYTEST, HERE / "apscheduler_suite.py"], []),
-    "django": ("tests", [HERE / "django_suite.py"], ["--quick"]),
-    "limits": (
-        ".",
-        [*PYTEST, "-p", "pytest_asyncio.plugin", HERE / "limits_suite.py"],
-        ["-k", "Storages and not expiry"],
-    ),
+    "apscheduler": (".", [*PYTEST, HERE / "apscheduler_suite.py"]),
+    "django": ("tests", [HERE / "django_suite.py"]),
+    "limits": (".", [*PYTEST, "-p", "pytest_asyncio.plugin", HERE / "limits_suite.py"]),
 }
 
 
-def main(directory: str, *arguments: str) -> int:
+def main(directory: str, *names: str) -> int:
     failed = []
     with tempfile.TemporaryDirectory() as work, kit_nodes(Path(work)) as nodes:
         Path(work, "pytest.ini").write_text(PYTEST_INI)
-        for name in [argument for argument in arguments if argument != "--quick"] or SUITES:
-            folder, command, quick = SUITES[name]
+        for name in names or SUITES:
+            folder, command = SUITES[name]
             tests = sources(name, Path(directory), isolated=name != "django") / folder
             environment = {
                 **os.environ,
@@ -48,8 +43,7 @@ def main(directory: str, *arguments: str) -> int:
                 "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
                 "SUITE_URL": nodes.url(name),
             }
-            command = [sys.executable, *command, *(quick if "--quick" in arguments else [])]
-            if subprocess.run(command, cwd=work, env=environment, check=False).returncode:
+            if subprocess.run([sys.executable, *command], cwd=work, env=environment, check=False).returncode:
                 failed.append(name)
     if failed:
         print(f"failed: {', '.join(failed)}", file=sys.stderr)

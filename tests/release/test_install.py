@@ -14,13 +14,12 @@ import pytest
 from installed import ROOT, example, install
 from processes import free_ports, run_command
 from skips import need
-from turns import in_turns
 
 # The static library is built once, by the process that also builds the example in C with it.
 pytestmark = [
     pytest.mark.xdist_group("cargo"),
     pytest.mark.hangs_after(600),  # they compile
-    in_turns(1, 3),
+    pytest.mark.deep,
     pytest.mark.skipif(sys.platform != "linux", reason="there is no static library on this system"),
 ]
 

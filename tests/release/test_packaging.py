@@ -22,7 +22,6 @@ import pytest
 from locations import ROOT
 from processes import run_command
 from skips import need, not_applicable
-from turns import in_turns
 from wheels import installed, new_environment, run, smoke
 
 import raftify_ffi
@@ -112,11 +111,8 @@ def test_nothing_of_upstreams_is_in_the_library(library: Path) -> None:
 # ---- where it runs
 
 
-@pytest.mark.parametrize(
-    "minor",
-    [pytest.param(OLDEST, id=f"3.{OLDEST}")]  # what fails there works elsewhere
-    + [pytest.param(minor, marks=in_turns(minor % 4), id=f"3.{minor}") for minor in range(OLDEST + 1, NEWEST + 1)],
-)
+@pytest.mark.deep
+@pytest.mark.parametrize("minor", range(OLDEST, NEWEST + 1), ids="3.{}".format)
 def test_the_wheel_serves_on_every_python_that_is_installed(wheel: Path, tmp_path: Path, minor: int) -> None:
     found = run_command([str(ROOT / ".ci" / "python"), f"3.{minor}"], ROOT)
     if found.returncode:
@@ -157,6 +153,7 @@ def sdist(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @from_sdist
+@pytest.mark.deep
 def test_the_sdist_holds_all_that_a_build_needs_and_nothing_that_was_built(sdist: Path) -> None:
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
@@ -206,7 +203,7 @@ def from_source(sdist: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 
 @from_sdist
-@in_turns(0)
+@pytest.mark.deep
 def test_pip_install_builds_from_source_with_rust_cc_and_python_alone(from_source: Path, tmp_path: Path) -> None:
     assert installed(from_source) <= NEEDED
     smoke(from_source, tmp_path)
@@ -214,7 +211,7 @@ def test_pip_install_builds_from_source_with_rust_cc_and_python_alone(from_sourc
 
 @from_sdist
 @pytest.mark.hangs_after(1800)
-@in_turns(2)
+@pytest.mark.deep
 def test_pip_install_takes_the_address_of_a_git_repository(tmp_path: Path) -> None:
     if run_command(["git", "rev-parse", "HEAD"], ROOT).returncode:
         not_applicable("these sources lie in no git repository")

@@ -1,6 +1,6 @@
 """Why a test may be skipped, and a pytest plugin that enforces it under `CI=true`.
 
-A test that does not apply (another platform, Python version, turn or make target) uses a `skipif` mark or calls
+A test that does not apply (another platform, Python version or make target) uses a `skipif` mark or calls
 `not_applicable`. Any other skip, such as `need`, `pytest.skip` or `pytest.importorskip`, means that the machine lacks
 a tool. It stays a skip on a developer's machine and is a failure in CI.
 """
