@@ -28,11 +28,12 @@ def warnings_of(interface: Interface) -> list[str]:
     return [f"{where}: {warning}" for where, kind in places for warning in kind.warnings]
 
 
-def problems_of_upgrade(old: Interface, new: Interface) -> list[str]:
+def problems_of_upgrade(old: Interface, new: Interface, is_old_strict: bool) -> list[str]:
     """Returns the reasons why a version must not be activated. Callers of a part send no version, so its commands must
     keep their enum values.
     """
-    problems = []
+    # Release 0.2.0 rejects every version with warnings, and its logs must replay. It never ran a strict one.
+    problems = [] if is_old_strict and warnings_of(old) else warnings_of(new)
     for name in sorted(old.part_commands.keys() & new.part_commands.keys()):
         before, now = (enums_of_command(name, one.part_commands[name]) for one in (old, new))
         problems += [f"{change}; keep its value, or rename the command" for change in renumbered(before, now)]

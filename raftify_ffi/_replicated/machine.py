@@ -393,7 +393,7 @@ class Machine:
     async def _upgrade_to(self, new: Interface) -> None:
         old, old_state, moment = self.interface, self.state, self._moment
         strict = new.format >= 2
-        if strict and (problems := problems_of_upgrade(old, new)):
+        if strict and (problems := problems_of_upgrade(old, new, self.versions.strict)):
             raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
         for _ in reset_added_fields(old, old_state):
             await self._rest()
@@ -442,7 +442,8 @@ class Machine:
         checked first.
         """
         self._rested = time.monotonic()
-        read_back = ReadBack(new, "strict" if strict else "lenient", {})
+        # Release 0.2.0 rejects a new state with time zones, and its logs must replay.
+        read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=False)
         try:
             async for _ in await captured(read_back, state, 0, 0.0, self.versions, self._rest):
                 pass

@@ -26,9 +26,15 @@ class ReadBack:
     """
 
     def __init__(
-        self, interface: Interface, mode: Literal["strict", "lenient", "initial"], changes: dict[str, str]
+        self,
+        interface: Interface,
+        mode: Literal["strict", "lenient", "initial"],
+        changes: dict[str, str],
+        *,
+        keeps_zones: bool = True,
     ) -> None:
         self.interface = interface
+        self.keeps_zones = keeps_zones
         self._mode = mode
         #: A description of the first tolerated change in each field.
         self._changes = changes
@@ -41,7 +47,7 @@ class ReadBack:
         """Encodes a field or a piece of one, and verifies it if `check` is set. Raises a `TypeError` that names the field."""
         try:
             # In the other modes, older releases must be able to read the result.
-            zoned = codec.encode_zones(value) if self._mode == "strict" else None
+            zoned = codec.encode_zones(value) if self._mode == "strict" and self.keeps_zones else None
             if not check:
                 return zoned or codec.encode(value)
             data, restored = codec.round_trip(value, keep_ints=True)

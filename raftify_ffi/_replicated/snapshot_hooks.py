@@ -42,7 +42,8 @@ def has_hook(record: Any) -> bool:
 def check_hook(read_back: ReadBack, field: Field, splitter: Splitter, shape: Shape, record: Any) -> Iterator[bytes]:
     """Yields empty bytes between its steps. It reports through `read_back`, which may raise."""
     with suppress(Exception):
-        yield from _Copy(ReadBack(read_back.interface, "strict", {}), field, splitter, True).run(shape, record)
+        strict = ReadBack(read_back.interface, "strict", {}, keeps_zones=read_back.keeps_zones)
+        yield from _Copy(strict, field, splitter, True).run(shape, record)
         return
     yield from _Copy(read_back, field, splitter, False).run(shape, record)
 

@@ -153,16 +153,27 @@ async def test_an_existing_cluster_starts_with_a_warning(caplog: Any) -> None:
     assert re.search(f"WARNING .*{LOSSY_INITIAL_STATE}", caplog.text)
 
 
-@pytest.mark.parametrize("first", [HallV1, Hall], ids=["a new version", "a new cluster"])
-async def test_pydantic_dataclasses_work_with_a_warning(first: Any, tmp_path: Path, caplog: Any) -> None:
-    async with one_node(tmp_path, first()) as raft:
-        await raft.within(60.0).call(first.count)
-    for row in (1, 2):
-        async with Raft.build(1, raft.addr, Hall(), quick_config(tmp_path)) as again:
-            await again.set_version(2, timeout=60)
-            assert await again.within(60.0).call(Hall.book, Seat(row)) == [Seat(1), Seat(2)][:row]
-            await again.snapshot()
+class LargerHall(Hall, name="Hall", version=3, before=Hall):
+    def upgrade(self, old: Hall) -> None:
+        self.seats = [*old.seats, Seat(9)]
+
+
+async def test_pydantic_dataclasses_work_in_a_new_cluster_and_its_later_versions(tmp_path: Path, caplog: Any) -> None:
+    async with one_node(tmp_path, Hall()) as raft:
+        assert await raft.within(60.0).call(Hall.book, Seat(1)) == [Seat(1)]
+        await raft.snapshot()
     assert re.search(r"WARNING .*Hall\.book\(seat\): Seat is a pydantic dataclass", caplog.text)
+    async with Raft.build(1, raft.addr, LargerHall(), quick_config(tmp_path)) as again:
+        await again.set_version(3, timeout=60)
+        assert await again.within(60.0).call(LargerHall.book, Seat(2)) == [Seat(1), Seat(9), Seat(2)]
+
+
+async def test_a_version_that_introduces_pydantic_dataclasses_stays_rejected_as_in_0_2_0() -> None:
+    machine = Machine(Hall())
+    machine.restore(await Replica(HallV1).snapshot())
+    with pytest.raises(TypeError, match=r"version 1 of Hall stays active: Hall\.seats: Seat is a pydantic dataclass"):
+        await machine.upgrade(2, 10, 2)
+    assert machine.interface.version == 1
 
 
 class Cart(Replicated):

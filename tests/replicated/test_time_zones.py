@@ -127,3 +127,21 @@ async def test_a_new_cluster_follows_daylight_saving_time_after_a_restart(tmp_pa
         await raft.snapshot()
     async with Raft.build(1, raft.addr, Calendar(), quick_config(tmp_path)) as again:
         assert await again.within(30).call(Calendar.in_summer) == "2024-07-01T09:00:00+02:00"
+
+
+class InParis(Replicated, name="Calendar", version=3, before=Calendar):
+    opens: datetime
+
+    def __init__(self) -> None:
+        self.opens = datetime(2024, 1, 1)
+
+    def upgrade(self, old: Calendar) -> None:
+        self.opens = TIMES[0]
+
+
+async def test_an_upgrade_that_returns_a_zone_stays_rejected_as_in_0_2_0() -> None:
+    machine = Machine(InParis())
+    machine.restore(await Replica(Calendar).snapshot())
+    with pytest.raises(TypeError, match=r"version 2 of Calendar stays active: InParis\.opens holds .*Europe/Paris"):
+        await machine.upgrade(3, 10, 2)
+    assert machine.interface.version == 2

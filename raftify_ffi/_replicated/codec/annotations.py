@@ -93,7 +93,7 @@ class Kind(NamedTuple):
     named_tuples: bool
     #: The enums in it, by their path within the type. Each maps member names to values as JSON.
     enums: dict[str, dict[str, str]]
-    #: What a node logs about the type when it starts.
+    #: What a node logs about the type when it starts. A rejected activation logs this text, so it must not change.
     warnings: tuple[str, ...]
     #: Whether it is a plain scalar or a union of them, with or without limits.
     scalar: bool
@@ -217,8 +217,8 @@ class _Look:
                 )
             if any(hasattr(cls, marker) for marker in ("__pydantic_validator__", "__pydantic_model__")):
                 self.warnings.append(
-                    f"{cls.__name__} is a pydantic dataclass, which is only validated where it is created, and not when "
-                    "a node decodes it; to enforce a constraint for every caller, use Annotated[..., msgspec.Meta(...)]"
+                    f"{cls.__name__} is a pydantic dataclass, whose validators and constraints do not run on the nodes; use a "
+                    "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"
                 )
             self.sparse = True
             self.unassigned |= not all(field.init for field in dataclasses.fields(cls))
