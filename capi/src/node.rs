@@ -233,7 +233,8 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "stopped". "error" is the reason why the node stopped or is kept out of its cluster, or null.
 /// "held_index" is the last index that was in the node's log at startup. "release" is the version of the
 /// library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
-/// node's certificate or one of its intermediates expires, in seconds since 1970.
+/// node's certificate or one of its intermediates expires, in seconds since 1970, and "certificate_renewal_due" is
+/// when the warnings about that begin.
 ///
 /// "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
 /// lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for

@@ -5,13 +5,19 @@ from __future__ import annotations
 from typing import Final
 
 _DAY_S: Final = 86_400
-_WARNING_DAYS: Final = 30
+#: The warning period for a node of an older release, which does not report when renewal is due.
+_DEFAULT_WARNING_S: Final = 30 * _DAY_S
 
 
-def certificate_warning(node_id: int, expires: float, now: float) -> str:
-    """Returns the warning, or an empty string if there is enough time left. Both times are Unix times."""
-    if expires - now >= _WARNING_DAYS * _DAY_S:
+def certificate_warning(node_id: int, expires: float, renewal_due: float | None, now: float) -> str:
+    """Returns the warning, or an empty string if there is enough time left. All times are Unix times."""
+    if now < (expires - _DEFAULT_WARNING_S if renewal_due is None else renewal_due):
         return ""
-    days = int((expires - now) // _DAY_S)
-    when = "has expired" if expires <= now else f"expires in {days} days" if days > 1 else "expires within 2 days"
+    left = expires - now
+    if left <= 0:
+        when = "has expired"
+    elif left <= 3600:
+        when = "expires within an hour"
+    else:
+        when = f"expires in {left // _DAY_S:.0f} days" if left >= 2 * _DAY_S else "expires within 2 days"
     return f"the certificate of node {node_id} {when}; replace its files, which needs no restart"

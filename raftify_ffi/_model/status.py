@@ -136,6 +136,8 @@ class Status:
     release: str | None = None
     #: When the node's certificate chain expires, as a Unix time. None without TLS.
     certificate_expires: int | None = None
+    #: When the warnings about `certificate_expires` begin. None without TLS, or if the node is too old to report it.
+    certificate_renewal_due: int | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
@@ -152,6 +154,7 @@ class Status:
             "quota",
             "release",
             "certificate_expires",
+            "certificate_renewal_due",
         ):
             if facts[name] is None:
                 del facts[name]
@@ -192,6 +195,7 @@ class Status:
             quota=_quota(facts.get("quota")),
             release=facts.get("release"),
             certificate_expires=facts.get("certificate_expires"),
+            certificate_renewal_due=facts.get("certificate_renewal_due"),
         )
 
 

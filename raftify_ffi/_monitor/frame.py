@@ -43,7 +43,9 @@ def _warnings(status: Status, now: float) -> list[str]:
         "the members' states differ; for details, run raftify_cli status" if differs else "",
         "a snapshot replaced a state that differed; for details, run raftify_cli status" if replaced else "",
         quota_warning(quota.size, quota.limit, quota.enforced, status.addr) if quota else "",
-        certificate_warning(status.node_id, expires, now) if expires is not None else "",
+        certificate_warning(status.node_id, expires, status.certificate_renewal_due, now)
+        if expires is not None
+        else "",
     ]
 
 

@@ -124,6 +124,10 @@ def metrics_of(
         page.add_one("disk_free_bytes", "gauge", "The space that is available on that file system.", disk.free)
     if (expires := status.certificate_expires) is not None:
         page.add_one("certificate_expiry_timestamp_seconds", "gauge", "When the node's certificate expires.", expires)
+    if (due := status.certificate_renewal_due) is not None:
+        page.add_one(
+            "certificate_renewal_timestamp_seconds", "gauge", "When the node's certificate is due for renewal.", due
+        )
     if status.release is not None:
         page.add(
             "release_info", "gauge", "The release that the node runs.", [("", label("release", status.release), 1)]

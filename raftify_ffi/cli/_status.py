@@ -127,8 +127,8 @@ class View:
         expiring: list[str] = []
         now = time.time()
         for status in self.statuses:
-            expires = status.get("certificate_expires")
-            if expires is not None and (text := certificate_warning(status["node_id"], expires, now)):
+            expires, due = status.get("certificate_expires"), status.get("certificate_renewal_due")
+            if expires is not None and (text := certificate_warning(status["node_id"], expires, due, now)):
                 (expired if expires <= now else expiring).append(text)
         return expired, expiring
 

@@ -30,9 +30,19 @@ def test_the_table_shows_the_release_of_every_member(capsys: pytest.CaptureFixtu
         (-1, False, "the certificate of node 2 has expired"),
     ],
 )
-def test_a_certificate_is_reported_30_days_ahead(days: float, healthy: bool, text: str | None) -> None:
+def test_the_certificate_of_an_older_node_is_reported_30_days_ahead(
+    days: float, healthy: bool, text: str | None
+) -> None:
     second = status_of(2, certificate_expires=int(time.time() + days * DAY))
     view = View({"n:1": status_of(1), "n:2": second, "n:3": status_of(3)})
     assert view.judge()[0] == healthy
     for shown in (view.judge()[1], explained(view).plain):
         assert text in shown if text else "certificate" not in shown
+
+
+@pytest.mark.parametrize(("left", "warns"), [(3500, False), (600, True)])
+def test_a_short_lived_certificate_is_reported_once_its_renewal_is_due(left: int, warns: bool) -> None:
+    expires = int(time.time()) + left
+    second = status_of(2, certificate_expires=expires, certificate_renewal_due=expires - 900)
+    text = View({"n:1": status_of(1), "n:2": second, "n:3": status_of(3)}).judge()[1]
+    assert "the certificate of node 2 expires within an hour" in text if warns else "certificate" not in text

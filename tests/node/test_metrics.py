@@ -128,9 +128,13 @@ def test_a_healthy_cluster_does_not_hide_the_alerts_of_another(tmp_path: Path) -
         'raftify_peer_connected{job="leaderless",node_id="1",peer="2"}': "0x20",
         'raftify_certificate_expiry_timestamp_seconds{job="good",node_id="1"}': f"{31 * 86400}x20",
         'raftify_certificate_expiry_timestamp_seconds{job="good",node_id="2"}': f"{29 * 86400}x20",
+        'raftify_certificate_expiry_timestamp_seconds{job="good",node_id="3"}': "3600x20",
+        'raftify_certificate_renewal_timestamp_seconds{job="good",node_id="3"}': "2700x20",
+        'raftify_certificate_expiry_timestamp_seconds{job="good",node_id="4"}': "900x20",
+        'raftify_certificate_renewal_timestamp_seconds{job="good",node_id="4"}': "0x20",
     }
     firing = {
-        "CertificateExpiresSoon": [{"job": "good", "node_id": "2"}],
+        "CertificateExpiresSoon": [{"job": "good", "node_id": "2"}, {"job": "good", "node_id": "4"}],
         "NoLeader": [{"job": "down"}, {"job": "leaderless"}],
         "MemberMissing": [{"job": "leaderless", "peer": "2"}],
     }

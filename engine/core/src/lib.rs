@@ -174,6 +174,8 @@ pub struct Core {
     repairs: Repairs,
     /// Set by the driver, and only shown in the status.
     pub certificate_expires: Option<u64>,
+    /// Set by the driver, and only shown in the status.
+    pub certificate_renewal_due: Option<u64>,
     snapshots: Snapshots,
     fetches: Fetches,
     peers: PeerTable,

@@ -278,6 +278,7 @@ impl Core {
             checks: Checks::new(commit_index),
             repairs: Repairs::default(),
             certificate_expires: None,
+            certificate_renewal_due: None,
             snapshots: Snapshots::new(now, log.bytes),
             fetches: Fetches::default(),
             peers: PeerTable::new(founding),

@@ -124,6 +124,7 @@ impl Core {
             repair: self.repair_status(),
             release: Some(RELEASE.to_owned()),
             certificate_expires: self.certificate_expires,
+            certificate_renewal_due: self.certificate_renewal_due,
         }
     }
 }

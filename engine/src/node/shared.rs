@@ -50,6 +50,7 @@ impl NodeShared {
             repair: None,
             release: None,
             certificate_expires: None,
+            certificate_renewal_due: None,
         };
         NodeShared {
             status: Mutex::new(status),

@@ -57,8 +57,12 @@ pub enum Incoming {
         lane: Lane,
         why: Unreachable,
     },
-    /// When the node's certificate expires, in seconds since 1970. Sent at startup and after each reload.
-    CertificateExpiry(Option<u64>),
+    /// When the node's certificate expires and is due for renewal, in seconds since 1970. Sent at startup and after
+    /// each reload.
+    CertificateExpiry {
+        expires: Option<u64>,
+        renewal_due: Option<u64>,
+    },
     /// All streams to and from the peer have closed, and the address at which it was last reached has refused a
     /// connection (S31, fast failover). No frame from those streams follows. Repeated for each refusal.
     Refused {

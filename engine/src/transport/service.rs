@@ -137,7 +137,9 @@ impl TransportShared {
 
     pub(super) fn report_expiry(&self) {
         let chain = self.config.tls.as_ref().map(|tls| tls.expiries()).unwrap_or_default();
-        let _ = self.incoming.send(Incoming::CertificateExpiry(chain.iter().map(|one| one.expires).min()));
+        let expires = chain.iter().map(|one| one.expires).min();
+        let renewal_due = chain.iter().map(|one| one.renewal_due).min();
+        let _ = self.incoming.send(Incoming::CertificateExpiry { expires, renewal_due });
     }
 
     fn tell(&self, news: Option<News>) {

@@ -88,6 +88,9 @@ pub struct Status {
     /// When the node's certificate or one of its intermediates expires, in seconds since 1970. `None` without TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<u64>,
+    /// When the warnings about that expiry begin. `None` without TLS, and in the status of an older node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_renewal_due: Option<u64>,
 }
 
 /// The versions of the state machine, as a node knows them (S22, versions).

@@ -210,6 +210,7 @@ mod tests {
             repair: None,
             release: None,
             certificate_expires: None,
+            certificate_renewal_due: None,
         }
     }
 

@@ -104,7 +104,10 @@ impl Driver {
                     self.distrust.insert(peer, why.reason);
                 }
             }
-            Incoming::CertificateExpiry(time) => (self.core.certificate_expires, self.status_due) = (time, true),
+            Incoming::CertificateExpiry { expires, renewal_due } => {
+                (self.core.certificate_expires, self.core.certificate_renewal_due) = (expires, renewal_due);
+                self.status_due = true;
+            }
             Incoming::Refused { peer } => {
                 if self.core.positions().leader == peer {
                     self.log(slog::Level::Info, "raft", || {
