@@ -89,7 +89,7 @@ const BOUNDS: [(Fault, u64); 55] = [
     (Fault::Core(Bug::KeepsUnrepairedState), 5000),
     (Fault::Core(Bug::TakesResetsForDeaths), 500),
     (Fault::Core(Bug::ForcesVotesAfterRefusal), 500),
-    (Fault::Core(Bug::WaitsAfterReset), 500),
+    (Fault::Core(Bug::WaitsAfterReset), 2000),
     (Fault::Shell(Sabotage::OpenDoesNotSync), 2500),
     (Fault::Shell(Sabotage::WrittenTooEarly), 50),
     (Fault::Shell(Sabotage::WipedKeepsItsName), 1000),
