@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
@@ -46,6 +47,7 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     "--id",
     "node_id",
     type=click.IntRange(1, 2**64 - 1),
+    default=1,
     help="Id of this node.  [default: id in the table [raft] of --config, or 1]",
 )
 @click.option(
@@ -87,7 +89,7 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
 )
 def _serve(
-    node_id: int | None,
+    node_id: int,
     peers: tuple[str, ...],
     log_dir: str | None,
     file: str | None,
@@ -119,8 +121,8 @@ def _serve(
         config = Config() if file is None else Config.from_toml(file)
     except OSError as error:
         raise CliError(f"{file}: {error.strerror}; check the path", ExitCode.USAGE) from None
-    if node_id is None:
-        node_id = checked_node_id(config.raft_config.id or 1, "raft.id")
+    if click.get_current_context().get_parameter_source("node_id") is ParameterSource.DEFAULT:
+        node_id = checked_node_id(config.raft_config.id or node_id, "raft.id")
     if log_dir is not None:
         config.log_dir = log_dir
     config.tls = _cluster.chosen_tls(config.tls)
