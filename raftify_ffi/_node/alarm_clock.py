@@ -102,9 +102,11 @@ def _when(
     if own is not None and (own_left := own.next()) is not None:
         left = own_left if left is None else min(left, own_left)
     if left is not None:
-        if alarms.term != term:
-            return now  # remaining times are estimated from the last report, which may precede a long outage
-        when = alarms.told + min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left))
+        # From format 2 on, remaining times are estimated from the last report, which may precede a long outage.
+        if alarms.term != term and machine.interface.format >= 2:
+            return now
+        told = alarms.told if alarms.term == term else 0.0
+        when = told + min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left))
     if alarms.fresh or (own is not None and own.fresh):
         delay = part._MAX_START_DELAY_S
         if len(alarms.fresh) >= MAX_ALARMS_PER_COMMAND:

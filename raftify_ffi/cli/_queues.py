@@ -292,8 +292,8 @@ def _timers(addr: str) -> None:
                 raise
             timers = []
         for timer in timers:
-            if timer.name in texts and timer.next and timer.schedule.startswith("every"):
-                texts[timer.name] += f", next at {timer.next:%Y-%m-%d %H:%M:%S} UTC"
+            if timer.name in texts and timer.estimated_next:
+                texts[timer.name] += f", next at {timer.estimated_next:%Y-%m-%d %H:%M:%S} UTC"
         return texts
 
     _render.print_json(_service.ask(addr, describe))
@@ -305,7 +305,9 @@ def _timer() -> None:
 
 
 def _fields_of(timer: TimerInfo) -> dict[str, Any]:
-    return {**timer._asdict(), "next": timer.next and timer.next.isoformat(), "value": _calls.plain(timer.value)}
+    fields = timer._asdict()
+    date = fields.pop("estimated_next") or timer.next
+    return {**fields, "next": date and date.isoformat(), "value": _calls.plain(timer.value)}
 
 
 @_timer.command("list", short_help="List the timers, and when each fires next.")

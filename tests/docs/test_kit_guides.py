@@ -248,10 +248,8 @@ def test_the_command_line_has_dicts_and_queues(service: Service) -> None:
     assert "waiting" in service.cli("queue", "show", "-o", "table", service.addr)[1]
     with kit.connect_blocking(service.addr) as shared:
         shared.timers.every("tidy", "1d", queue="files")
-    assert (
-        json.loads(service.type("raftify_cli queue timers 127.0.0.1:7001"))["tidy"]
-        == "every 1 day, 0:00:00, into files"
-    )
+    timers = json.loads(service.type("raftify_cli queue timers 127.0.0.1:7001"))
+    assert re.fullmatch(r"every 1 day, 0:00:00, into files, next at \d{4}-\d\d-\d\d [\d:]{8} UTC", timers["tidy"])
     missing = service.cli("queue", "dead", service.addr, "flies")
     assert missing[0] == 4 and "no queue named 'flies'" in missing[2]
     assert service.cli("queue", "work", service.addr, "files", "no-such-program")[0] == 2

@@ -31,13 +31,15 @@ class TimerInfo(NamedTuple):
     schedule: str
     #: The time zone of a cron schedule, or None for UTC.
     tz: str | None
-    #: When it fires next, in UTC. For a periodic timer it is an estimate, or None if the node runs an older release.
+    #: When it fires next, in UTC. None for a periodic timer, which measures elapsed time.
     next: datetime | None
     overlap: bool
     priority: int
     attempts: int
     #: The value of its jobs. Only `Timers.get` returns it.
     value: Any = None
+    #: When a periodic timer is expected to fire next, in UTC. None for other timers, or on a node of an older release.
+    estimated_next: datetime | None = None
 
 
 class Timers:
@@ -149,8 +151,8 @@ class Timers:
         found = await after_upgrade("timers.get()", self._place.call(Queues.timer_named, self._names.stored(name)))
         if found is None:
             return None
-        (timer,) = await self._with_estimates([found[0]])
-        return self._info_of(timer)._replace(value=value_of(found[1]))
+        (info,) = await self._infos_of([found[0]])
+        return info._replace(value=value_of(found[1]))
 
     async def page(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
@@ -162,7 +164,7 @@ class Timers:
             after: The name of the last timer on the previous page.
             limit: The size of the page, or None for all timers. A shorter page is the last.
         """
-        return [self._info_of(timer) for timer in await self._with_estimates(await self._list(prefix, after, limit))]
+        return await self._infos_of(await self._list(prefix, after, limit))
 
     async def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""
@@ -180,8 +182,8 @@ class Timers:
             "listing timers by page", self._place, Queues.timer_page, self._names, prefix, after, limit
         )
 
-    async def _with_estimates(self, timers: list[Pending]) -> list[Pending]:
-        """Fills in when the periodic timers fire next."""
+    async def _infos_of(self, timers: list[Pending]) -> list[TimerInfo]:
+        """Describes the timers, with estimates of when the periodic ones fire next."""
         periodic = [timer.name for timer in timers if timer.seconds]
         dates: dict[str, float | None] = {}
         try:
@@ -191,14 +193,18 @@ class Timers:
         except Refused as error:
             if not is_older_release(error):
                 raise
-        return [timer._replace(next=dates.get(timer.name, timer.next)) for timer in timers]
+        return [self._info_of(timer, dates.get(timer.name)) for timer in timers]
 
-    def _info_of(self, timer: Pending) -> TimerInfo:
+    def _info_of(self, timer: Pending, estimate: float | None = None) -> TimerInfo:
         name, queue = self._names.local(timer.name), self._names.local(timer.queue)
-        date = None if timer.next is None else datetime.fromtimestamp(timer.next, timezone.utc)
+        options = timer.overlap, timer.priority, timer.attempts
         return TimerInfo(
-            name, queue, schedule_of(timer), timer.zone, date, timer.overlap, timer.priority, timer.attempts
+            name, queue, schedule_of(timer), timer.zone, _in_utc(timer.next), *options, estimated_next=_in_utc(estimate)
         )
+
+
+def _in_utc(date: float | None) -> datetime | None:
+    return None if date is None else datetime.fromtimestamp(date, timezone.utc)
 
 
 def schedule_of(timer: Pending) -> str:
