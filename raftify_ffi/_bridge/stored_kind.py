@@ -52,6 +52,8 @@ def other_kind(directory: Path, kind: str) -> str | None:
 
 def _stored_kind(directory: Path, kind: str) -> str | None:
     report = inspect(directory, limit=0)
+    if "version_hash" not in report:
+        return None  # raftify-py wrote the directory, and the node explains how to import it
     has_version_hash = int(report["version_hash"], 16) != 0
     if has_version_hash and report["version_hash"] in _sqlite_hashes():
         return SQL_STORE

@@ -30,6 +30,7 @@ TIMES = [
     datetime(2024, 1, 1, tzinfo=timezone(timedelta(hours=1))),
     datetime(2024, 1, 1, 0, 0, 0, 1, tzinfo=timezone.utc),
     datetime(2024, 1, 1, fold=1),
+    datetime(2024, 1, 1, fold=1, tzinfo=timezone.utc),
 ]
 
 
@@ -121,6 +122,7 @@ class Calendar(Replicated, version=2):
         return self.events[0].at.replace(month=7).isoformat()
 
 
+@pytest.mark.smoke
 async def test_a_new_cluster_follows_daylight_saving_time_after_a_restart(tmp_path: Path) -> None:
     async with one_node(tmp_path, Calendar()) as raft:
         await raft.within(30).call(Calendar.add, datetime(2024, 1, 1, 9), "Europe/Paris")

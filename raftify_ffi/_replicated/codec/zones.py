@@ -75,7 +75,8 @@ def _from_extension(code: int, data: memoryview) -> datetime | time:
 
 def _zone(stored: str | tuple[int, str]) -> tzinfo:
     if isinstance(stored, tuple):
-        return timezone(stored[0] * _MICROSECOND, stored[1])
+        offset, name = stored[0] * _MICROSECOND, stored[1]
+        return timezone(offset) if name == timezone(offset).tzname(None) else timezone(offset, name)
     try:
         return ZoneInfo(stored)
     except ZoneInfoNotFoundError:
