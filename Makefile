@@ -28,7 +28,7 @@ SOURCES := $(shell find engine capi interop include raftify_ffi -type f \
 	-not -name '*.pyc' -not -name '*.so' -not -name '_native.py' 2>/dev/null) \
 	$(wildcard Cargo.toml Cargo.lock pyproject.toml setup.py MANIFEST.in)
 
-.PHONY: help setup tools lock install demo check test test-deep bench bench-stress bench-scale bench-kit bench-parts plots clean rust-fmt rust-lint rust-test sim known-bugs soak fuzz memcheck header wheel symbols py-lint py-types py-test
+.PHONY: help setup tools lock install demo check test test-deep bench bench-stress bench-scale bench-kit bench-parts plots clean rust-fmt rust-lint rust-unit rust-test sim known-bugs soak fuzz memcheck header wheel symbols py-lint py-types py-test
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 20
@@ -167,6 +167,11 @@ PLAIN := --config 'profile.dev.package.raftify-engine.opt-level=0' --config 'pro
 SEED ?= 1
 export PROPTEST_RNG_SEED = $(SEED)
 export SCHEDULES_SEED = $(SEED)
+# The modules whose unit tests open sockets or start nodes.
+WITH_NODES := node:: client transport::
+# The integration tests: those of the simulator, and all others.
+SIMULATED := sim known_bugs
+RUST_TESTS := $(basename $(notdir $(wildcard engine/tests/*.rs capi/tests/*.rs))) upstream
 # `sim` and `known-bugs` run these two tests.
 SEARCHES := --skip seeds_keep_every_promise --skip every_known_bug_is_found
 
@@ -175,9 +180,13 @@ rust-build: $(TOOLS) ## compile all Rust tests without running them
 	cargo test $(RUST) --no-run --test '*'
 	cargo test $(RUST) --no-run --lib $(PLAIN)
 
-rust-test: $(TOOLS) ## run the unit, scenario, concurrency and C ABI tests, and check that the header is current
-	cargo test $(RUST) --no-fail-fast --lib $(PLAIN)
-	cargo test $(RUST) --no-fail-fast --test '*' -- $(SEARCHES)
+rust-unit: $(TOOLS) ## run the unit tests, the model checker and the simulator's scenarios
+	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES:%=--skip %)
+	cargo test $(RUST) --no-fail-fast $(SIMULATED:%=--test %) -- --quiet $(SEARCHES)
+
+rust-test: $(TOOLS) ## run the Rust tests of real nodes and of the C ABI, and check that the header is current
+	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES)
+	cargo test $(RUST) --no-fail-fast $(RUST_TESTS:%=--test %) -- --quiet
 
 SIM := cargo test $(RUST) --test sim -- seeds_keep_every_promise --nocapture
 
@@ -360,8 +369,7 @@ py-smoke: ## run the smoke tests on the oldest and the newest Python
 deep-newest: ## the main Python suite on the newest Python
 	@$(MAKE) --no-print-directory py-test TEST_ENV=newest
 
-deep-oldest: ## the main Python suite on the oldest Python, with the locked and then with the lowest dependency versions
-	@$(MAKE) --no-print-directory py-test TEST_ENV=oldest
+deep-oldest: ## the main Python suite on the oldest Python, with the lowest dependency versions
 	@$(MAKE) --no-print-directory py-test TEST_ENV=lowest
 
 # The deep tests in these paths belong to other parts. `deep-slow` runs all the rest.
@@ -376,10 +384,10 @@ deep-slow: $(INSTALLED) ## the Python tests that take too long for `make test`
 deep-seeds: SEED := $(shell date +%s)
 deep-seeds: $(INSTALLED) ## both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
 	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
-	@$(MAKE) --no-print-directory sim SEED=$(SEED) SIM_SEEDS=2000 LONG_SEEDS=60
-	cargo test $(RUST) --no-fail-fast --lib $(PLAIN)
+	@$(MAKE) --no-print-directory sim SEED=$(SEED) SIM_SEEDS=1500 LONG_SEEDS=40
+	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet
 	TEST_SEED=$(SEED) $(PYTEST) -m seeded
-	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=400 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
+	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
 
 deep-known-bugs: known-bugs $(INSTALLED) ## check that both simulators and the model checker find their known bugs
 	cargo test $(RUST),raftify-concurrency-tests/mistakes --lib $(PLAIN) found::

@@ -50,10 +50,10 @@ FIXTURES_HANG_AFTER = 1800.0
 _stderr = pytest.StashKey[int]()
 
 
-@pytest.fixture(params=["lmdb", "segment"])
+@pytest.fixture(params=[pytest.param("lmdb", marks=pytest.mark.deep), "segment"])
 def log_engine(request: pytest.FixtureRequest) -> str:
     """Runs the test once for each log engine that a new directory may have. It is for tests of what
-    reaches the disk."""
+    reaches the disk. The default engine runs in `make test`, and LMDB in `make test-deep`."""
     return str(request.param)
 
 

@@ -11,6 +11,8 @@ from skips import not_applicable
 
 from raftify_ffi._util.eager_step import EagerStep
 
+pytestmark = pytest.mark.smoke
+
 if sys.version_info < (3, 11):
     not_applicable("tasks cannot share a context before Python 3.11")
 

@@ -22,6 +22,8 @@ from raftify_ffi._bridge import bridge as _bridge
 from raftify_ffi._bridge import registry
 from raftify_ffi._util import threads as _threads
 
+pytestmark = pytest.mark.smoke
+
 
 async def test_another_loop_may_call(tmp_path: Path) -> None:
     async with one_node(tmp_path, KeyValue()) as raft:

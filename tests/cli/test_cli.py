@@ -457,6 +457,7 @@ def test_an_impossible_membership_change_is_a_rejection(node: Node) -> None:
     failure(node.cli("member", "promote", node.addr, "99"), ExitCode.REJECTED)
 
 
+@pytest.mark.deep
 def test_a_member_is_added_before_it_runs_moved_and_removed(node: Node) -> None:
     here, there = (f"127.0.0.1:{port}" for port in free_ports(2))
 
@@ -661,6 +662,7 @@ def test_a_decoder_that_cannot_be_used_is_named(tmp_path: Path, spec: str) -> No
 
 
 @pytest.mark.parametrize("damage", ["emptied", "a flipped bit", "cut off", "deleted"])
+@pytest.mark.deep
 def test_damaged_data_has_an_exit_code_of_its_own(stopped: Path, damage: str) -> None:
     command = b'["a", "1"]'
     for path in stopped.rglob("*"):

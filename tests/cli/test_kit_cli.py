@@ -42,6 +42,7 @@ def service(tmp_path: Path) -> Iterator[tuple[dict[int, Process], dict[int, str]
             node.close()
 
 
+@pytest.mark.deep
 def test_three_commands_are_a_service_that_goes_on_without_one_of_them(
     service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path
 ) -> None:
@@ -88,6 +89,7 @@ def leader_of(addrs: str, directory: Path) -> str:
     return asked.stdout.strip() or asked.stderr
 
 
+@pytest.mark.deep
 def test_a_program_is_killed_with_all_it_has_started_when_its_lock_is_lost(
     service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path
 ) -> None:
@@ -112,6 +114,7 @@ def test_a_program_is_killed_with_all_it_has_started_when_its_lock_is_lost(
 
 
 @pytest.mark.parametrize("command", ["lock", "queue work"])
+@pytest.mark.deep
 def test_a_program_is_killed_with_all_it_has_started_when_the_command_is(
     service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path, command: str
 ) -> None:
@@ -138,6 +141,7 @@ def test_what_a_program_has_left_in_the_background_outlives_the_command(
         one.wait_for_line("later", PATIENCE)
 
 
+@pytest.mark.deep
 def test_a_lock_outlives_a_leader_that_hangs(
     service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path
 ) -> None:

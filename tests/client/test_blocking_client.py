@@ -479,6 +479,7 @@ def test_threads_that_are_none_are_refused_by_name(tmp_path: Path) -> None:
     assert "requires real threads, but gevent has monkey-patched them" in done.stderr.splitlines()[-1]
 
 
+@pytest.mark.smoke
 def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:
     page = {block.directive: block for block in blocks(ROOT / "docs" / "guides" / "clients.md")}
     program, shell = page["save colours.py"], page["run beside the cluster"]

@@ -10,6 +10,8 @@ from cluster import one_node
 from locations import DATA
 from pickled_values import ADDR, Reminders, values
 
+pytestmark = pytest.mark.smoke
+
 RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
 

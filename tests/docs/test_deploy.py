@@ -71,6 +71,7 @@ def fetch(method: str, url: str) -> object:
     ("program", "package", "more"),
     [("web.py", "fastapi", ""), ("wsgi.py", "flask", ""), ("wsgi.py", "flask", " --preload --threads 4")],
 )
+@pytest.mark.deep
 def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
     place: Place, program: str, package: str, more: str
 ) -> None:
@@ -135,6 +136,7 @@ def test_systemd_takes_the_unit(tmp_path: Path) -> None:
 # ---- containers
 
 
+@pytest.mark.deep
 def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> None:
     """The image's directories are below `root`, and its Python is a new environment."""
     if not list((ROOT / "dist").glob("raftify_ffi-*.whl")):

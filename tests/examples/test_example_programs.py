@@ -248,6 +248,7 @@ def rows_of(path: Path) -> list[Any]:
         return db.execute("SELECT * FROM stock ORDER BY item").fetchall()
 
 
+@pytest.mark.deep
 async def test_the_database_has_the_same_rows_on_every_node_after_kill_9(place: Place) -> None:
     place.start("sql.py")
     await place.ready()
@@ -311,6 +312,7 @@ async def test_what_was_put_on_one_node_is_read_on_the_others_after_its_death(pl
 # ---- all -------------------------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 def test_the_state_machines_come_to_the_same_on_every_node() -> None:
     locks, jobs, batteries = module("locks").Locks, module("jobs").Jobs, module("batteries").Batteries
     check(

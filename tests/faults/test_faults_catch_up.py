@@ -58,6 +58,7 @@ async def test_a_restarted_member_catches_up(tmp_path: Path, by_snapshot: bool, 
 
 
 @pytest.mark.hangs_after(600)
+@pytest.mark.deep
 async def test_a_snapshot_of_200_mib_reaches_a_member_that_was_away(tmp_path: Path) -> None:
     mib = 200
     # The election timeout is long: the leader must be kept because it goes on ticking, not because

@@ -44,6 +44,7 @@ async def strike(cluster: Cluster, blow: str, rng: random.Random) -> None:
     await asyncio.gather(*(victim.load(writers=3) for victim in victims))
 
 
+@pytest.mark.deep
 async def test_kills_at_random_moments_lose_nothing(tmp_path: Path, log_engine: str) -> None:
     seed = random.SystemRandom().randrange(2**32)
     print(f"seed {seed}")

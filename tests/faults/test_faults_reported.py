@@ -393,6 +393,7 @@ async def test_a_lone_founder_that_was_wiped_stops_once_its_old_cluster_greets_i
 
 @pytest.mark.parametrize("named", [True, False], ids=["request_id(own, peer)", "request_id(peer)"])
 @pytest.mark.parametrize("until", ["ticket", "running", "joined"])
+@pytest.mark.deep
 async def test_a_join_program_that_is_killed_three_times_leaves_three_voters(
     tmp_path: Path, named: bool, until: str
 ) -> None:

@@ -104,6 +104,7 @@ async def test_where_nobody_alive_can_know_who_has_the_lost_history_says_so_and_
         assert not healthy and "node 2" in reason and "history was lost" in reason
 
 
+@pytest.mark.deep
 async def test_all_members_come_back_from_copies_made_one_after_the_other_where_that_is_accepted(
     tmp_path: Path,
 ) -> None:

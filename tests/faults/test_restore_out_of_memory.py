@@ -17,6 +17,7 @@ PROGRAM = Path(__file__).parents[1] / "support" / "programs" / "restore_within_l
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux")
+@pytest.mark.deep
 async def test_a_node_that_cannot_restore_its_state_exits_with_the_reason(tmp_path: Path) -> None:
     addrs = free_addrs(3)
     peers, config = dict(enumerate(addrs, 1)), quick_config(tmp_path / "logs", trailing_entries=0)

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from raftify_ffi import Timed
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._counters import Counters
@@ -13,6 +15,7 @@ from raftify_ffi.kit._sets import Sets
 from raftify_ffi.testing import at, check
 
 
+@pytest.mark.deep
 def test_queues_dicts_and_the_small_parts_pass_the_test_kit() -> None:
     queues, dicts = at("queues"), at("dicts")
 

@@ -11,6 +11,8 @@ from raftify_ffi._replicated import machine
 from raftify_ffi.kit._limiters import waiters
 from raftify_ffi.kit._limiters.schedule import permits_behind
 
+pytestmark = pytest.mark.smoke
+
 HOURLY = 1 / 3600
 
 

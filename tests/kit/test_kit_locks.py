@@ -88,6 +88,7 @@ async def test_a_wait_that_ends_early_leaves_no_claim(raft_cluster: RaftClusters
 
 
 @pytest.mark.hangs_after(600)
+@pytest.mark.deep
 async def test_a_thousand_wait_for_one_lock_and_only_the_next_one_is_told_of_its_turn(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:

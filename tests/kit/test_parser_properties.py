@@ -254,7 +254,7 @@ def test_any_text_is_a_cron_line_that_fires_or_is_rejected(text: str) -> None:
 
 # ---- durations ---------------------------------------------------------------------------------------------------------
 
-UNITS = {"": "seconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
+UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 any_number = st.one_of(st.floats(), st.integers(), st.sampled_from([sys.float_info.max, 10**400, -(10**400)]))
 number_like = made_of(*"019.-+_e smhd", "inf", "nan", "e999", "9" * 400, "٣", "²", max_size=6)
 

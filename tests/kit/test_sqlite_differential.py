@@ -201,6 +201,7 @@ def contents(db: sqlite3.Connection, *, with_index: bool) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+@pytest.mark.smoke
 async def test_a_cluster_agrees_with_plain_sqlite(raft_cluster: RaftClusters, tmp_path: Path, seed: int) -> None:
     generator = Generator(seed)
     cluster = await raft_cluster(stores(tmp_path), trailing_entries=0, verify_results=True)

@@ -224,6 +224,7 @@ async def test_a_disk_that_takes_no_more_leaves_no_backup(tmp_path: Path) -> Non
     assert sorted(item.name for item in tmp_path.iterdir()) == ["logs", "small"]
 
 
+@pytest.mark.deep
 async def test_damage_and_files_of_another_kind_are_told_apart(tmp_path: Path) -> None:
     async with one_node(tmp_path / "logs", Pairs()) as raft:
         await raft.propose(pair("a", "b" * 1000))

@@ -216,6 +216,7 @@ run(kit.SharedState(), nodes=nodes, node_id=int(sys.argv[1]), config=config, **m
 """
 
 
+@pytest.mark.deep
 def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) -> None:
     program = shutil.which("prometheus")
     if program is None:

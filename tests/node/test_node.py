@@ -37,6 +37,8 @@ from raftify_ffi import (
 )
 from raftify_ffi.testing import RaftClusters
 
+pytestmark = pytest.mark.smoke
+
 
 async def test_propose_gives_what_apply_returned_and_one_reads_ones_own_writes(tmp_path: Path) -> None:
     async with one_node(tmp_path, KeyValue()) as raft:

@@ -21,6 +21,8 @@ from raftify_ffi._replicated.replicated import versions_of
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import Cluster
 
+pytestmark = pytest.mark.smoke
+
 
 class Bank(Replicated):
     balance: int

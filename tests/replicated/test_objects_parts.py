@@ -333,6 +333,7 @@ class Odds(Replicated):
         self.odds[other] = self.odds[one]
 
 
+@pytest.mark.deep
 def test_check_knows_parts() -> None:
     check(
         Shop,

@@ -76,6 +76,7 @@ def test_a_restore_gives_back_exactly_any_value_of_the_declared_type(typed: Type
 
 @examples
 @given(types(overwriting_hooks=True), st.data())
+@pytest.mark.deep
 def test_a_value_of_another_type_is_restored_exactly_or_fails_the_snapshot(typed: Typed, data: st.DataObject) -> None:
     holder = accepted(typed)
     value = altered(data.draw, data.draw(typed.values), any_variants)
@@ -98,6 +99,7 @@ def test_an_argument_of_the_declared_type_arrives_exactly(typed: Typed, data: st
 
 @examples
 @given(types(overwriting_hooks=True), st.data())
+@pytest.mark.deep
 def test_a_result_of_the_declared_type_arrives_exactly(typed: Typed, data: st.DataObject) -> None:
     holder, value = accepted(typed), data.draw(typed.values)
     replica = Replica(holder)

@@ -21,6 +21,8 @@ from raftify_ffi import RaftServiceClient, Refused, Replicated, command, kit, qu
 from raftify_ffi._errors import apply_error
 from raftify_ffi._replicated.replicated import interface_of
 
+pytestmark = pytest.mark.smoke
+
 
 class Door(Replicated):
     class State(enum.Enum):

@@ -1,7 +1,7 @@
 """A pytest plugin that marks tests for the tiers of the gate, and shifts their seeds.
 
 - `unit`: the test needs no real node. Every node needs a directory, so this marks the tests that request none. Mark a
-  test `unit` yourself if its directory holds no node, or `nodes` if it starts one without a fixture.
+  test `unit` yourself if its directory holds no node.
 - `seeded`: the test has a parameter `seed`. The environment variable `TEST_SEED` is added to it.
 """
 
@@ -21,7 +21,7 @@ _DIRECTORY_FIXTURES = {"tmp_path", "tmp_path_factory", "raft_cluster"}
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     shift = int(os.environ.get("TEST_SEED", "0"))
     for item in items:
-        if _DIRECTORY_FIXTURES.isdisjoint(item.fixturenames) and not item.get_closest_marker("nodes"):
+        if _DIRECTORY_FIXTURES.isdisjoint(item.fixturenames):
             item.add_marker("unit")
         parameters = item.callspec.params if hasattr(item, "callspec") else {}
         if "seed" in parameters:
@@ -32,7 +32,7 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
 @pytest.fixture(autouse=True)
 def _unit_tests_start_no_node(request: pytest.FixtureRequest) -> Iterator[None]:
     def reject(_: Opening) -> None:
-        raise AssertionError("this test starts a node, so it is not a unit test: mark it with @pytest.mark.nodes")
+        raise AssertionError("this test starts a node, so it is not a unit test: give it the fixture tmp_path")
 
     with pytest.MonkeyPatch.context() as patches:
         if request.node.get_closest_marker("unit"):

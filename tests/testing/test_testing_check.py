@@ -185,6 +185,7 @@ def test_what_comes_to_the_same_passes() -> None:
     ],
     ids=lambda value: value[-1].split("(")[0] if isinstance(value, list) and isinstance(value[-1], str) else "",
 )
+@pytest.mark.deep
 def test_a_mistake_is_named_with_its_line_and_the_shortest_script(
     mistake: list[Any], said: str, line: str, script: list[str]
 ) -> None:
@@ -205,6 +206,7 @@ def test_a_query_that_changes_the_state_is_found_without_being_named() -> None:
         check(Looks, [Looks.reset])
 
 
+@pytest.mark.deep
 def test_a_snapshot_that_forgets_and_a_state_of_the_class_are_found_in_stores_of_bytes() -> None:
     with pytest.raises(CheckFailed, match="the snapshot omits something") as caught:
         check(Forgets, [b"a", b"b", b"c", b"d"])

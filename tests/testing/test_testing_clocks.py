@@ -28,6 +28,7 @@ class Clocks(Replicated):
 @pytest.mark.parametrize(
     "call", [(Clocks.has_expired,), (Clocks.is_in_the_future, datetime.date(2090, 1, 1)), (Clocks.year,)], ids=repr
 )
+@pytest.mark.deep
 def test_check_finds_a_comparison_with_the_clock(call: tuple[object, ...]) -> None:
     with pytest.raises(CheckFailed, match=r"in one process, but .* in another"):
         check(Clocks, [call])
