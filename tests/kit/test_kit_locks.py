@@ -330,7 +330,7 @@ async def test_threads_have_the_same_as_tasks(raft_cluster: RaftClusters) -> Non
     await asyncio.to_thread(use)
 
 
-async def test_who_is_elected_is_known_and_its_work_begins_again_at_the_next_term(raft_cluster: RaftClusters) -> None:
+async def test_the_elected_leader_is_known_and_its_work_restarts_in_the_next_term(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         terms: list[int] = []
@@ -340,18 +340,20 @@ async def test_who_is_elected_is_known_and_its_work_begins_again_at_the_next_ter
             terms.append(term)
             if len(terms) == 1:
                 begun.set()
-                await asyncio.sleep(PATIENCE)
+                try:
+                    await asyncio.sleep(PATIENCE)
+                finally:
+                    cancelled.set()
             return "sent"
 
-        begun = asyncio.Event()
+        begun, cancelled = asyncio.Event(), asyncio.Event()
         seen = shared.election("mailer").watch()
         assert await anext(seen) is None
         work = asyncio.create_task(election.run(send_mails))
         await begun.wait()
         assert await anext(seen) == await election.leader() == "ann"
         with cluster.partition([1], [2], [3]):
-            # Longer than a call waits for a leader.
-            await asyncio.sleep(7.0)
+            await cancelled.wait()
         assert await work == "sent"
         assert len(terms) == 2 and terms[0] <= terms[1]
 

@@ -4,6 +4,7 @@ The seeds are fixed. For fresh ones, set `KIT_SIM_BASE` to `time` or to the firs
 number.
 """
 
+import asyncio
 import os
 import time
 from dataclasses import replace
@@ -11,6 +12,7 @@ from dataclasses import replace
 import pytest
 from kit_simulator.cases import CASES, keep, load
 from kit_simulator.known_faults import KNOWN_FAULTS, put_back
+from kit_simulator.profile import Fault, Profile
 from kit_simulator.run import WORKLOADS, SeedFailed, profiles, run
 
 BASE = os.environ.get("KIT_SIM_BASE", "0")
@@ -44,6 +46,31 @@ def test_a_seed_always_gives_the_same_run():
     digests = [run(profile) for profile in short]
     assert [run(profile) for profile in short] == digests
     assert len(set(digests)) == len(short)
+
+
+def test_an_election_restarts_its_work_after_an_outage_longer_than_a_calls_timeout():
+    terms = []
+
+    class Mailer:
+        def __init__(self, world):
+            self.work = None
+
+        def start(self, client):
+            self.work = self.work or client.spawn(client.shared.election("mailer", "ann", ttl=1).run(self.send))
+
+        async def send(self, term):
+            terms.append(term)
+            if len(terms) == 1:
+                await asyncio.Event().wait()
+            return "sent"
+
+        async def finish(self):
+            assert await asyncio.wait_for(self.work, 60) == "sent"
+
+    calm = {"error_chance": 0, "cancel_chance": 0, "depose_chance": 0, "max_latency": 0.001, "min_latency": 0}
+    outage = Fault(at=2, kind="outage", client=0, seconds=30)
+    run(replace(Profile.draw("Mailer", 0), **calm, duration=3, limits={}, faults=(outage,)), scenario=Mailer)
+    assert len(terms) == 2 and terms[0] <= terms[1]
 
 
 @pytest.mark.parametrize("name", KNOWN_FAULTS)

@@ -71,8 +71,12 @@ def profiles(first: int, count: int, workload: str | None = None) -> Iterator[Pr
     return itertools.islice((Profile.draw(name, seed) for name, seed in named if workload in (None, name)), count)
 
 
-def run(profile: Profile, *, is_verbose: bool = False) -> str:
-    """Returns a digest of everything that happened. Raises `SeedFailed` if a promise was broken."""
+def run(profile: Profile, *, is_verbose: bool = False, scenario: type | None = None) -> str:
+    """Returns a digest of everything that happened. Raises `SeedFailed` if a promise was broken.
+
+    A `scenario` is a test's own workload, which replaces the one that the profile names.
+    """
+    workload = scenario or next(one for one in WORKLOADS if one.__name__ == profile.workload)
     loop, names = VirtualLoop(), random.Random(profile.seed)
     with ExitStack() as stack:
         stack.enter_context(patch.object(time, "monotonic", loop.time))
@@ -91,7 +95,7 @@ def run(profile: Profile, *, is_verbose: bool = False) -> str:
         stack.callback(gc.enable)
         stack.callback(loop.close)
         try:
-            return loop.run_until_complete(_supervise(loop, profile, is_verbose))
+            return loop.run_until_complete(_supervise(loop, profile, workload, is_verbose))
         except Exception as error:
             command = f"cd tests/support; python -m kit_simulator --first {profile.seed} --seeds 1"
             raise SeedFailed(
@@ -100,7 +104,7 @@ def run(profile: Profile, *, is_verbose: bool = False) -> str:
             ) from error
 
 
-async def _supervise(loop: VirtualLoop, profile: Profile, is_verbose: bool) -> str:
+async def _supervise(loop: VirtualLoop, profile: Profile, workload: type, is_verbose: bool) -> str:
     """Fails as soon as any task or callback raises."""
     failed = loop.create_future()
 
@@ -110,7 +114,6 @@ async def _supervise(loop: VirtualLoop, profile: Profile, is_verbose: bool) -> s
 
     loop.set_exception_handler(lambda _, context: fail(context.get("exception") or AssertionError(context)))
     world = World(loop, profile, is_verbose=is_verbose)
-    workload = next(one for one in WORKLOADS if one.__name__ == profile.workload)
     main = world.outside.spawn(_simulate(world, workload))
     await asyncio.wait([main, failed], return_when=asyncio.FIRST_COMPLETED)
     error = failed.result() if failed.done() else main.exception()
