@@ -376,7 +376,7 @@ deep-oldest: ## the main Python suite on the oldest Python, with the lowest depe
 KIT_SIMULATOR := tests/kit/test_kit_simulator.py
 LANGUAGES := tests/examples/test_examples.py
 PACKAGING := tests/release
-UPGRADES := $(wildcard tests/compat/test_older_release*.py)
+UPGRADES := $(wildcard tests/compat/test_older_release*.py) tests/compat/test_raftify_py_clients.py
 
 deep-slow: $(INSTALLED) ## the Python tests that take too long for `make test`
 	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES))

@@ -15,7 +15,10 @@ from locations import PROGRAMS, ROOT
 PYTHON = ROOT / "benches" / "out" / "peers" / "raftify" / "bin" / "python"
 PROGRAM = PROGRAMS / "raftify_py_client.py"
 
-pytestmark = pytest.mark.skipif(not PYTHON.exists(), reason="make test-raftify-py compiles raftify-py")
+pytestmark = [
+    pytest.mark.deep,
+    pytest.mark.skipif(not PYTHON.exists(), reason="make test-raftify-py compiles raftify-py"),
+]
 
 
 class Notes:
@@ -68,5 +71,5 @@ async def test_a_client_program_of_raftify_py_proposes_and_looks(
         # raftify-py raises the same whatever the reason is, and prints that.
         assert refused == ["RustPanic", "RustPanic"]
         assert "this is no note" in err
-        assert "SetPeers is not answered: this node runs raftify_ffi" in err
+        assert "SetPeers is not supported: this node runs raftify_ffi" in err
         assert len([line for line in caplog.messages if "rejected a raftify-py caller" in line]) == 1
