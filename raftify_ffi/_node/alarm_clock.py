@@ -103,7 +103,7 @@ def _when(
         left = own_left if left is None else min(left, own_left)
     if left is not None:
         # From format 2 on, remaining times are estimated from the last report, which may precede a long outage.
-        if alarms.term != term and machine.interface.format >= 2:
+        if alarms.term != term and part.raft._format >= 2:
             return now
         told = alarms.told if alarms.term == term else 0.0
         when = told + min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left))
