@@ -207,7 +207,7 @@ pub struct Alarm {
     pub repair_index: u64,
 }
 
-/// A state that this node saved as a backup, to accept a snapshot from a member whose state may differ (S31,
+/// A state that this node saved as a backup, to accept a snapshot from a member whose state may differ (S33,
 /// catch-up backups).
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ReplacedState {
