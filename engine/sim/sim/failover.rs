@@ -58,8 +58,10 @@ impl World {
 
     /// Checks that a command or read that has just ended did not wait for a timeout because of a reset.
     pub fn check_recovery(&self, token: u64, asked_at: u64, asked_in_term: u64) {
-        // With a new leader, a request may wait for its grace period.
-        if !self.profile.steady || asked_in_term != self.oracle.newest_election {
+        // A leader that loses its majority steps down. A request may then wait for an election, and for its grace period.
+        let mut cores = self.hosts.values().filter_map(|host| Some(&host.life.as_ref()?.core));
+        let kept_leader = cores.any(|core| core.is_leader() && core.term() == asked_in_term);
+        if !self.profile.steady || !kept_leader || asked_in_term != self.oracle.newest_election {
             return;
         }
         let Some(last_reset) = self.network.rejected.values().max() else { return };
