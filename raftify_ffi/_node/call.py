@@ -17,7 +17,7 @@ from .._replicated.machine import Machine
 from .._replicated.methods import Command, Method
 from .._replicated.part_paths import PartMethod
 from .._replicated.signature import Signature
-from .._replicated.versions import refused
+from .._replicated.versions.history import refused
 
 if TYPE_CHECKING:
     from .raft_commands import RaftCommands

@@ -19,7 +19,7 @@ import msgspec
 from .._errors import RaftError
 from .._ffi.logs import raft_log
 from .._model.paths import expand_path
-from .._replicated.fingerprint import Fingerprint, fingerprint_of
+from .._replicated.versions.fingerprint import Fingerprint, fingerprint_of
 from .._util.escape import escape
 
 if TYPE_CHECKING:

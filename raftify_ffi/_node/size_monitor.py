@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from .._ffi.logs import raft_log
 from .._model.quota import WARNING_FRACTION, quota_warning
-from .._replicated.state_size import TIME_SHARE, StateSize
+from .._replicated.size.estimate import TIME_SHARE, StateSize
 
 if TYPE_CHECKING:
     from .lifecycle import RunningNode

@@ -8,14 +8,9 @@
 - `codec/values.py`: encoding and decoding. `codec/validation.py`: validation of untrusted calls.
 - `codec/stored.py`: decoding that preserves stored values. `codec/compare.py`: detecting values changed by decoding.
 - `codec/zones.py`: time zones in snapshots.
-- `class_checks.py`: checks for new clusters and versions. `read_back.py`: verification of each snapshot piece.
+- `codec/additions.py`: `Since`.
 - `methods.py`: the decorators. `context.py`: the context of a command, `self.raft`.
-- `machine.py`: the store. `versions.py`: which calls the active version accepts. `upgrades.py`: upgrade checks.
-- `version_hashes.py`: how members compare their definitions of a version.
-- `snapshot.py`: the serialized state. `snapshot_chunks.py`: writing its rows, from the copies that
-  `snapshot_parts.py` and `snapshot_columns.py` make. `snapshot_loader.py` and `snapshot_sharing.py`: loading them.
-- `codec/additions.py`: `Since`. `inactive_fields.py`: added fields before their version is active.
-- `fingerprint.py` and `python_quirks.py`: hashes of command bodies. `_node/changed_code.py`: reports about them.
+- `machine.py`: the store. It uses `snapshot/`, `digest/`, `size/` and `versions/`.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
 - `_node/initial_state.py`: the initial state. `_node/rollout.py`: the initial state and snapshot that a node triggers.
 - `_node/call.py`: calls from members. `_client/call.py`: calls from clients. `calls.py`: calls to parts.

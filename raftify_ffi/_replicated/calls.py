@@ -18,7 +18,7 @@ from .methods import Command, Method, P, Query, R, S
 from .part_paths import PartMethod, Place
 from .replicated import Interface
 from .signature import Signature
-from .versions import refused
+from .versions.history import refused
 
 if TYPE_CHECKING:
     from .._model.watch import Watch

@@ -118,7 +118,7 @@ class _Running(threading.local):
     moment: Moment | None = None
     #: Whether this thread is running a query. If the query was abandoned, a command may be running on another thread.
     asks: bool = False
-    #: The running command's drafts of the fields that the active version lacks (`inactive_fields.py`).
+    #: The running command's drafts of the fields that the active version lacks (`versions/inactive_fields.py`).
     drafts: Any = None
 
 

@@ -9,8 +9,8 @@ from msgspec import msgpack
 
 from .._model.call_format import read_call
 from .formats import INTERNAL_PREFIX
-from .snapshot import head_of
-from .snapshot_chunks import ROW
+from .snapshot.chunks import ROW
+from .snapshot.rows import head_of
 
 
 def shown(entry: bytes) -> dict[str, Any] | None:

@@ -31,26 +31,26 @@ from .._model.store_kind import CLASS_PREFIX
 from .._util.collector import collections_paused
 from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
-from .class_checks import enums_of, problems_of_upgrade, warnings_of
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
-from .digests import DIGEST_VERSION, ClassDigests
-from .fingerprint import command_name
+from .digest.passes import DIGEST_VERSION, ClassDigests
 from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
-from .frees_space import frees_space
-from .inactive_fields import Drafts, guard_fields, reset_added_fields
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
 from .queries import answer_query, run_query
-from .read_back import ReadBack
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
 from .requested_format import requested_format
 from .signature import Signature
-from .snapshot import Reading, captured, head_of, whole
-from .snapshot_chunks import ROW
-from .state_size import COMMAND_OVERHEAD_BYTES, StateSize
+from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
+from .size.frees_space import frees_space
+from .snapshot.chunks import ROW
+from .snapshot.read_back import ReadBack
+from .snapshot.rows import Reading, captured, head_of, whole
 from .timed import timed_parts
-from .upgrades import check_marks, has_upgrade
-from .versions import Versions
+from .versions.class_checks import enums_of, problems_of_upgrade, warnings_of
+from .versions.fingerprint import command_name
+from .versions.history import Versions
+from .versions.inactive_fields import Drafts, guard_fields, reset_added_fields
+from .versions.upgrades import check_marks, has_upgrade
 from .watch_index import Watched
 
 #: How many seconds snapshot work may run before it yields to the event loop.

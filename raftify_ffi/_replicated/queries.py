@@ -17,7 +17,7 @@ from .part_paths import PartMethod, Place
 from .replicated import LIBRARY
 from .signature import Signature
 from .state_id import result_prefix, unwrap_query
-from .versions import refused
+from .versions.history import refused
 
 if TYPE_CHECKING:
     from .machine import Machine

@@ -26,8 +26,8 @@ from .formats import NEWEST_FORMAT, Added, Derived, Removed
 from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
 from .signature import Signature, look_at
-from .upgrades import check_upgrade, lowest_version
-from .version_hashes import hash_of
+from .versions.hashes import hash_of
+from .versions.upgrades import check_upgrade, lowest_version
 
 T = TypeVar("T")
 

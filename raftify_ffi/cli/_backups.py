@@ -15,7 +15,7 @@ import click
 
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._model.status import SnapshotInfo
-from .._replicated.snapshot import head_of
+from .._replicated.snapshot.rows import head_of
 from . import _arguments, _backup_streams, _cluster, _decode, _options, _persisted, _progress, _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._import import parse_peers

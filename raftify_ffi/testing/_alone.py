@@ -12,10 +12,10 @@ from msgspec import msgpack
 from .._apply.replies import text_of
 from .._errors import InvalidArgument
 from .._model.store import Applied, inspect_store, placed
-from .._replicated.inactive_fields import inactive_fields
 from .._replicated.machine import machine_of
 from .._replicated.part_paths import Place
 from .._replicated.replicated import signature_of
+from .._replicated.versions.inactive_fields import inactive_fields
 from ._states import State, snapshot_of, state_of_object
 
 

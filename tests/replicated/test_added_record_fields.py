@@ -14,8 +14,8 @@ import pytest
 from digest_passes import differences
 from machines import Replica
 
-from raftify_ffi._replicated import snapshot_chunks
 from raftify_ffi._replicated.replicated import signature_of
+from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 
 PROGRAM = """
 from dataclasses import dataclass

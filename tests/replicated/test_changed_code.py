@@ -16,8 +16,8 @@ import pytest
 from cluster import free_addrs, quick_config
 
 from raftify_ffi import Closed, Raft, Replicated, Since, command, query
-from raftify_ffi._replicated.fingerprint import Body, Fingerprint, fingerprint_of
 from raftify_ffi._replicated.replicated import versions_of
+from raftify_ffi._replicated.versions.fingerprint import Body, Fingerprint, fingerprint_of
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import Cluster
 

@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 from machines import Replica, holder_of
 
 from raftify_ffi import Replicated, Since
-from raftify_ffi._replicated import digest_walk
+from raftify_ffi._replicated.digest import walk as digest_walk
 
 SEEDS = int(os.environ.get("DIGEST_SEEDS", "2"))
 LARGE = 5000

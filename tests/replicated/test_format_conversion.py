@@ -13,7 +13,7 @@ from msgspec import msgpack
 from raftify_ffi import Refused, Replicated, command
 from raftify_ffi._replicated.formats import Added, Derived, Removed
 from raftify_ffi._replicated.replicated import interface_of
-from raftify_ffi._replicated.snapshot import head_of
+from raftify_ffi._replicated.snapshot.rows import head_of
 
 
 class OldWords(Replicated, name="Words"):

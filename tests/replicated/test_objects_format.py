@@ -26,7 +26,7 @@ from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi._ffi.log_inspection import inspect
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
-from raftify_ffi._replicated.snapshot import whole
+from raftify_ffi._replicated.snapshot.rows import whole
 
 PAGE = ROOT / "docs" / "internals" / "objects-format.md"
 GUIDE = ROOT / "docs" / "guides" / "objects.md"

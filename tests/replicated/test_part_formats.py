@@ -8,7 +8,7 @@ from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.description import description_of_part
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
-from raftify_ffi._replicated.snapshot import head_of
+from raftify_ffi._replicated.snapshot.rows import head_of
 from raftify_ffi.kit import Dicts, Queues, SharedState
 
 

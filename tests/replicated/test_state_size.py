@@ -19,8 +19,8 @@ import pytest
 from raftify_ffi import QuotaExceeded, Replicated, command
 from raftify_ffi._model.quota import cgroup_limits, default_disk_quota, default_quota
 from raftify_ffi._replicated.replicated import versions_of
-from raftify_ffi._replicated.size_walk import SizeWalk
-from raftify_ffi._replicated.state_size import COMMAND_OVERHEAD_BYTES, StateSize
+from raftify_ffi._replicated.size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
+from raftify_ffi._replicated.size.walk import SizeWalk
 from raftify_ffi._util.live_iteration import live_blocks
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters

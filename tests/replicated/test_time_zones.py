@@ -15,8 +15,8 @@ from cluster import one_node, quick_config
 from machines import Replica, holder_of
 
 from raftify_ffi import Raft, Replicated, Since, command, query
-from raftify_ffi._replicated import snapshot_chunks
 from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 
 PARIS, BERLIN = ZoneInfo("Europe/Paris"), ZoneInfo("Europe/Berlin")
 TIMES = [

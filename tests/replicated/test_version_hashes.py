@@ -12,7 +12,7 @@ from machines import Replica
 from raftify_ffi import WrongDirectory
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import signature_of, versions_of
-from raftify_ffi._replicated.snapshot import head_of
+from raftify_ffi._replicated.snapshot.rows import head_of
 
 PROGRAM = """
 from dataclasses import dataclass

@@ -11,8 +11,8 @@ from raftify_ffi import Replicated, command
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import signature_of
-from raftify_ffi._replicated.snapshot import head_of
-from raftify_ffi._replicated.snapshot_chunks import row
+from raftify_ffi._replicated.snapshot.chunks import row
+from raftify_ffi._replicated.snapshot.rows import head_of
 
 
 def as_older_release(state: bytes) -> bytes:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from raftify_ffi import kit
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
-from raftify_ffi._replicated.frees_space import frees_space
+from raftify_ffi._replicated.size.frees_space import frees_space
 from raftify_ffi._util import cancel_scope
 from raftify_ffi.kit._common.renewal import Renewal
 from raftify_ffi.kit._common.tracker import StateTracker

@@ -1,6 +1,6 @@
 """Estimates the size of a class's state for the quota (S28, state quota).
 
-The estimate is the result of the last walk (`size_walk.py`), plus the growth that the commands since then are expected
+The estimate is the result of the last walk (`walk.py`), plus the growth that the commands since then are expected
 to have caused. Like an incremental garbage collector, the walk is paced by the commands: the closer the state is to
 the quota, the more of it each command pays for.
 """
@@ -12,8 +12,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
-from .replicated import Replicated
-from .size_walk import OBJECTS_PER_STEP, SizeWalk
+from ..replicated import Replicated
+from .walk import OBJECTS_PER_STEP, SizeWalk
 
 #: What a command counts for in `StateSize.written`, in addition to its length.
 COMMAND_OVERHEAD_BYTES: Final = 64

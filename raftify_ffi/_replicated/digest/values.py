@@ -4,7 +4,7 @@ It ignores what a restore, the hash seed or a library version can change: the or
 bits of a NaN, the time zone of a datetime, the class of a sequence and the order of a record's fields. The order of a
 dict counts, because snapshots preserve it and iteration exposes it.
 
-Changing this form or any weight requires a new `DIGEST_VERSION` in `digests.py`.
+Changing this form or any weight requires a new `DIGEST_VERSION` in `passes.py`.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from uuid import UUID
 
 import msgspec
 
-from .._util.canonical import SETS
-from .codec.additions import Addition
-from .codec.compare import field_names
+from ..._util.canonical import SETS
+from ..codec.additions import Addition
+from ..codec.compare import field_names
 
 SEQUENCES: Final = (list, tuple, deque)
 #: A value weighs 1, which stands for about 0.2 microseconds of work. Strings weigh 1 more for each 2**8 items.

@@ -20,13 +20,13 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from .._apply.digest_slice import DigestSlice, Labeler, short_hash
-from .._util.canonical import SETS
-from .._util.collector import untracked_chunks
-from .digest_values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
-from .replicated import Interface
+from ..._apply.digest_slice import DigestSlice, Labeler, short_hash
+from ..._util.canonical import SETS
+from ..._util.collector import untracked_chunks
+from ..replicated import Interface
+from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
 
-#: The weight of a slice (`digest_values.py`), which takes about 5 ms.
+#: The weight of a slice (`values.py`), which takes about 5 ms.
 _SLICE_WEIGHT: Final = 24_000
 #: Heavier values are expanded.
 _MAX_ENTRY_WEIGHT: Final = 4_000

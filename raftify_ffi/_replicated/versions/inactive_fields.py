@@ -21,12 +21,12 @@ from typing import Any, Final, cast
 
 from msgspec import Struct, msgpack, structs
 
-from .codec.additions import Addition, Path
-from .codec.compare import field_names, identical
-from .context import RUNNING
-from .layout import Part
-from .replicated import Interface
-from .snapshot_columns import is_frozen
+from ..codec.additions import Addition, Path
+from ..codec.compare import field_names, identical
+from ..context import RUNNING
+from ..layout import Part
+from ..replicated import Interface
+from ..snapshot.columns import is_frozen
 
 _MISSING: Final[Any] = object()
 

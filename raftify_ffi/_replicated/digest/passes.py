@@ -1,6 +1,6 @@
 """The digest callback of a `Replicated` class (S25, state digests).
 
-A cursor does not name a position in the state. It tells each node to continue its own walk (`digest_walk.py`), and
+A cursor does not name a position in the state. It tells each node to continue its own walk (`walk.py`), and
 carries the leader's hash of the pass so far. A node abstains for the rest of the pass if it has no walk, as after a
 restart, or if its hash differs. That difference has been reported, and later slices would blame the wrong keys.
 """
@@ -11,11 +11,11 @@ import asyncio
 import time
 from typing import Any, Final
 
-from .._apply.digest_slice import FINER_PREFIX, DigestSlice, short_hash
-from .._model.digests import StateDigest
-from .digest_walk import Pause, StateWalk
-from .formats import NEWEST_FORMAT
-from .replicated import Interface
+from ..._apply.digest_slice import FINER_PREFIX, DigestSlice, short_hash
+from ..._model.digests import StateDigest
+from ..formats import NEWEST_FORMAT
+from ..replicated import Interface
+from .walk import Pause, StateWalk
 
 #: Nodes compare their states only while they all have the same number.
 DIGEST_VERSION: Final = 1

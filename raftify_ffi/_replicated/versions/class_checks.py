@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from .codec.annotations import Kind
-from .description import queries_of
-from .signature import Signature
+from ..codec.annotations import Kind
+from ..description import queries_of
+from ..signature import Signature
 
 if TYPE_CHECKING:
-    from .replicated import Interface
+    from ..replicated import Interface
 
 #: The member names and values of each enum, by the place where the class uses it.
 Enums = dict[str, dict[str, str]]

@@ -18,14 +18,14 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from .._util.collector import untracked, untracked_chunks
-from .codec.annotations import look
-from .codec.shapes import Items, Record, Shape
-from .layout import Field
+from ..._util.collector import untracked, untracked_chunks
+from ..codec.annotations import look
+from ..codec.shapes import Items, Record, Shape
+from ..layout import Field
+from .columns import Build, Columns, TooLarge
+from .hooks import check_hook, has_hook
+from .parts import PartValues, value_of
 from .read_back import ReadBack
-from .snapshot_columns import Build, Columns, TooLarge
-from .snapshot_hooks import check_hook, has_hook
-from .snapshot_parts import PartValues, value_of
 
 #: The first byte of every row.
 ROW: Final = b"\xc6"

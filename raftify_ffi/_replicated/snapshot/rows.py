@@ -1,7 +1,7 @@
 """The serialized state: a sequence of rows, each a MessagePack `bin 32` value. The head comes first, then the fields
 (large ones in pieces), and finally a nil.
 
-Commands wait while the fields are captured, and continue while they are encoded and verified (`snapshot_chunks.py`).
+Commands wait while the fields are captured, and continue while they are encoded and verified (`chunks.py`).
 No step blocks the event loop for more than a few milliseconds.
 """
 
@@ -16,18 +16,18 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
-from .._errors import FormatTooNew, WrongDirectory
-from .._util.collector import without_collections
-from .class_checks import Enums, enums_of, renumbered
-from .context import Moment
-from .formats import NEWEST_FORMAT
+from ..._errors import FormatTooNew, WrongDirectory
+from ..._util.collector import without_collections
+from ..context import Moment
+from ..formats import NEWEST_FORMAT
+from ..replicated import Interface, in_format, versions_of
+from ..versions.class_checks import Enums, enums_of, renumbered
+from ..versions.hashes import read_description, written_description
+from ..versions.history import Versions
+from ..versions.upgrades import cure
+from .chunks import ROW, Job, capture, chunks_of, row
+from .loader import Filling
 from .read_back import ReadBack
-from .replicated import Interface, in_format, versions_of
-from .snapshot_chunks import ROW, Job, capture, chunks_of, row
-from .snapshot_loader import Filling
-from .upgrades import cure
-from .version_hashes import read_description, written_description
-from .versions import Versions
 
 _MAGIC: Final = "raftify"
 #: The keys that the head of a state always has.

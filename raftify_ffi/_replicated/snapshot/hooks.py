@@ -13,10 +13,10 @@ from typing import Any, Final, Protocol, cast
 
 from msgspec import msgpack
 
-from .._util.collector import collections_paused
-from .codec.compare import field_names
-from .codec.shapes import Items, Record, Shape
-from .layout import Field
+from ..._util.collector import collections_paused
+from ..codec.compare import field_names
+from ..codec.shapes import Items, Record, Shape
+from ..layout import Field
 from .read_back import ReadBack
 
 _READING_METHODS: Final = frozenset(("get", "keys", "values", "items", "copy", "issubset", "issuperset", "isdisjoint"))

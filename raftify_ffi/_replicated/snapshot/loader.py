@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from .context import RESERVED_ATTRIBUTE, Moment
-from .layout import Field, Part
-from .snapshot_sharing import Sharing
-from .state_id import new_restore_id
+from ..context import RESERVED_ATTRIBUTE, Moment
+from ..layout import Field, Part
+from ..state_id import new_restore_id
+from .sharing import Sharing
 
 if TYPE_CHECKING:
-    from .replicated import Interface
+    from ..replicated import Interface
 
 
 class Filling:

@@ -31,9 +31,9 @@ from typing import Any, Final
 
 import msgspec
 
-from .methods import Command, Method
+from ..methods import Command, Method
+from ..replicated import Interface, layout_of
 from .python_quirks import ALL_QUIRKS, OWN_QUIRKS, Quirks
-from .replicated import Interface, layout_of
 from .upgrades import has_upgrade
 
 _PACKAGE: Final = __name__.partition(".")[0]

@@ -10,11 +10,11 @@ from typing import Any
 
 import msgspec
 
-from .._errors import Refused
+from ..._errors import Refused
+from ..codec.additions import Default
+from ..replicated import Interface
+from ..signature import Signature
 from .class_checks import Enums, enums_of_command, renumbered
-from .codec.additions import Default
-from .replicated import Interface
-from .signature import Signature
 
 
 class _Facts(msgspec.Struct):

@@ -15,10 +15,10 @@ from operator import is_, itemgetter, methodcaller
 from sys import getrefcount, getsizeof
 from typing import Any, Final
 
-from .._util.live_iteration import live_blocks
-from .codec.compare import field_names
-from .context import RESERVED_ATTRIBUTE
-from .replicated import Replicated
+from ..._util.live_iteration import live_blocks
+from ..codec.compare import field_names
+from ..context import RESERVED_ATTRIBUTE
+from ..replicated import Replicated
 
 #: The number of objects that one step visits, roughly.
 OBJECTS_PER_STEP: Final = 4000

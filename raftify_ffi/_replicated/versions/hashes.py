@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import msgpack
 
 if TYPE_CHECKING:
-    from .replicated import Interface
-    from .signature import Signature
+    from ..replicated import Interface
+    from ..signature import Signature
 
 #: The optional key of a state's head that corrects the entries of `commands`.
 _EXACT_COMMANDS: Final = "exact_commands"

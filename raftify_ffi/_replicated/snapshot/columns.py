@@ -19,9 +19,9 @@ from uuid import UUID
 
 import msgspec
 
-from .._util.collector import untracked
-from .codec.compare import field_names, has_extra_attributes
-from .snapshot_parts import PartValues
+from ..._util.collector import untracked
+from ..codec.compare import field_names, has_extra_attributes
+from .parts import PartValues
 
 _SCALARS: Final = frozenset(
     (type(None), bool, int, float, str, bytes, datetime, date, time, timedelta, Decimal, UUID, msgspec.UnsetType)

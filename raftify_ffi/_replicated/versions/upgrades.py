@@ -9,7 +9,7 @@ import types
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from .replicated import Interface
+    from ..replicated import Interface
 
 
 def lowest_version(cls: type[Any], version: int, before: int, marked: set[int], of_parts: set[int]) -> int:

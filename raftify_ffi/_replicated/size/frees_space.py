@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from .._errors import Refused
-from .._model.call_format import read_call
-from .part_paths import Place
+from ..._errors import Refused
+from ..._model.call_format import read_call
+from ..part_paths import Place
 
 if TYPE_CHECKING:
-    from .machine import Machine
+    from ..machine import Machine
 
 
 def frees_space(machine: Machine, entry: bytes) -> bool:
