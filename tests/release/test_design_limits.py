@@ -1,0 +1,233 @@
+"""Limits on coupling, and on the use of interpreter internals. Lower a limit when you can, and never raise one."""
+
+import ast
+import re
+from collections import Counter
+from functools import cache
+from pathlib import Path
+
+import pytest
+from locations import ROOT
+
+import raftify_ffi
+
+MAX_CORE_METHODS = 451
+
+MAX_FILES_USING_RAW_NODE = 37
+
+MAX_PRIVATE_ATTRIBUTE_USES = 340
+
+#: The modules that may use each kind of interpreter internals.
+MODULES_USING = {
+    "ctypes": [
+        "_util/collector.py",
+        "_util/live_iteration.py",
+        "_util/restore_memory.py",
+        "kit/_sqlite/limits.py",
+        "testing/_clock.py",
+    ],
+    "gc": [
+        "_replicated/codec/validation.py",
+        "_replicated/machine.py",
+        "_replicated/snapshot/columns.py",
+        "_util/collector.py",
+        "testing/_clock.py",
+    ],
+    "frames": [
+        "_replicated/codec/hints.py",
+        "kit/_leases/blocking.py",
+        "kit/_queues/consumer.py",
+        "testing/_trace.py",
+    ],
+}
+
+CORE = ROOT / "engine" / "core" / "src"
+PACKAGE = Path(raftify_ffi.__file__).parent
+
+RUST_TEST_FILE = re.compile(r"(\w+_)?tests|test_cores|fuzzing")
+RUST_TEST_ATTRIBUTE = re.compile(r"#\[cfg\((test|any\(test, feature = \))\)\]")
+RUST_COMMENT_OR_LITERAL = re.compile(
+    r"""//[^\n]*|/\*.*?\*/|\bb?r(#*)".*?"\1|"(\\.|[^"\\])*"|'(\\.|[^'\\])\'""", re.DOTALL
+)
+NAMED_TUPLE_MEMBERS = {"_asdict", "_field_defaults", "_fields", "_make", "_replace"}
+#: The functions and attributes that return frames, or pass them to a callback.
+FRAME_ACCESS = re.compile(
+    r"_getframe|_current_frames|currentframe|get(inner|outer)frames|set(trace|profile)|walk_(stack|tb)|get_stack"
+    r"|(ag|cr|gi|tb)_frame|f_(back|code|globals|locals)"
+)
+
+
+def end_of_item(code: str, start: int) -> int:
+    """Returns the position after the Rust item at `start`, which ends with a block or a semicolon."""
+    depth = 0
+    for token in re.compile(r"[][(){};]").finditer(code, start):
+        depth += (token[0] in "[({") - (token[0] in "])}")
+        if depth < 0:  # the item is a field, and this bracket ends its struct
+            return token.start()
+        if depth == 0 and token[0] in "};":
+            return token.end()
+    return len(code)
+
+
+def production_code(source: str) -> str:
+    """Returns Rust source without comments, literals and items that only tests compile."""
+    code = RUST_COMMENT_OR_LITERAL.sub("", source)
+    while attribute := RUST_TEST_ATTRIBUTE.search(code):
+        code = code[: attribute.start()] + code[end_of_item(code, attribute.end()) :]
+    return code
+
+
+def core_methods(code: str) -> list[str]:
+    blocks = re.finditer(r"^\s*impl\b(<.*>)? (.+ for )?(\w+::)*Core\b", code, re.MULTILINE)
+    bodies = (code[block.end() : end_of_item(code, block.end())] for block in blocks)
+    return [name for body in bodies for name in re.findall(r"\bfn (\w+)", body)]
+
+
+def uses_raw_node(code: str) -> bool:
+    return re.search(r"\bRawNode\b|\.raw\b|\braw\s*\.raft\b", code) is not None
+
+
+def private_attribute_uses(tree: ast.AST) -> list[str]:
+    return [
+        node.attr
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Attribute)
+        and node.attr.startswith("_")
+        and not (node.attr.startswith("__") and node.attr.endswith("__"))
+        and node.attr not in NAMED_TUPLE_MEMBERS
+        and ast.unparse(node.value) not in {"self", "cls", "super()"}
+    ]
+
+
+def internals_used(tree: ast.AST) -> set[str]:
+    modules, names = set(), set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            modules.update(alias.name.partition(".")[0] for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.level == 0:
+            modules.add(node.module.partition(".")[0])
+            names.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.Attribute):
+            names.add(node.attr)
+    return modules & {"ctypes", "gc"} | ({"frames"} if any(map(FRAME_ACCESS.fullmatch, names)) else set())
+
+
+@cache
+def rust_files() -> dict[str, str]:
+    files = (file for file in sorted(CORE.rglob("*.rs")) if not RUST_TEST_FILE.fullmatch(file.stem))
+    return {file.relative_to(CORE).as_posix(): production_code(file.read_text(encoding="utf-8")) for file in files}
+
+
+@pytest.fixture(scope="module")
+def python_files() -> dict[str, tuple[list[str], set[str]]]:
+    """Maps each module of the package to the private attributes and the interpreter internals that it uses."""
+    trees = ((file, ast.parse(file.read_bytes())) for file in sorted(PACKAGE.rglob("*.py")))
+    return {
+        file.relative_to(PACKAGE).as_posix(): (private_attribute_uses(tree), internals_used(tree))
+        for file, tree in trees
+    }
+
+
+def by_file(names: dict[str, list[str]]) -> str:
+    """Formats a line for each file, starting with the file that has the most names."""
+    counts = Counter({file: len(found) for file, found in names.items() if found})
+    return "\n".join(f"{count:4} {file}: {', '.join(sorted(set(names[file])))}" for file, count in counts.most_common())
+
+
+def test_core_gains_no_methods():
+    methods = {file: core_methods(code) for file, code in rust_files().items()}
+    count = sum(map(len, methods.values()))
+    assert 0 < count <= MAX_CORE_METHODS, (
+        f"Core has {count} methods, and the limit is {MAX_CORE_METHODS}. Put a new method on the type that owns its "
+        f"state, and pass it only what it needs.\n{by_file(methods)}"
+    )
+
+
+def test_no_more_files_use_the_raft_rs_node():
+    files = [file for file, code in rust_files().items() if uses_raw_node(code)]
+    assert 0 < len(files) <= MAX_FILES_USING_RAW_NODE, (
+        f"{len(files)} files use raft-rs's RawNode, and the limit is {MAX_FILES_USING_RAW_NODE}. Add a named method "
+        f"to the type that holds the RawNode, and call that instead: {', '.join(files)}"
+    )
+
+
+@pytest.mark.xdist_group("design_limits")
+def test_uses_of_other_objects_private_attributes_do_not_increase(python_files):
+    uses = {file: attributes for file, (attributes, _) in python_files.items()}
+    count = sum(map(len, uses.values()))
+    assert count <= MAX_PRIVATE_ATTRIBUTE_USES, (
+        f"The package uses another object's private attribute {count} times, and the limit is "
+        f"{MAX_PRIVATE_ATTRIBUTE_USES}. Move the code to the attribute's class, or pass in the value.\n{by_file(uses)}"
+    )
+
+
+@pytest.mark.xdist_group("design_limits")
+@pytest.mark.parametrize("kind", MODULES_USING)
+def test_only_the_listed_modules_use_interpreter_internals(python_files, kind):
+    found = {file for file, (_, internals) in python_files.items() if kind in internals}
+    listed = set(MODULES_USING[kind])
+    assert found <= listed, (
+        f"{sorted(found - listed)} must not use {kind}. Use ordinary Python instead. If you moved a listed module, "
+        "update MODULES_USING."
+    )
+    assert listed <= found, f"{sorted(listed - found)} no longer use {kind}. Remove them from MODULES_USING."
+
+
+def test_core_methods_are_counted_outside_comments_literals_and_tests():
+    source = """
+impl Core {
+    /// Unlike fn in_comment() }
+    pub(crate) fn first<'a>(&'a self, bytes: [u8; 4]) { log("} fn in_string \\" {", '}', r#"" }"#); }
+    #[cfg(test)]
+    fn only_in_tests(&self, bytes: [u8; 4]) { if true {} }
+    const fn second(callback: fn(u8)) {}
+}
+impl CoreConfig { fn of_another_type() {} }
+impl From<Core> for Status { fn from(core: Core) {} }
+#[cfg(test)]
+mod more_tests;
+impl Drop for crate::Core { fn drop(&mut self) {} }
+#[cfg(any(test, feature = "fuzzing"))]
+mod tests {
+    impl Core { fn helper() {} }
+}
+"""
+    assert core_methods(production_code(source)) == ["first", "second", "drop"]
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("self.raw.raft.term", True),
+        ("self\n    .raw\n    .tick()", True),
+        ("raw.raft.term", True),
+        ("use raft::RawNode;", True),
+        ("let raw = entry.raw_bytes(); // not self.raw.raft", False),
+        ("#[cfg(test)]\nmod tests { fn term() { core.raw.raft.term } }", False),
+    ],
+)
+def test_uses_of_the_raft_rs_node_are_recognised(source, expected):
+    assert uses_raw_node(production_code(source)) is expected
+
+
+def test_only_private_attributes_of_other_objects_are_counted():
+    own = "self._a, cls._b, super()._c, other.public, other.__class__, row._replace(), 'other._d'"
+    assert private_attribute_uses(ast.parse(own)) == []
+    foreign = "other._a = self._node._b(make().__c)"
+    assert sorted(private_attribute_uses(ast.parse(foreign))) == ["__c", "_a", "_b"]
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("def trim():\n    import ctypes.util", {"ctypes"}),
+        ("import gc as collector, ctypes", {"ctypes", "gc"}),
+        ("from gc import collect", {"gc"}),
+        ("sys._getframe(1)", {"frames"}),
+        ("from inspect import currentframe", {"frames"}),
+        ("error.__traceback__.tb_frame", {"frames"}),
+        ("from .gc import x; from types import FrameType; ffi.gc(pointer, free)", set()),
+    ],
+)
+def test_interpreter_internals_are_recognised(source, expected):
+    assert internals_used(ast.parse(source)) == expected
