@@ -152,10 +152,6 @@ class BlockingClient:
 
         return self._run("propose_many()", work)
 
-    def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
-        """Passes `data` to the store's `query` method, and returns the result."""
-        return self._run("query()", lambda client: client.query(data, timeout=timeout))
-
     @overload
     def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]: ...
     @overload
@@ -171,10 +167,6 @@ class BlockingClient:
         """
         self._new().watch(what, *args, **kwargs)  # validates the arguments
         return BlockingWatch(self._run, lambda client: client.watch(what, *args, **kwargs))
-
-    def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
-        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
-        self._run("set_state_quota()", lambda client: client.set_state_quota(quota, timeout=timeout))
 
     def verify(
         self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
@@ -192,16 +184,6 @@ class BlockingClient:
         """Replaces the other members' states with that of `source`, like `Raft.repair`."""
         return self._run("repair()", lambda client: client.repair(source, on_progress=on_progress, timeout=timeout))
 
-    def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
-        """Acknowledges one node's replaced states, like `RaftServiceClient.acknowledge_replaced_states`."""
-        return self._run(
-            "acknowledge_replaced_states()", lambda client: client.acknowledge_replaced_states(timeout=timeout)
-        )
-
-    def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
-        """Activates the next version of the cluster's store, like `Raft.set_version`."""
-        self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))
-
     @property
     def members(self) -> BlockingMembers:
         """Changes the cluster's membership: `client.members.add(id, addr)`. Each call makes one change immediately."""
@@ -211,36 +193,6 @@ class BlockingClient:
         """Changes the cluster's membership. Unlike `members`, it can make several changes in one step."""
         self._run("change_config()", lambda client: client.change_config(change, timeout=timeout))
 
-    def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log."""
-        self._run("transfer_leader()", lambda client: client.transfer_leader(node_id, timeout=timeout))
-
-    def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
-        """Takes a snapshot on the node that replies, and returns its details. The default deadline is 600 seconds."""
-        return self._run("snapshot()", lambda client: client.snapshot(timeout=timeout))
-
-    def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
-        """Writes a backup to a new file, with every write acknowledged before this call. The file appears only once it
-        is complete and verified.
-        """
-        return self._run("backup()", lambda client: client.backup(path, timeout=timeout))
-
-    def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
-        """Reserves an id for a new node at `raft_addr`, and returns its join ticket."""
-        return self._run("reserve_id()", lambda client: client.reserve_id(raft_addr, timeout=timeout))
-
-    def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
-        """Returns the status of the first node that answers, as JSON text."""
-        return self._run("debug_node()", lambda client: client.debug_node(timeout=timeout))
-
-    def status(self, *, timeout: Timeout = DEFAULT) -> Status:
-        """Returns the status of the first node that answers."""
-        return self._run("status()", lambda client: client.status(timeout=timeout))
-
-    def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
-        """Returns the addresses of all members, the term and the leader, as JSON text."""
-        return self._run("get_peers()", lambda client: client.get_peers(timeout=timeout))
-
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickles only the constructor's arguments, so that another process gets a new client."""
         return self._remake, ()
@@ -248,6 +200,72 @@ class BlockingClient:
     def __repr__(self) -> str:
         shown = self._shown.replace("RaftServiceClient", "BlockingClient", 1)
         return f"{shown[:-1]}, closed>" if self._close_was_called else shown
+
+    # ---- generated from `RaftServiceClient` by tools/generate_blocking.py; do not edit -------------------------------
+
+    def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
+        """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
+        self._run("set_state_quota()", lambda client: client.set_state_quota(quota, timeout=timeout))
+
+    def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
+        """Acknowledges the replaced states of the node that replies, like `Raft.acknowledge_replaced_states`.
+
+        See `RaftServiceClient.acknowledge_replaced_states` for details.
+        """
+        return self._run(
+            "acknowledge_replaced_states()", lambda client: client.acknowledge_replaced_states(timeout=timeout)
+        )
+
+    def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
+        """Activates the next version of the cluster's store, like `Raft.set_version`."""
+        self._run("set_version()", lambda client: client.set_version(version, timeout=timeout))
+
+    def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
+        """Passes `data` to the store's `query` method on one of the nodes, and returns the result.
+
+        See `RaftServiceClient.query` for details.
+        """
+        return self._run("query()", lambda client: client.query(data, timeout=timeout))
+
+    def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
+        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log.
+
+        See `RaftServiceClient.transfer_leader` for details.
+        """
+        self._run("transfer_leader()", lambda client: client.transfer_leader(node_id, timeout=timeout))
+
+    def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
+        """Takes a snapshot on the node that replies, and returns its details.
+
+        See `RaftServiceClient.snapshot` for details.
+        """
+        return self._run("snapshot()", lambda client: client.snapshot(timeout=timeout))
+
+    def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
+        """Writes a backup of the cluster to a new file, and returns its details.
+
+        See `RaftServiceClient.backup` for details.
+        """
+        return self._run("backup()", lambda client: client.backup(path, timeout=timeout))
+
+    def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
+        """Reserves an id for a new node at `raft_addr`, and returns its join ticket. See `Raft.request_id`."""
+        return self._run("reserve_id()", lambda client: client.reserve_id(raft_addr, timeout=timeout))
+
+    def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
+        """Returns the status of the first node that answers, as JSON text."""
+        return self._run("debug_node()", lambda client: client.debug_node(timeout=timeout))
+
+    def status(self, *, timeout: Timeout = DEFAULT) -> Status:
+        """Returns the status of the first node that replies.
+
+        See `RaftServiceClient.status` for details.
+        """
+        return self._run("status()", lambda client: client.status(timeout=timeout))
+
+    def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
+        """Returns the addresses of all members, the term and the leader, as JSON text."""
+        return self._run("get_peers()", lambda client: client.get_peers(timeout=timeout))
 
 
 class BlockingWithin:

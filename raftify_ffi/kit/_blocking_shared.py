@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
 from functools import partial
 from types import TracebackType
@@ -49,6 +49,9 @@ class BlockingShared:
     def __init__(self, client: BlockingClient, parts: Paths) -> None:
         self._client = client
         self._runner = Runner(client, partial(Shared, parts=parts))
+
+    def _run(self, what: str, work: Callable[[Shared], Awaitable[T]]) -> T:
+        return self._runner.run(what, work)
 
     def within(self, timeout: Duration | None) -> BlockingShared:
         """Returns a copy whose calls have a deadline, like `Shared.within`."""
@@ -100,18 +103,6 @@ class BlockingShared:
         """Returns a barrier. `shared.barrier("start", 3).wait()` returns once three callers are waiting."""
         return BlockingBarrier(self._runner, lambda shared: shared.barrier(name, parties, ttl=ttl))
 
-    def locks(self, name: str = "") -> list[Claimant]:
-        """Returns the current holders and waiters of locks, elections and other leases, like `Shared.locks`."""
-        return self._runner.run("locks()", lambda shared: shared.locks(name))
-
-    def list_locks(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[LeaseInfo]:
-        """Returns a page of the locks and other leases in use, like `Shared.list_locks`."""
-        return self._runner.run("list_locks()", lambda shared: shared.list_locks(prefix, after=after, limit=limit))
-
-    def break_lock(self, name: str, *, token: int | None = None) -> list[Holder]:
-        """Takes a lease away from its holders, and returns them, like `Shared.break_lock`."""
-        return self._runner.run("break_lock()", lambda shared: shared.break_lock(name, token=token))
-
     # ---- queues, dicts, counters, sets and rate limits ---------------------------------------------------------------
 
     @overload
@@ -137,12 +128,6 @@ class BlockingShared:
         """Returns a handle that takes jobs from several queues, like `Shared.queues`."""
         kept = list_of("queues()", names, str)
         return BlockingQueueGroup(self._runner, lambda shared: shared.queues(kept, type, round_robin=round_robin))
-
-    def list_queues(
-        self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
-    ) -> list[QueueStats]:
-        """Returns one page of the queues, like `Shared.list_queues`."""
-        return self._runner.run("list_queues()", lambda shared: shared.list_queues(prefix, after=after, limit=limit))
 
     @property
     def timers(self) -> BlockingTimers:
@@ -171,12 +156,6 @@ class BlockingShared:
         """Returns a rate limit of `rate` operations per second, with bursts of up to `burst`."""
         return BlockingLimiter(self._runner, lambda shared: shared.limiter(name, rate, burst))
 
-    def list_limiters(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[LimiterInfo]:
-        """Returns a page of the rate limiters in use, like `Shared.list_limiters`."""
-        return self._runner.run(
-            "list_limiters()", lambda shared: shared.list_limiters(prefix, after=after, limit=limit)
-        )
-
     # ---- publish and subscribe ---------------------------------------------------------------------------------------
 
     @overload
@@ -188,12 +167,6 @@ class BlockingShared:
     def channel(self, name: str, type: object = None) -> BlockingChannel[Any]:
         """Returns a channel for publish and subscribe. With `type`, its messages are checked and decoded."""
         return BlockingChannel(self._runner, lambda shared: shared.channel(name, type))
-
-    def list_channels(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[ChannelInfo]:
-        """Returns a page of the channels that have buffered messages, like `Shared.list_channels`."""
-        return self._runner.run(
-            "list_channels()", lambda shared: shared.list_channels(prefix, after=after, limit=limit)
-        )
 
     # ---- closing -----------------------------------------------------------------------------------------------------
 
@@ -209,6 +182,46 @@ class BlockingShared:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    # ---- generated from `Shared` by tools/generate_blocking.py; do not edit ------------------------------------------
+
+    def locks(self, name: str = "") -> list[Claimant]:
+        """Returns the current holders and waiters of locks, elections and other leases, in order of arrival.
+
+        See `Shared.locks` for details.
+        """
+        return self._run("locks()", lambda shared: shared.locks(name))
+
+    def list_locks(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[LeaseInfo]:
+        """Returns a page of the locks, semaphores, elections and other leases in use, sorted by name.
+
+        See `Shared.list_locks` for details.
+        """
+        return self._run("list_locks()", lambda shared: shared.list_locks(prefix, after=after, limit=limit))
+
+    def break_lock(self, name: str, *, token: int | None = None) -> list[Holder]:
+        """Takes a lease away from its holders, and returns them. The next waiter gets it, with a higher fencing token.
+
+        See `Shared.break_lock` for details.
+        """
+        return self._run("break_lock()", lambda shared: shared.break_lock(name, token=token))
+
+    def list_queues(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
+    ) -> list[QueueStats]:
+        """Returns one page of the queues, sorted by name, each with its numbers of jobs and workers.
+
+        See `Shared.list_queues` for details.
+        """
+        return self._run("list_queues()", lambda shared: shared.list_queues(prefix, after=after, limit=limit))
+
+    def list_limiters(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[LimiterInfo]:
+        """Returns a page of the rate limiters that do not have their full burst, like `list_locks`."""
+        return self._run("list_limiters()", lambda shared: shared.list_limiters(prefix, after=after, limit=limit))
+
+    def list_channels(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[ChannelInfo]:
+        """Returns a page of the channels that have messages in the cluster's buffer, like `list_locks`."""
+        return self._run("list_channels()", lambda shared: shared.list_channels(prefix, after=after, limit=limit))
 
 
 def connect_blocking(*addrs: str, tls: TlsConfig | None = None, allow_in_event_loop: bool = False) -> BlockingShared:

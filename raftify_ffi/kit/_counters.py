@@ -85,6 +85,12 @@ class Counter:
 class BlockingCounter(BlockingHandle[Counter]):
     """A shared integer with atomic updates. It starts at 0."""
 
+    def watch(self) -> BlockingWatch[int]:
+        """Returns an iterator that yields the current value, and then each change."""
+        return BlockingWatch(self._run, lambda counter: counter.watch())
+
+    # ---- generated from `Counter` by tools/generate_blocking.py; do not edit -----------------------------------------
+
     def add(self, number: int = 1) -> int:
         """Adds to the counter, and returns the new value."""
         return self._run("add()", lambda counter: counter.add(number))
@@ -96,7 +102,3 @@ class BlockingCounter(BlockingHandle[Counter]):
     def value(self) -> int:
         """Returns the counter's value."""
         return self._run("value()", lambda counter: counter.value())
-
-    def watch(self) -> BlockingWatch[int]:
-        """Returns an iterator that yields the current value, and then each change."""
-        return BlockingWatch(self._run, lambda counter: counter.watch())

@@ -134,26 +134,28 @@ def _member(member: object) -> bytes:
 class BlockingSet(BlockingHandle[Set]):
     """A shared set of strings, integers or bytes."""
 
-    def add(self, *members: Member) -> int:
-        """Adds members, and returns how many of them are new."""
-        return self._run("add()", lambda one: one.add(*members))
-
-    def discard(self, *members: Member) -> int:
-        """Removes members, and returns how many of them were in the set."""
-        return self._run("discard()", lambda one: one.discard(*members))
-
-    def has(self, member: Member) -> bool:
-        """Returns whether the set contains `member`."""
-        return self._run("has()", lambda one: one.has(member))
-
-    def size(self) -> int:
-        """Returns the number of members."""
-        return self._run("size()", lambda one: one.size())
-
-    def contents(self) -> set[Any]:
-        """Returns all members."""
-        return self._run("contents()", lambda one: one.contents())
-
     def watch(self) -> BlockingWatch[set[Any]]:
         """Returns an iterator that yields the current members, and then the whole set after each change."""
         return BlockingWatch(self._run, lambda one: one.watch())
+
+    # ---- generated from `Set` by tools/generate_blocking.py; do not edit ---------------------------------------------
+
+    def add(self, *members: Member) -> int:
+        """Adds members, and returns how many of them are new."""
+        return self._run("add()", lambda handle: handle.add(*members))
+
+    def discard(self, *members: Member) -> int:
+        """Removes members, and returns how many of them were in the set."""
+        return self._run("discard()", lambda handle: handle.discard(*members))
+
+    def has(self, member: Member) -> bool:
+        """Returns whether the set contains `member`."""
+        return self._run("has()", lambda handle: handle.has(member))
+
+    def size(self) -> int:
+        """Returns the number of members."""
+        return self._run("size()", lambda handle: handle.size())
+
+    def contents(self) -> set[Any]:
+        """Returns all members."""
+        return self._run("contents()", lambda handle: handle.contents())

@@ -130,10 +130,6 @@ class Subscription(AsyncIterator[V]):
 class BlockingChannel(BlockingHandle[Channel[V]]):
     """A channel for publish and subscribe, like `Channel`."""
 
-    def publish(self, value: V) -> None:
-        """Sends a message of up to 1 MiB to the current subscribers. Returns once it is committed."""
-        self._run("publish()", lambda channel: channel.publish(value))
-
     def subscribe(self) -> BlockingWatch[V]:
         """Returns an iterator over the messages that are published after this call has returned. Use its
         `next(timeout)` to wait for a limited time."""
@@ -142,6 +138,13 @@ class BlockingChannel(BlockingHandle[Channel[V]]):
             self._run, lambda channel: Subscription(channel, start._cursor, start._tracker.copy_for(channel._place))
         )
 
+    # ---- generated from `Channel` by tools/generate_blocking.py; do not edit -----------------------------------------
+
+    def publish(self, value: V) -> None:
+        """Sends a message of up to 1 MiB to the current subscribers. Returns once it is committed."""
+        self._run("publish()", lambda channel: channel.publish(value))
+
     def delete(self) -> int:
-        """Deletes the channel's messages from the cluster's buffer, like `Channel.delete`."""
+        """Deletes the channel's messages from the cluster's buffer, and returns their number. Subscribers stay
+        subscribed, and get `MessagesMissed` if they had not received them all."""
         return self._run("delete()", lambda channel: channel.delete())

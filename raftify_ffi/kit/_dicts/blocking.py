@@ -30,10 +30,6 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         """Returns the value of a key, or `default`."""
         return self._run("get()", lambda one: one.get(key, default))
 
-    def entry(self, key: str) -> Entry[V] | None:
-        """Returns the value of a key with its version, or None."""
-        return self._run("entry()", lambda one: one.entry(key))
-
     def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """Returns the values of those keys that exist."""
         if isinstance(keys, Iterable) and not isinstance(keys, (str, bytes)):
@@ -47,44 +43,6 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         values, ttls = self._checker._write_of(key, value, ttl)
         versions = {} if if_version is None else {key: if_version}
         return self._runner.call("set()", "dicts", Dicts.write, self._checker.name, values, versions, ttls)
-
-    def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        """Deletes a key, and returns whether it existed."""
-        return self._run("delete()", lambda one: one.delete(key, if_version=if_version))
-
-    def update(self, values: Mapping[str, V], *, ttl: Duration | None = None) -> int:
-        """Sets several keys atomically, and returns their new version."""
-        return self._run("update()", lambda one: one.update(values, ttl=ttl))
-
-    def increment(self, key: str, amount: int = 1, *, ttl: Duration | None = None, create: bool = True) -> int:
-        """Adds to an integer atomically, and returns the sum. `ttl` applies only if this call creates the key."""
-        return self._run("increment()", lambda one: one.increment(key, amount, ttl=ttl, create=create))
-
-    def ttl(self, key: str) -> float | None:
-        """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""
-        return self._run("ttl()", lambda one: one.ttl(key))
-
-    def touch(self, key: str, ttl: Duration | None) -> bool:
-        """Makes a key expire `ttl` from now, or never if that is None. Returns whether the key exists."""
-        return self._run("touch()", lambda one: one.touch(key, ttl))
-
-    def clear(self, prefix: str = "") -> int:
-        """Deletes all keys, or the keys that start with `prefix`, and returns their number."""
-        return self._run("clear()", lambda one: one.clear(prefix))
-
-    def size(self) -> int:
-        """Returns the number of keys."""
-        return self._run("size()", lambda one: one.size())
-
-    def scan(
-        self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS
-    ) -> list[KeyEntry[V]]:
-        """Returns one page of keys in order, as `Dict.scan` does."""
-        return self._run("scan()", lambda one: one.scan(prefix, after=after, limit=limit))
-
-    def contents(self, prefix: str = "") -> Contents[V]:
-        """Returns a consistent copy of the whole dict, or of the keys that start with `prefix`."""
-        return self._run("contents()", lambda one: one.contents(prefix))
 
     def transaction(self, work: Callable[[BlockingTransaction[V]], T]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
@@ -137,6 +95,62 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
     def changes(self, *, since: int | None = None, prefix: str = "") -> BlockingWatch[Change[V]]:
         """Returns an iterator over every change, as `Dict.changes` does."""
         return BlockingWatch(self._run, lambda one: one.changes(since=since, prefix=prefix))
+
+    # ---- generated from `Dict` by tools/generate_blocking.py; do not edit --------------------------------------------
+
+    def entry(self, key: str) -> Entry[V] | None:
+        """Returns the value of a key with its version, or None."""
+        return self._run("entry()", lambda handle: handle.entry(key))
+
+    def delete(self, key: str, *, if_version: int | None = None) -> bool:
+        """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""
+        return self._run("delete()", lambda handle: handle.delete(key, if_version=if_version))
+
+    def update(self, values: Mapping[str, V], *, ttl: Duration | None = None) -> int:
+        """Sets several keys atomically, and returns their new version."""
+        return self._run("update()", lambda handle: handle.update(values, ttl=ttl))
+
+    def increment(self, key: str, amount: int = 1, *, ttl: Duration | None = None, create: bool = True) -> int:
+        """Adds to an integer atomically, and returns the sum.
+
+        See `Dict.increment` for details.
+        """
+        return self._run("increment()", lambda handle: handle.increment(key, amount, ttl=ttl, create=create))
+
+    def ttl(self, key: str) -> float | None:
+        """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""
+        return self._run("ttl()", lambda handle: handle.ttl(key))
+
+    def touch(self, key: str, ttl: Duration | None) -> bool:
+        """Makes a key expire `ttl` from now, or never if that is None. Returns whether the key exists.
+
+        See `Dict.touch` for details.
+        """
+        return self._run("touch()", lambda handle: handle.touch(key, ttl))
+
+    def clear(self, prefix: str = "") -> int:
+        """Deletes all keys, or the keys that start with `prefix`, and returns their number.
+
+        See `Dict.clear` for details.
+        """
+        return self._run("clear()", lambda handle: handle.clear(prefix))
+
+    def size(self) -> int:
+        """Returns the number of keys."""
+        return self._run("size()", lambda handle: handle.size())
+
+    def scan(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS
+    ) -> list[KeyEntry[V]]:
+        """Returns one page of keys with their values and versions, sorted by Unicode code point.
+
+        See `Dict.scan` for details.
+        """
+        return self._run("scan()", lambda handle: handle.scan(prefix, after=after, limit=limit))
+
+    def contents(self, prefix: str = "") -> Contents[V]:
+        """Returns a consistent copy of the whole dict, or of the keys that start with `prefix`."""
+        return self._run("contents()", lambda handle: handle.contents(prefix))
 
 
 class BlockingTransaction(Generic[V]):

@@ -154,8 +154,10 @@ class BlockingLease(BlockingHandle[L]):
         if kind is None and claimed.lost:
             raise claimed.error()
 
+    # ---- generated from `Lease` by tools/generate_blocking.py; do not edit -------------------------------------------
+
     def holders(self) -> list[Holder]:
-        """Returns the value and fencing token of each current holder."""
+        """Returns the value and fencing token of each current holder, in order of acquisition."""
         return self._run("holders()", lambda lease: lease.holders())
 
 
@@ -178,10 +180,6 @@ class BlockingReadWriteLock:
 
 class BlockingElection(BlockingLease[Election]):
     """A leader election: at most one candidate leads at a time. Use `run`, or `with election as held:`."""
-
-    def leader(self) -> str | None:
-        """Returns the current leader's value, or None if there is no leader."""
-        return self._run("leader()", lambda election: election.leader())
 
     def watch(self) -> BlockingWatch[str | None]:
         """Returns an iterator over the leader's value: the current one, and then each change."""
@@ -209,6 +207,12 @@ class BlockingElection(BlockingLease[Election]):
     def _candidacy(self, was_elected: bool) -> BlockingLease[Election]:
         return BlockingLease(self._runner, lambda shared: self._make(shared)._candidacy(was_elected))
 
+    # ---- generated from `Election` by tools/generate_blocking.py; do not edit ----------------------------------------
+
+    def leader(self) -> str | None:
+        """Returns the current leader's value, or None if there is no leader."""
+        return self._run("leader()", lambda election: election.leader())
+
 
 class BlockingGroup(BlockingHandle[Group]):
     """Tracks which processes are alive: `with shared.group("web", "10.0.0.5:8000"):`."""
@@ -230,18 +234,25 @@ class BlockingGroup(BlockingHandle[Group]):
             with suppress(RaftError):  # if leaving fails, the membership expires
                 self._run("a group", lambda _: group.__aexit__())
 
-    def members(self) -> list[str]:
-        """Returns the values of the current members, in the order in which they joined."""
-        return self._run("members()", lambda group: group.members())
-
     def watch(self) -> BlockingWatch[list[str]]:
         """Returns an iterator over the members' values: the current ones, and then each change."""
         return BlockingWatch(self._run, lambda group: group.watch())
+
+    # ---- generated from `Group` by tools/generate_blocking.py; do not edit -------------------------------------------
+
+    def members(self) -> list[str]:
+        """Returns the values of the current members, in the order in which they joined."""
+        return self._run("members()", lambda group: group.members())
 
 
 class BlockingBarrier(BlockingHandle[Barrier]):
     """Blocks callers until a given number of them are waiting."""
 
+    # ---- generated from `Barrier` by tools/generate_blocking.py; do not edit -----------------------------------------
+
     def wait(self, *, timeout: Duration | None = None) -> int:
-        """Waits for the other parties, like `Barrier.wait`."""
+        """Waits for the other parties. Returns a number that is the same for all callers that pass together.
+
+        See `Barrier.wait` for details.
+        """
         return self._run("wait()", lambda barrier: barrier.wait(timeout=timeout))

@@ -53,14 +53,23 @@ class Limiter:
 class BlockingLimiter(BlockingHandle[Limiter]):
     """A rate limit shared by all clients: `rate` operations per second, with bursts of up to `burst`."""
 
+    # ---- generated from `Limiter` by tools/generate_blocking.py; do not edit -----------------------------------------
+
     def allows(self, count: int = 1) -> bool:
         """Returns whether `count` operations are allowed now. If so, they count against the limit."""
         return self._run("allows()", lambda limiter: limiter.allows(count))
 
     def wait(self, count: int = 1, *, timeout: Duration | None = None) -> None:
-        """Waits until `count` operations are allowed, like `Limiter.wait`."""
+        """Waits until `count` operations are allowed, and counts them against the limit. Waiters are admitted in FIFO
+        order. If the wait is cancelled, later waiters move up.
+
+        See `Limiter.wait` for details.
+        """
         self._run("wait()", lambda limiter: limiter.wait(count, timeout=timeout))
 
     def reset(self) -> bool:
-        """Makes the full burst available again, like `Limiter.reset`."""
+        """Makes the full burst available again, and returns whether the limit was in use.
+
+        See `Limiter.reset` for details.
+        """
         return self._run("reset()", lambda limiter: limiter.reset())

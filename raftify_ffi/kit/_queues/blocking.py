@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, tzinfo
 from functools import cached_property
 from types import TracebackType
@@ -24,6 +24,7 @@ from .state import Queues
 from .timer_handles import TimerInfo, Timers
 from .timers import MAX_PAGE_ITEMS
 
+T = TypeVar("T")
 C = TypeVar("C", bound=Consumer[Any])
 
 
@@ -41,6 +42,9 @@ class BlockingJob(Generic[V]):
         #: As in `Job`.
         self.queue, self.number, self.token, self.attempt = job.queue, job.number, job.token, job.attempt
 
+    def _run(self, what: str, work: Callable[[Job[V]], Awaitable[T]]) -> T:
+        return self._queue._run(what, lambda _: work(self._job))
+
     @cached_property
     def value(self) -> V:
         """The payload, as in `Job`."""
@@ -51,38 +55,44 @@ class BlockingJob(Generic[V]):
         """Whether another worker may have the job by now."""
         return self._pid != os.getpid() or self._job.lost
 
-    def done(self) -> bool:
-        """Deletes the finished job. Returns False if its lease had expired."""
-        return self._queue._run("done()", lambda _: self._job.done())
-
-    def fail(self, reason: str = "", *, retry_in: Duration | None = None) -> bool:
-        """Records a failed attempt, so that the job is retried as in `Job.fail`."""
-        return self._queue._run("fail()", lambda _: self._job.fail(reason, retry_in=retry_in))
-
-    def renew(self, lease: Duration | None = None) -> bool:
-        """Restarts the lease. Returns False if it had expired."""
-        return self._queue._run("renew()", lambda _: self._job.renew(lease))
-
-    def release(self) -> None:
-        """Returns the job to the queue without counting the attempt."""
-        self._queue._run("release()", lambda _: self._job.release())
-
     def __enter__(self) -> BlockingJob[V]:
-        async def begin(_: object) -> None:
-            self._job._begin()
+        async def begin(job: Job[V]) -> None:
+            job._begin()
 
-        self._queue._run("a job", begin)
+        self._run("a job", begin)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if self._pid == os.getpid():
-            self._queue._run("a job", lambda _: self._job._end(error, is_shutdown=is_interruption(error)))
+            self._run("a job", lambda job: job._end(error, is_shutdown=is_interruption(error)))
         elif error is None:
             raise LeaseLost(
                 f"{self._job} was taken before this process was forked, so only the parent process can finish it"
             )
+
+    # ---- generated from `Job` by tools/generate_blocking.py; do not edit ---------------------------------------------
+
+    def done(self) -> bool:
+        """Deletes the finished job. Returns False if its lease had expired, so another worker may do it too."""
+        return self._run("done()", lambda job: job.done())
+
+    def fail(self, reason: str = "", *, retry_in: Duration | None = None) -> bool:
+        """Records a failed attempt. Returns False if the lease had expired.
+
+        See `Job.fail` for details.
+        """
+        return self._run("fail()", lambda job: job.fail(reason, retry_in=retry_in))
+
+    def renew(self, lease: Duration | None = None) -> bool:
+        """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
+        return self._run("renew()", lambda job: job.renew(lease))
+
+    def release(self) -> None:
+        """Returns the job to the queue without counting the attempt. If the cluster takes longer than a second, the
+        release continues in the background."""
+        self._run("release()", lambda job: job.release())
 
 
 class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
@@ -171,32 +181,43 @@ class BlockingQueue(BlockingConsumer[Queue[V], V]):
                     raise
         return self._run("put()", lambda queue: queue._calls.put(name, put, queue._limit))
 
+    # ---- generated from `Queue` by tools/generate_blocking.py; do not edit -------------------------------------------
+
     def counts(self) -> Counts:
-        """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`."""
+        """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.
+
+        See `Queue.counts` for details.
+        """
         return self._run("counts()", lambda queue: queue.counts())
 
     def jobs(self, state: JobState = "waiting", *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS) -> list[JobInfo]:
-        """Returns one page of the jobs in a state, like `Queue.jobs`."""
+        """Returns one page of the jobs in a state, in the order of their numbers.
+
+        See `Queue.jobs` for details.
+        """
         return self._run("jobs()", lambda queue: queue.jobs(state, after=after, limit=limit))
 
     def job(self, number: int) -> JobInfo | None:
-        """Returns the job with this number, or None."""
+        """Returns the job with this number, or None if it is done, removed or expired."""
         return self._run("job()", lambda queue: queue.job(number))
 
     def dead_letters(self, *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS) -> list[Letter]:
-        """Returns one page of the dead letters."""
+        """Returns one page of the dead letters. `after` and `limit` work as in `jobs`."""
         return self._run("dead_letters()", lambda queue: queue.dead_letters(after=after, limit=limit))
 
     def revive(self, number: int) -> bool:
-        """Returns a dead letter to the queue as if it were new."""
+        """Returns a dead letter to the queue as if it were new. Returns False if no dead letter has this number."""
         return self._run("revive()", lambda queue: queue.revive(number))
 
     def remove(self, number: int) -> bool:
-        """Deletes a job, even if a worker has it."""
+        """Deletes a job, even if a worker has it. Returns False if no job has this number."""
         return self._run("remove()", lambda queue: queue.remove(number))
 
     def purge(self, *states: JobState) -> int:
-        """Deletes the waiting and delayed jobs, or those in the given states, like `Queue.purge`."""
+        """Deletes the jobs in these states, by default `"waiting"` and `"delayed"`. Returns how many it has deleted.
+
+        See `Queue.purge` for details.
+        """
         return self._run("purge()", lambda queue: queue.purge(*states))
 
     def delete(self) -> None:
@@ -212,6 +233,8 @@ async def _release(_: object, job: Job[Any] | None) -> None:
 class BlockingTimers(BlockingHandle[Timers]):
     """The synchronous version of `Timers`. Each time a timer fires, it puts a job into a queue."""
 
+    # ---- generated from `Timers` by tools/generate_blocking.py; do not edit ------------------------------------------
+
     def every(
         self,
         name: str,
@@ -223,7 +246,10 @@ class BlockingTimers(BlockingHandle[Timers]):
         attempts: int = 5,
         overlap: bool = True,
     ) -> bool:
-        """Fires periodically, first after one `span`: seconds, or a string such as `"1h"`."""
+        """Fires periodically, first after one `span`: at least 0.01 seconds, or text such as `"1h"`.
+
+        See `Timers.every` for details.
+        """
         return self._run(
             "every()",
             lambda timers: timers.every(
@@ -234,7 +260,10 @@ class BlockingTimers(BlockingHandle[Timers]):
     def at(
         self, name: str, date: datetime, *, queue: str, value: Any = None, priority: int = 0, attempts: int = 5
     ) -> bool | None:
-        """Fires once at this date, as `Timers.at` does."""
+        """Fires once at this date, or immediately if the date has passed.
+
+        See `Timers.at` for details.
+        """
         return self._run(
             "at()", lambda timers: timers.at(name, date, queue=queue, value=value, priority=priority, attempts=attempts)
         )
@@ -251,7 +280,10 @@ class BlockingTimers(BlockingHandle[Timers]):
         tz: str | tzinfo | None = None,
         overlap: bool = True,
     ) -> bool:
-        """Fires on a cron schedule, in UTC or the time zone `tz`, as `Timers.cron` does."""
+        """Fires on a cron schedule: `"30 3 * * mon"` is every Monday at 03:30. `overlap` works as in `every`.
+
+        See `Timers.cron` for details.
+        """
         return self._run(
             "cron()",
             lambda timers: timers.cron(
@@ -270,7 +302,10 @@ class BlockingTimers(BlockingHandle[Timers]):
     def page(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = MAX_PAGE_ITEMS
     ) -> list[TimerInfo]:
-        """Returns one page of the timers, like `Timers.page`."""
+        """Returns one page of the timers that will fire again, sorted by name.
+
+        See `Timers.page` for details.
+        """
         return self._run("page()", lambda timers: timers.page(prefix, after=after, limit=limit))
 
     def all(self) -> dict[str, str]:

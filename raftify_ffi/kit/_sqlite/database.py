@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Any, Final, Literal
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 from ..._client.blocking import BlockingClient
 from ..._client.blocking_watch import BlockingWatch
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from ..._node.raft import Raft
 
 Level = Literal["linearizable", "stale"]
+T = TypeVar("T")
+
 #: A statement of a transaction: SQL, or SQL with its parameters.
 Statement = str | tuple[str, Parameters]
 
@@ -160,26 +162,18 @@ class BlockingDatabase:
     def __init__(self, client: BlockingClient) -> None:
         self._client = client
 
-    def _run(self, what: str, work: Any) -> Any:
+    def _run(self, what: str, work: Callable[[Database], Awaitable[T]]) -> T:
         return self._client._run(what, lambda client: work(Database(client)))
-
-    def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement on every node, in its own transaction."""
-        return self._run("execute()", lambda db: db.execute(sql, parameters, timeout=timeout))  # type: ignore[no-any-return]
 
     def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters, all in one transaction."""
         taken = list(rows)  # run the caller's iterator on this thread
-        return self._run("executemany()", lambda db: db.executemany(sql, taken, timeout=timeout))  # type: ignore[no-any-return]
+        return self._run("executemany()", lambda db: db.executemany(sql, taken, timeout=timeout))
 
     def transaction(self, statements: Iterable[Statement], *, timeout: Timeout = DEFAULT) -> list[Rows]:
         """Runs several statements in one transaction. If one fails, all are rolled back."""
         taken = list(_listed(statements))
-        return self._run("transaction()", lambda db: db.transaction(taken, timeout=timeout))  # type: ignore[no-any-return]
-
-    def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
-        """Runs a SQL script, such as a schema file, in one transaction."""
-        return self._run("executescript()", lambda db: db.executescript(script, timeout=timeout))  # type: ignore[no-any-return]
+        return self._run("transaction()", lambda db: db.transaction(taken, timeout=timeout))
 
     def begin(self, *, foreign_keys: bool = True, timeout: Timeout = DEFAULT) -> BlockingSqlTransaction:
         """Begins an interactive transaction: `with db.begin() as tx:`."""
@@ -187,13 +181,29 @@ class BlockingDatabase:
             self._client, lambda client: Database(client).begin(foreign_keys=foreign_keys, timeout=timeout)
         )
 
-    def query(
-        self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
-    ) -> Rows:
-        """Runs a read-only statement, and returns its rows."""
-        return self._run("query()", lambda db: db.query(sql, parameters, level=level, timeout=timeout))  # type: ignore[no-any-return]
-
     def watch(self, sql: str, parameters: Parameters = ()) -> BlockingWatch[Rows]:
         """Returns an iterator that yields a query's current rows, and new ones whenever they change."""
         question = RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S))
         return BlockingWatch(self._client._run, lambda client: client._watch(question))
+
+    # ---- generated from `Database` by tools/generate_blocking.py; do not edit ----------------------------------------
+
+    def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
+        """Runs a statement on every node, in its own transaction. Returns its rows, `rowcount` and `lastrowid`.
+
+        See `Database.execute` for details.
+        """
+        return self._run("execute()", lambda database: database.execute(sql, parameters, timeout=timeout))
+
+    def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
+        """Runs a SQL script, such as a schema file, in one transaction."""
+        return self._run("executescript()", lambda database: database.executescript(script, timeout=timeout))
+
+    def query(
+        self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
+    ) -> Rows:
+        """Runs a read-only statement, and returns its rows.
+
+        See `Database.query` for details.
+        """
+        return self._run("query()", lambda database: database.query(sql, parameters, level=level, timeout=timeout))

@@ -272,8 +272,8 @@ class BlockingSqlTransaction:
         self._client = client
         self._tx = client._run("begin()", lambda inner: begin(inner).__aenter__())
 
-    def _run(self, what: str, work: Callable[[], Awaitable[T]]) -> T:
-        return self._client._run(what, lambda _: work())
+    def _run(self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
+        return self._client._run(what, lambda _: work(self._tx))
 
     @property
     def active(self) -> bool:
@@ -285,32 +285,34 @@ class BlockingSqlTransaction:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
-            self._run("commit()", lambda: self._tx.__aexit__(None))
+            self._run("commit()", lambda tx: tx.__aexit__(None))
         else:
             self.rollback()
-
-    def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement. If SQLite rejects it, the transaction normally stays open, as in `sqlite3`."""
-        return self._run("execute()", lambda: self._tx.execute(sql, parameters, timeout=timeout))
-
-    def query(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Returns the rows of a statement, including this transaction's own changes."""
-        return self.execute(sql, parameters, timeout=timeout)
 
     def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters."""
         taken = list(rows)  # run the caller's iterator on this thread
-        return self._run("executemany()", lambda: self._tx.executemany(sql, taken, timeout=timeout))
-
-    def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
-        """Runs the statements of a script in this transaction, and stops at the first error."""
-        return self._run("executescript()", lambda: self._tx.executescript(script, timeout=timeout))
-
-    def commit(self, *, timeout: Timeout = DEFAULT) -> None:
-        """Commits the transaction. If this raises, the error's `committed` is the outcome."""
-        self._run("commit()", lambda: self._tx.commit(timeout=timeout))
+        return self._run("executemany()", lambda tx: tx.executemany(sql, taken, timeout=timeout))
 
     def rollback(self) -> None:
         """Rolls the transaction back. Does nothing if it has ended."""
         with contextlib.suppress(RaftError):
-            self._run("rollback()", self._tx.rollback)
+            self._run("rollback()", lambda tx: tx.rollback())
+
+    # ---- generated from `SqlTransaction` by tools/generate_blocking.py; do not edit ----------------------------------
+
+    def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
+        """Runs a statement. If SQLite rejects it, the transaction normally stays open, as in `sqlite3`."""
+        return self._run("execute()", lambda transaction: transaction.execute(sql, parameters, timeout=timeout))
+
+    def query(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
+        """Returns the rows of a statement, including this transaction's own changes."""
+        return self._run("query()", lambda transaction: transaction.query(sql, parameters, timeout=timeout))
+
+    def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
+        """Runs the statements of a script in this transaction, and stops at the first error."""
+        return self._run("executescript()", lambda transaction: transaction.executescript(script, timeout=timeout))
+
+    def commit(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Commits the transaction. If this raises, the error's `committed` is the outcome."""
+        self._run("commit()", lambda transaction: transaction.commit(timeout=timeout))
