@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
+#: The first library format with the current wording.
+_REWORDED_FORMAT: Final = 2
+
 #: Maps each current message template to its format 1 wording. Never edit the values.
 FORMAT_1_TEMPLATES: Final = {
     "key {key!r} in the dict {name!r} has version {actual}, not the expected {expected}; read it again and retry": (
@@ -49,4 +52,4 @@ FORMAT_1_TEMPLATES: Final = {
 def message_in(format: int, template: str, /, **values: object) -> str:
     """Fills in a message template, using the wording of that library format."""
     old = FORMAT_1_TEMPLATES[template]  # looked up in every format, so that a reworded template fails its tests
-    return (old if format < 2 else template).format(**values)
+    return (old if format < _REWORDED_FORMAT else template).format(**values)

@@ -10,7 +10,7 @@ from .._errors import ApplyError, Closed, Forked, FormatTooNew, LeadershipLost, 
 from .._ffi.logs import raft_log
 from .._ffi.timeouts import DEFAULT
 from .._replicated.calls import Path, beginning_of
-from .._replicated.formats import prefix_for
+from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
 from .._replicated.machine import Machine
 from .._replicated.replicated import signature_of
 from .._replicated.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
@@ -103,7 +103,7 @@ def _when(
         left = own_left if left is None else min(left, own_left)
     if left is not None:
         # From format 2 on, remaining times are estimated from the last report, which may precede a long outage.
-        if alarms.term != term and part.raft._format >= 2:
+        if alarms.term != term and part.raft._format >= EARLY_TIME_REPORT_FORMAT:
             return now
         told = alarms.told if alarms.term == term else 0.0
         when = told + min(left, max(_MAX_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left))

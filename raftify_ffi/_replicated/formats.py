@@ -10,7 +10,8 @@ library format instead, which rises once every member requests the next one. One
 - An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed, and
   `_finish_loading` rebuilds it (`Converting`).
 - A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`.
-- A command that changes its behaviour branches on `self.raft._format`, and its class is marked `@changed_in(2)`.
+- A command that changes its behaviour compares `self.raft._format` with a constant that names the change, and its
+  class is marked `@changed_in(2)`.
 
 A store supports every format up to `NEWEST_FORMAT`, but requests only the newest one that changes it, because a cluster
 cannot roll back past its format. A class requests the newest format that any of these markers names, in itself or in
@@ -41,6 +42,70 @@ NEWEST_FORMAT: Final = 2
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
 INTERNAL_PREFIX: Final = b"\xc1raftify"
+
+# Each constant below is the first format with one behaviour. Old entries replay by them, so never change a released one.
+
+# ---- replicated classes ----------------------------------------------------------------------------------------------
+
+#: Commands get and return values unchanged.
+EXACT_VALUE_FORMAT: Final = 2
+#: A refusal carries its subclass of `Refused` and its attributes to the caller.
+REFUSED_SUBCLASS_FORMAT: Final = 2
+#: A call may start with `INTERNAL_PREFIX`.
+INTERNAL_CALL_FORMAT: Final = 2
+#: A class version is activated only if it passes the strict checks.
+STRICT_UPGRADE_FORMAT: Final = 2
+#: A part in a dict of parts is kept while it has data, even if its `__len__` is 0.
+EMPTY_PART_FORMAT: Final = 2
+#: A snapshot may split the value of one dict key across rows.
+SPLIT_VALUE_FORMAT: Final = 2
+
+# ---- alarms ----------------------------------------------------------------------------------------------------------
+
+#: An alarm also takes a `timedelta`, or a string such as "1h30m".
+ALARM_DURATION_FORMAT: Final = 2
+#: Such a string is invalid if a number in it has no clear unit, as in "1h 30".
+STRICT_DURATION_FORMAT: Final = 3
+#: A new leader reports the time immediately.
+EARLY_TIME_REPORT_FORMAT: Final = 2
+
+# ---- the kit ---------------------------------------------------------------------------------------------------------
+
+#: New names and keys have a maximum length.
+LENGTH_LIMIT_FORMAT: Final = 2
+#: Every change of a dict has its own version.
+CHANGE_VERSION_FORMAT: Final = 2
+#: The TTL of a dict key is stored with its value instead of as an alarm.
+INLINE_TTL_FORMAT: Final = 2
+#: The change feed of dicts has checkpoints, which let a reader watch only a prefix.
+CHECKPOINT_FORMAT: Final = 2
+#: A rate limiter carries used permits over to a changed rate or burst.
+RATE_CHANGE_FORMAT: Final = 2
+#: Jobs are stored in the job table instead of in linked lists.
+JOB_TABLE_FORMAT: Final = 2
+#: A job may have a TTL.
+JOB_TTL_FORMAT: Final = 2
+#: A worker can wait for several queues, and an alarm ends that wait.
+QUEUE_GROUP_FORMAT: Final = 2
+#: The number of a queue's workers includes the busy ones.
+BUSY_WORKER_COUNT_FORMAT: Final = 2
+#: Dead letters are sorted by number instead of by their last failure.
+SORTED_DEAD_LETTERS_FORMAT: Final = 2
+#: A timer creates its queue when it is set instead of when it first fires.
+TIMER_QUEUE_FORMAT: Final = 2
+#: A cancelled timer stops waking the leader.
+TIMER_CLEANUP_FORMAT: Final = 2
+#: A timer that replaces another keeps a firing that is due, and waits for an unfinished job if it must not overlap.
+TIMER_REPLACEMENT_FORMAT: Final = 2
+#: A periodic timer has a minimum interval.
+MIN_TIMER_INTERVAL_FORMAT: Final = 2
+#: The firings of a cron timer may be more than 3,000 days apart.
+LONG_CRON_SEARCH_FORMAT: Final = 2
+
+# ---- SQL -------------------------------------------------------------------------------------------------------------
+
+#: The log contains only writes that have succeeded on the leader.
+PREPARED_SQL_FORMAT: Final = 2
 
 
 class Added(NamedTuple):

@@ -10,6 +10,7 @@ from msgspec import msgpack
 
 from .._errors import Refused
 from .context import Moment
+from .formats import EMPTY_PART_FORMAT
 from .layout import Part
 from .replicated import Interface
 from .signature import Signature
@@ -117,7 +118,7 @@ class PartMethod(NamedTuple):
         answer = self.signature.run(one, data)
         # A command that raises never gets here, so it creates no part.
         for part, there, key, one in reversed(passed):
-            if one or (self.moment._format >= 2 and part.keeps_data(one, self.moment)):
+            if one or (self.moment._format >= EMPTY_PART_FORMAT and part.keeps_data(one, self.moment)):
                 there[key] = one
             else:
                 there.pop(key, None)

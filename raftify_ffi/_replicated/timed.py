@@ -17,7 +17,7 @@ from msgspec import Meta
 from .._apply.faults import is_of_this_node
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
 from .._util.sorted_rows import SortedRows
-from .formats import Derived, Removed, internal_from
+from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
 from .methods import command
 from .replicated import Interface, Replicated
 
@@ -60,10 +60,10 @@ class Alarms(Replicated):
         moment._alarmed.set()
 
     def _seconds(self, duration: Duration) -> float:
-        if self.raft._format < 2 or not isinstance(duration, (str, timedelta)):
+        if self.raft._format < ALARM_DURATION_FORMAT or not isinstance(duration, (str, timedelta)):
             return float(duration)  # type: ignore[arg-type]  # format 1 takes only numbers
         seconds = to_seconds(duration)
-        if self.raft._format < 3 and isinstance(duration, str) and (words := duration.split()):
+        if self.raft._format < STRICT_DURATION_FORMAT and isinstance(duration, str) and (words := duration.split()):
             seconds = sum(map(to_seconds, words))  # format 2 reads any number without a unit as seconds
         if math.isnan(seconds):
             raise ValueError(f"{duration!r} is not a valid duration for an alarm; use {DURATION_FORMS}")

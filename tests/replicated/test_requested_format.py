@@ -12,7 +12,7 @@ from cluster import free_addrs, quick_config
 
 import raftify_ffi
 from raftify_ffi import Raft, Replicated, Since, Timed, command
-from raftify_ffi._replicated import machine
+from raftify_ffi._replicated import formats, machine
 from raftify_ffi._replicated.formats import (
     CLASS_FORMAT,
     NEWEST_FORMAT,
@@ -100,11 +100,12 @@ async def test_class_stays_in_its_format_until_it_has_a_part_that_needs_the_next
 
 
 def compared_formats(path: Path) -> Iterator[int]:
-    """Yields the format in which each branch such as `self.raft._format >= 2` changes sides."""
+    """Yields the format in which each branch such as `self.raft._format >= JOB_TABLE_FORMAT` changes sides."""
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         match node:
-            case ast.Compare(left, [operator], [ast.Constant(int(number))]) if ast.unparse(left).endswith("format"):
-                yield number + isinstance(operator, (ast.Gt, ast.LtE))
+            case ast.Compare(left, [operator], [ast.Name(name)]) if ast.unparse(left).endswith("format"):
+                if name.endswith("_FORMAT") and name not in ("NEWEST_FORMAT", "NO_FORMAT"):
+                    yield getattr(formats, name) + isinstance(operator, (ast.Gt, ast.LtE))
 
 
 def test_no_code_depends_on_a_format_that_its_store_does_not_request() -> None:
@@ -118,6 +119,7 @@ def test_no_code_depends_on_a_format_that_its_store_does_not_request() -> None:
         "_replicated": CLASS_FORMAT,
     }
     assert max(requests.values()) == NEWEST_FORMAT
+    assert list(compared_formats(PACKAGE / "kit/_common/lengths.py")), "the branches are not recognised"
     for path in (*PACKAGE.glob("kit/**/*.py"), *PACKAGE.glob("_replicated/**/*.py")):
         requested = next(format for place, format in requests.items() if path.is_relative_to(PACKAGE / place))
         # A branch for a format that does not exist yet is never taken.

@@ -17,6 +17,7 @@ from msgspec import msgpack
 
 from ..._util.canonical import SETS, encode, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
+from ..formats import EXACT_VALUE_FORMAT
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
 from .compare import identical, loss
@@ -225,4 +226,4 @@ def answering(kind: Kind) -> Callable[..., bytes]:
 def is_exact(state: Any) -> bool:
     """Whether the running method gets and returns values unchanged. Commands in library format 1 do not,
     because they must replay to their original results."""
-    return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= 2 or RUNNING.asks)
+    return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= EXACT_VALUE_FORMAT or RUNNING.asks)

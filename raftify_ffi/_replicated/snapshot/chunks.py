@@ -21,6 +21,7 @@ from msgspec import msgpack
 from ..._util.collector import untracked, untracked_chunks
 from ..codec.annotations import look
 from ..codec.shapes import Items, Record, Shape
+from ..formats import SPLIT_VALUE_FORMAT
 from ..layout import Field
 from .columns import Build, Columns, TooLarge
 from .hooks import check_hook, has_hook
@@ -131,7 +132,9 @@ class _Writer:
                 yield from self.rows(items.value, large[0], (*prefix, _header(False, 1)), 0)
             else:
                 # From library format 2 on, the loader joins the values of a repeated key. It must recognize the key.
-                joins = self._read_back.interface.format >= 2 and not (items.key.kind.nans or items.key.kind.loose)
+                joins = self._read_back.interface.format >= SPLIT_VALUE_FORMAT and not (
+                    items.key.kind.nans or items.key.kind.loose
+                )
                 below = (*prefix, _header(True, 1), *self._segments(items.key, large[0]))
                 yield from self.rows(items.value, large[1], below, max(levels - 1, joins))
 

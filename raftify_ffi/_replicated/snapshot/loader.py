@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ..context import RESERVED_ATTRIBUTE, Moment
+from ..formats import SPLIT_VALUE_FORMAT
 from ..layout import Field, Part
 from ..state_id import new_restore_id
 from .sharing import Sharing
@@ -102,7 +103,12 @@ class Filling:
 
     def _join(self, container: Any, more: Any) -> None:
         """Appends the items of a row. From library format 2 on, a row with one key may continue that key's value."""
-        while self._format >= 2 and type(more) is dict and len(more) == 1 and (key := next(iter(more))) in container:
+        while (
+            self._format >= SPLIT_VALUE_FORMAT
+            and type(more) is dict
+            and len(more) == 1
+            and (key := next(iter(more))) in container
+        ):
             if type(container[key]) is not type(more[key]) or type(more[key]) not in (dict, list, set):
                 break
             container, more = container[key], more[key]

@@ -25,7 +25,7 @@ from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import Added, Derived, added_in
+from ..._replicated.formats import CHANGE_VERSION_FORMAT, CHECKPOINT_FORMAT, INLINE_TTL_FORMAT, Added, Derived, added_in
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds, value_of
@@ -140,7 +140,7 @@ class Dicts(Timed):
         self.versions, self.gone = {}, 0
 
     def _own_alarms(self) -> Items | None:
-        return self.items if self.raft._format >= 2 else None
+        return self.items if self.raft._format >= INLINE_TTL_FORMAT else None
 
     # ---- writes ------------------------------------------------------------------------------------------------------
 
@@ -305,7 +305,7 @@ class Dicts(Timed):
                     return item.version  # no watched query needs to run again
             elif edit.key not in ttls:
                 keeps_ttl = edit.key
-        if self.raft._format >= 2:
+        if self.raft._format >= CHANGE_VERSION_FORMAT:
             if None in values.values():
                 values = {key: data for key, data in values.items() if data is not None or self.items.has(name, key)}
             version = self._next_version(len(values))
@@ -336,7 +336,7 @@ class Dicts(Timed):
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
             for length in moment._prefix_lengths:
                 changed.update(("newest_with_prefix", name, key[:length]) for key in values)
-        room, has_own_ttls = self._checkpoint_room, moment._format >= 2
+        room, has_own_ttls = self._checkpoint_room, moment._format >= INLINE_TTL_FORMAT
         for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
             # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
             ttl = alarms._seconds(ttls[key]) if has_own_ttls and data is not None and key in ttls else None
@@ -355,7 +355,10 @@ class Dicts(Timed):
             changes[oldest + len(changes)] = change
             size += (added := change.size)
             # Each change also counts for its share of the limit on their number.
-            if moment._format >= 2 and (room := room - added - _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES) < 0:
+            if (
+                moment._format >= CHECKPOINT_FORMAT
+                and (room := room - added - _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES) < 0
+            ):
                 self._checkpoint_version, room = change_version, _MAX_KEPT_BYTES // 2
                 moment._changes("newest", ...)
                 moment._changes("newest_with_prefix", ...)
@@ -430,7 +433,7 @@ class Dicts(Timed):
         """Returns the version of the newest change of a key with this prefix, or of the last checkpoint if that is
         later. Format 1 has no checkpoints, so the query is rejected there.
         """
-        if self.raft._format < 2:
+        if self.raft._format < CHECKPOINT_FORMAT:
             raise Refused("Dicts has no query 'newest_with_prefix' in library format 1", code="raftify.wrong_call")
         if not (checkpoint := self._checkpoint_version):
             return self.newest(name)  # the next change is followed by the first checkpoint

@@ -19,7 +19,7 @@ from msgspec import Meta
 
 from ... import Refused, Replicated, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import Added, added_in
+from ..._replicated.formats import RATE_CHANGE_FORMAT, Added, added_in
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.sorted_page import PageSize, sorted_page
 from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
@@ -149,7 +149,7 @@ class Limits(Replicated):
     def _take_within(self, name: str, rate: float, burst: int, count: int, longest: float) -> float:
         """Returns the seconds until the permits are due, and takes them if that is at most `longest`."""
         now, cost, allowance = self._now_ns(), _nanoseconds(count, rate), _nanoseconds(burst, rate)
-        if self.raft._format >= 2 and self._rates.get(name) != (rate, burst):
+        if self.raft._format >= RATE_CHANGE_FORMAT and self._rates.get(name) != (rate, burst):
             self._change_rate(name, rate, burst, now)
         after = max(now, self.free.get(name, 0)) + cost
         wait = max(0, after - now - allowance) / _NS_PER_SECOND

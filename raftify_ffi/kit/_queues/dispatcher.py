@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from ... import query
-from ..._replicated.formats import Added
+from ..._replicated.formats import JOB_TABLE_FORMAT, Added
 from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, Deadline
 from .job_store import JOBS_PER_ALARM, JobStore, job_alarm
@@ -97,7 +97,7 @@ class Dispatcher(JobStore):
     def _lease_job(self, queue: str, job: Record, worker: str, lease: float) -> Taken:
         """Gives a worker a waiting job, or the job that it has."""
         if not job.token:
-            if job.state == WAITING or self.raft._format >= 2:
+            if job.state == WAITING or self.raft._format >= JOB_TABLE_FORMAT:
                 self._extract_job(queue, job)
             job.taken, job.worker, job.token = job.taken + 1, worker, self.raft.index
             self._insert_job(queue, job, TAKEN)

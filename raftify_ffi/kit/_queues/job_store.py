@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import Annotated, Final
 
-from ..._replicated.formats import Added
+from ..._replicated.formats import JOB_TABLE_FORMAT, Added
 from .._common.rows import Rows, pair
 from .deadlines import DUE, EXPIRES, Deadline, Deadlines, has_passed
 from .job_table import DEAD, DELAYED, RETURNED_ORDER, TAKEN, WAITING, JobTable, Record
@@ -134,7 +134,7 @@ class JobStore(Timers):
         if state == TAKEN:
             moment._changes("is_called", queue, job.worker)
             self.busy.put(queue, job.worker, job.number)
-        if moment._format < 2:
+        if moment._format < JOB_TABLE_FORMAT:
             LinkedJobs(self).insert(queue, job, first=first)
             if delay:
                 self.alarms.set(job_alarm(queue, job.number), delay)
@@ -159,7 +159,7 @@ class JobStore(Timers):
             self._job_table.extract(queue, job)
             return
         LinkedJobs(self).extract(queue, job)
-        if self.raft._format >= 2:
+        if self.raft._format >= JOB_TABLE_FORMAT:
             LinkedJobs(self).forget(queue, job)
             self._begin_migration()
 
@@ -236,7 +236,11 @@ class JobStore(Timers):
 
     def _begin_migration(self) -> None:
         alarms = self.alarms
-        if self.raft._format >= 2 and _MIGRATION_ALARM not in alarms.fresh and _MIGRATION_ALARM not in alarms.times:
+        if (
+            self.raft._format >= JOB_TABLE_FORMAT
+            and _MIGRATION_ALARM not in alarms.fresh
+            and _MIGRATION_ALARM not in alarms.times
+        ):
             alarms.set(_MIGRATION_ALARM, 0.0)
 
     def _migrate_jobs(self) -> None:

@@ -12,6 +12,8 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
+from ..._replicated.formats import LONG_CRON_SEARCH_FORMAT
+
 #: How many days `next_time` searches. 29 February on a given weekday can be 40 years away.
 SEARCH_DAYS: Final = 15_000
 #: The same in library format 1, which misses such dates.
@@ -43,11 +45,11 @@ def in_order(times: Times) -> Times:
     return Times(minutes, hours, days, months, weekdays, times.either)
 
 
-def next_time(times: Times, after: float, format: int = 2) -> float | None:
+def next_time(times: Times, after: float, format: int = LONG_CRON_SEARCH_FORMAT) -> float | None:
     """Returns the first occurrence after `after` as a Unix timestamp, or None if there is none. A command must pass its
     library format."""
     start = datetime.fromtimestamp((int(after) // 60 + 1) * 60, timezone.utc)
-    for more in range(SEARCH_DAYS if format >= 2 else _SEARCH_DAYS_FORMAT_1):
+    for more in range(SEARCH_DAYS if format >= LONG_CRON_SEARCH_FORMAT else _SEARCH_DAYS_FORMAT_1):
         day = start.date() + timedelta(days=more)
         if day.month not in times.months or not _has_day(times, day.day, day.isoweekday() % 7):
             continue

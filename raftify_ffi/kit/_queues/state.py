@@ -15,7 +15,15 @@ from msgspec import Meta
 
 from ... import Refused, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import Added, added_in
+from ..._replicated.formats import (
+    BUSY_WORKER_COUNT_FORMAT,
+    JOB_TTL_FORMAT,
+    QUEUE_GROUP_FORMAT,
+    SORTED_DEAD_LETTERS_FORMAT,
+    TIMER_QUEUE_FORMAT,
+    Added,
+    added_in,
+)
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds
@@ -101,7 +109,7 @@ class Queues(Dispatcher):
         self.last = number = self.last + 1
         self._use_queue(queue)
         job = Record(number, data, attempts, priority=priority)
-        if ttl is not None and self.raft._format >= 2:
+        if ttl is not None and self.raft._format >= JOB_TTL_FORMAT:
             job.expires = self._add_deadline(EXPIRES, queue, number, ttl)
         self._wait(queue, job, delay)
         if (job.due or job.expires) and self._job_deadlines.count > JOBS_PER_ALARM:
@@ -326,14 +334,14 @@ class Queues(Dispatcher):
     def _counts_of(self, queue: str) -> Counts:
         jobs = self._count_jobs(queue)
         # Library format 1 counts only idle workers, so that members on all releases give the same count.
-        workers = self.idle.count(queue) + (jobs[TAKEN] if self.raft._format >= 2 else 0)
+        workers = self.idle.count(queue) + (jobs[TAKEN] if self.raft._format >= BUSY_WORKER_COUNT_FORMAT else 0)
         return Counts(jobs[WAITING], jobs[DELAYED], jobs[TAKEN], jobs[DEAD], workers)
 
     @query
     def dead_letters(self, queue: str, most: Annotated[int, Meta(ge=1)] = 1000) -> list[Dead]:
         """Returns the dead letters by number, or in library format 1 in the order of their last failures."""
         self._check(queue)
-        if self.raft._format >= 2:
+        if self.raft._format >= SORTED_DEAD_LETTERS_FORMAT:
             jobs = self._scan_jobs(queue, DEAD, 0)
         else:
             jobs = filter(None, (self._find_job(queue, number) for number in self.dead.keys(queue)))
@@ -400,7 +408,7 @@ class Queues(Dispatcher):
                 self._wait(queue, job)
         elif name.startswith(_WORKER_ALARM_PREFIX):
             self.leave(*unpair(name.removeprefix(_WORKER_ALARM_PREFIX)))
-        elif name.startswith(LISTENER_ALARM_PREFIX) and self.raft._format >= 2:
+        elif name.startswith(LISTENER_ALARM_PREFIX) and self.raft._format >= QUEUE_GROUP_FORMAT:
             self._leave_slot(name.removeprefix(LISTENER_ALARM_PREFIX))
         else:
             super().on_alarm(name)
@@ -412,10 +420,14 @@ class Queues(Dispatcher):
 
     def _known_queues(self) -> Iterator[str]:
         """In library format 1, a timer does not create its queue before it fires."""
-        return (name for name in self._queue_names.scan() if self.raft._format >= 2 or name in self.priorities)
+        return (
+            name
+            for name in self._queue_names.scan()
+            if self.raft._format >= TIMER_QUEUE_FORMAT or name in self.priorities
+        )
 
     def _check(self, queue: str) -> None:
-        if queue in self.priorities or (self.raft._format >= 2 and self._has_queue(queue)):
+        if queue in self.priorities or (self.raft._format >= TIMER_QUEUE_FORMAT and self._has_queue(queue)):
             return
         there = ", ".join(map(repr, islice(self._known_queues(), 10))) or "none"
         raise Refused(

@@ -17,7 +17,14 @@ from msgspec import Meta, msgpack
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import RUNNING
-from ..._replicated.formats import Added, Derived, added_in
+from ..._replicated.formats import (
+    MIN_TIMER_INTERVAL_FORMAT,
+    TIMER_CLEANUP_FORMAT,
+    TIMER_REPLACEMENT_FORMAT,
+    Added,
+    Derived,
+    added_in,
+)
 from .._common.lengths import check_length
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
@@ -187,7 +194,7 @@ class Timers(Timed):
         """Deletes a timer. Returns whether there was one."""
         self.alarms.cancel(_PERIODIC_ALARM_PREFIX + name)
         was_set = self._delete_timer(name)
-        if self.raft._format >= 2:
+        if self.raft._format >= TIMER_CLEANUP_FORMAT:
             self._drop_stale_dates()
         return was_set
 
@@ -210,7 +217,7 @@ class Timers(Timed):
             check_length(self, "timer name", name)
         self._check_queue_name(timer.queue)
         options = Options(b"" if zone is None else self._retain_zone(zone), overlap)
-        if old is not None and self.raft._format >= 2:
+        if old is not None and self.raft._format >= TIMER_REPLACEMENT_FORMAT:
             if timer.times is not None and timer.times == old.times and old.next <= self.raft.now:
                 timer = timer._replace(next=old.next)  # the firing that is due must not be lost
             if not overlap and (queue := self._queue_of_unfinished(old, old_options)) is not None:
@@ -295,7 +302,9 @@ class Timers(Timed):
     def _fire_again(self, name: str) -> None:
         """Fires a periodic timer, and starts its next interval where the last one ended."""
         timer, passed = self.timers[name], self.alarms.passed
-        interval = max(timer.seconds, MIN_INTERVAL_S) if self.raft._format >= 2 else timer.seconds
+        interval = (
+            max(timer.seconds, MIN_INTERVAL_S) if self.raft._format >= MIN_TIMER_INTERVAL_FORMAT else timer.seconds
+        )
         late = max(0.0, passed - timer.next) % interval if timer.next else 0.0
         after = passed - late + interval
         self.timers[name] = timer._replace(next=after, job=self._fire_timer(name, timer))

@@ -24,6 +24,7 @@ from typing import Any, Final, TypeVar
 from ..._apply.faults import LocalFault, is_of_this_node
 from ..._errors import Closed, Refused, WrongDirectory
 from ..._model.store import Applied
+from ..._replicated.formats import PREPARED_SQL_FORMAT
 from .checkpoints import Checkpoints
 from .commit_check import CommitCheck
 from .file import DatabaseFile, connect, used_bytes
@@ -248,7 +249,7 @@ class Writer:
                 return False
             outcomes += map(_RESULT_OF, self.prepared)
         else:
-            if commands[0][1].format < 2:
+            if commands[0][1].format < PREPARED_SQL_FORMAT:
                 return False
             entries = [entry for data, _ in commands if (entry := read_entry(data)) is not None and not entry.is_alone]
             if len(entries) < len(commands):
@@ -288,7 +289,9 @@ class Writer:
             else:
                 if self.is_dirty:
                     self.roll_back()
-                (self._apply_format1 if commands[0][1].format < 2 else self._replay_all)(commands, outcomes)
+                (self._apply_format1 if commands[0][1].format < PREPARED_SQL_FORMAT else self._replay_all)(
+                    commands, outcomes
+                )
             with contextlib.suppress(sqlite3.Error):
                 self._measure(self.file.db)
         except Exception as error:

@@ -55,7 +55,9 @@ KNOWN_FAULTS = {
         Dicts, "applied after a later write", [(AbandonedBatches.add, "not batch.done()", "False")]
     ),
     "changes_share_a_version": KnownFault(
-        Dicts, "skipped|has not risen|a part of a write", [(kit.Dicts._write, "self.raft._format >= 2", "False")]
+        Dicts,
+        "skipped|has not risen|a part of a write",
+        [(kit.Dicts._write, "self.raft._format >= CHANGE_VERSION_FORMAT", "False")],
     ),
     "transaction_reads_twice": KnownFault(
         Dicts,
