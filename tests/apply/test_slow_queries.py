@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from cluster import leader_of, nodes_in_one_loop, one_node
+from polling import until
 
 from raftify_ffi import (
     Closed,
@@ -178,8 +179,7 @@ async def test_a_query_sees_one_state_however_long_it_takes(tmp_path: Path, gate
                 before = raft.store.count()
                 puts = [asyncio.create_task(raft.within(PATIENCE).call(Purse.put, coin)) for coin in range(20)]
                 await raft.wait_for(leader=True)
-                while raft.status.commit_index == raft.status.applied_index:
-                    await asyncio.sleep(0.01)
+                await until(lambda: raft.status.commit_index != raft.status.applied_index)
                 gate.opened.set()
                 assert await slow == [before, before]
                 assert await asyncio.gather(*puts) == list(range(before + 1, before + 21))
@@ -232,8 +232,7 @@ async def test_a_node_is_closed_while_its_queries_run(tmp_path: Path, gate: Gate
         if blocks_a_command:
             committed = raft.status.commit_index
             put = asyncio.create_task(raft.call(Purse.put, 1))
-            while raft.status.commit_index == committed:
-                await asyncio.sleep(0.01)
+            await until(lambda: raft.status.commit_index != committed)
     with pytest.raises(Closed):
         await slow
     if blocks_a_command:

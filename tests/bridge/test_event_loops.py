@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
+from polling import until
 from scripts import run_program
 from stores import KeyValue
 
@@ -160,8 +161,7 @@ def test_a_loop_that_ends_while_the_last_thing_is_freed_leaves_nobody_waiting(
     closing = loop.create_task(raft.close())
 
     async def taken_down() -> None:
-        while loop in registry._bridges:
-            await asyncio.sleep(0.01)
+        await until(lambda: loop not in registry._bridges)
 
     loop.run_until_complete(taken_down())
     assert not closing.done()

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from polling import until
 from skips import not_applicable
 from stores import KeyValue
 
@@ -25,9 +26,7 @@ async def health(*addrs: str, catch_up: float = 0.2) -> tuple[bool, str]:
 
 
 async def until_health_says(text: str, *addrs: str) -> tuple[bool, str]:
-    while text not in (result := await health(*addrs))[1]:
-        await asyncio.sleep(0.05)
-    return result
+    return await until(lambda: health(*addrs), lambda result: text in result[1])
 
 
 class Pausable(KeyValue):
@@ -126,8 +125,7 @@ async def test_a_lost_majority_is_told_about_recover(tmp_path: Path, caplog: pyt
         await two.close()
         await three.close()
         assert (await until_health_says("no leader", one.addr))[1].endswith("raftify_cli recover --help")
-        while not any("no majority" in line and "raftify_cli recover" in line for line in caplog.messages):
-            await asyncio.sleep(0.05)
+        await until(lambda: any("no majority" in line and "raftify_cli recover" in line for line in caplog.messages))
         shutil.rmtree(tmp_path / "node-2")
         async with Raft.build(2, peers[2], KeyValue(), quick_config(tmp_path), peers) as wiped:
             with pytest.raises(WrongDirectory, match="if a majority has lost its data, see raftify_cli recover"):

@@ -23,7 +23,7 @@ from cli_runner import status_of, unreachable
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from doc_examples import START_TIMEOUT, Place, blocks, place_in, three_in
 from locations import ROOT
-from polling import eventually
+from polling import eventually, until
 from processes import Process, free_ports, run_command
 from stores import KeyValue
 from terminals import in_terminal
@@ -316,8 +316,7 @@ async def test_a_node_that_joins_beside_a_lost_one_says_so(tmp_path: Path, caplo
         leader = await leader_of(rafts)
         lost = next(raft for raft in rafts if raft is not leader)
         await lost.close()
-        while leader.status.peers[lost.node_id].connected:
-            await asyncio.sleep(0.05)
+        await until(lambda: not leader.status.peers[lost.node_id].connected)
         caplog.set_level(logging.WARNING, "raftify")
         joined = await Raft.join_cluster(
             free_addrs(1)[0], KeyValue(), quick_config(tmp_path / "new"), seeds=[leader.addr], timeout=60

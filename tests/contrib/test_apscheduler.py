@@ -7,7 +7,6 @@ import random
 import signal
 import sys
 import threading
-import time
 import uuid
 from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta, timezone
@@ -20,6 +19,7 @@ from apscheduler.jobstores.memory import MemoryJobStore
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
 from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
+from polling import eventually
 from processes import Process
 
 from raftify_ffi.contrib.apscheduler import RaftifyJobStore
@@ -31,13 +31,6 @@ DAY = timedelta(days=1)
 
 def now():
     return datetime.now(timezone.utc)
-
-
-def wait_until(holds):
-    deadline = time.monotonic() + PATIENCE_S
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -117,7 +110,7 @@ def test_each_job_runs_once_whichever_scheduler_adds_it(url, schedulers):
 @pytest.mark.parametrize(("leave", "rejoin"), [("pause", "resume"), ("shutdown", "start")])
 def test_a_scheduler_that_leaves_hands_over_without_waiting_for_its_lease(url, schedulers, leave, rejoin):
     admin, first = schedulers.start(url, paused=True), schedulers.start(url)
-    wait_until(lambda: first.store.is_leader)
+    eventually("it leads", lambda: first.store.is_leader, PATIENCE_S)
     second = schedulers.start(url)
     getattr(first, leave)()
     schedulers.assert_nothing_else_runs(admin)
@@ -129,7 +122,7 @@ def test_a_scheduler_that_leaves_hands_over_without_waiting_for_its_lease(url, s
 
 def test_a_store_that_is_removed_from_its_scheduler_hands_over(url, schedulers):
     first = schedulers.start(url)
-    wait_until(lambda: first.store.is_leader)
+    eventually("it leads", lambda: first.store.is_leader, PATIENCE_S)
     first.remove_jobstore("default", shutdown=False)
     schedulers.assert_nothing_else_runs(schedulers.start(url))
     first.store.shutdown()
@@ -139,9 +132,12 @@ def test_a_store_that_is_removed_from_its_scheduler_hands_over(url, schedulers):
 def test_a_shutdown_while_a_single_run_is_submitted_does_not_repeat_it(url, schedulers):
     admin, first = schedulers.start(url, paused=True), schedulers.start(url)
     shutdown = threading.Thread(target=first.shutdown)
-    scheduled_jobs.ACTIONS["shutdown"] = lambda: (shutdown.start(), wait_until(lambda: not first.running))
+    scheduled_jobs.ACTIONS["shutdown"] = lambda: (
+        shutdown.start(),
+        eventually("it stops", lambda: not first.running, PATIENCE_S),
+    )
     admin.add_job(CALL, args=["shutdown"])
-    wait_until(lambda: not first.running)
+    eventually("it stops", lambda: not first.running, PATIENCE_S)
     shutdown.join()
     assert admin.get_jobs() == []
 
@@ -149,10 +145,10 @@ def test_a_shutdown_while_a_single_run_is_submitted_does_not_repeat_it(url, sche
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_scheduler_whose_thread_dies_hands_over(url, schedulers):
     first, broken = schedulers.start(url), MemoryJobStore()
-    wait_until(lambda: first.store.is_leader)
+    eventually("it leads", lambda: first.store.is_leader, PATIENCE_S)
     broken.get_next_run_time = lambda: 1 / 0
     first.add_jobstore(broken, "broken")
-    wait_until(lambda: not first.store.is_leader)
+    eventually("it stops leading", lambda: not first.store.is_leader, PATIENCE_S)
     schedulers.assert_nothing_else_runs(schedulers.start(url))
 
 

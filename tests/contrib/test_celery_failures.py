@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 from celery import chord
 from celery.exceptions import BackendGetMetaError
-from celery_cluster import PATIENCE_S, app_for, cluster_of, kill_group, wait_until
+from celery_cluster import PATIENCE_S, app_for, cluster_of, kill_group
 from kombu.exceptions import OperationalError
+from polling import eventually
 
 from raftify_ffi import kit
 
@@ -30,14 +31,14 @@ def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path) -> 
         doomed = cluster.worker(url, pool, "doomed", LEASE_S)
         held = run.delay("held", gate="held")
         doomed.wait_for_line("received", PATIENCE_S)
-        wait_until(lambda: cluster.records("started"))
+        eventually("a task starts", lambda: cluster.records("started"), PATIENCE_S)
         kill_group(doomed)
         cluster.open_gate("held")
 
         survivor = cluster.worker(url, pool, "survivor", LEASE_S)
         long = run.delay("long", 3 * LEASE_S)
         distant = run.apply_async(["distant"], countdown=3 * LEASE_S)
-        wait_until(lambda: "long" in cluster.records("started"))
+        eventually("the long task starts", lambda: "long" in cluster.records("started"), PATIENCE_S)
         names = [f"task{number}" for number in range(20)]
         joined = chord([run.clone([name]) for name in names[:10]], app=app)(app.signature("join"))
         cluster.nodes[cluster.leader()].kill()
@@ -45,7 +46,7 @@ def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path) -> 
 
         assert [result.get(PATIENCE_S) for result in results] == ["held", "long", "distant", *names[10:]]
         assert joined.get(PATIENCE_S) == " ".join(names[:10])
-        wait_until(lambda: is_empty(url))
+        eventually("the queue is empty", lambda: is_empty(url), PATIENCE_S)
         assert cluster.records("started") == {"held": 2, **dict.fromkeys(["long", "distant", "join", *names], 1)}
         survivor.interrupt(signal.SIGTERM)
         assert survivor.wait(PATIENCE_S) == 0
@@ -60,12 +61,12 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
 
         revoked = run.apply_async(["revoked"], countdown=3600)
         inspect = app.control.inspect(timeout=PATIENCE_S, limit=1)
-        wait_until(lambda: inspect.scheduled()["celery@worker"])
+        eventually("the task is scheduled", lambda: inspect.scheduled()["celery@worker"], PATIENCE_S)
         revoked.revoke()
         assert inspect.revoked() == {"celery@worker": [revoked.id]}
 
         during = run.delay("during", gate="during")
-        wait_until(lambda: "during" in cluster.records("started"))
+        eventually("the task starts", lambda: "during" in cluster.records("started"), PATIENCE_S)
         cluster.nodes[1].kill()
         with app_for(cluster.url(timeout=0.2), broker_connection_timeout=0.2, task_publish_retry=False) as impatient:
             with pytest.raises(OperationalError):
@@ -81,7 +82,7 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
         run.apply_async(["unstarted"], countdown=3600)
         worker.wait_for_line(f"[{last.id}] received", PATIENCE_S)
         worker.wait_for_line("] received", PATIENCE_S)
-        wait_until(lambda: "last" in cluster.records("started"))
+        eventually("the last task starts", lambda: "last" in cluster.records("started"), PATIENCE_S)
         worker.interrupt(signal.SIGTERM)
         worker.wait_for_line("Warm shutdown", PATIENCE_S)
         cluster.open_gate("last")
@@ -124,13 +125,17 @@ def test_an_idle_worker_reports_an_outage_and_reconnects(tmp_path: Path) -> None
 def test_beat_continues_after_a_scheduler_and_the_leader_are_killed(tmp_path: Path) -> None:
     with cluster_of(3, tmp_path) as cluster, kit.connect_blocking(url := cluster.url()) as shared:
         first = cluster.celery(url, "beat")
-        wait_until(lambda: cluster.records("beats"))
+        eventually("beat runs", lambda: cluster.records("beats"), PATIENCE_S)
         others = [cluster.celery(url, "beat", "--loglevel=info") for _ in range(2)]
         for other in others:
             other.wait_for_line("beat: Starting", PATIENCE_S)
         first.kill()
         cluster.nodes[cluster.leader()].kill()
-        wait_until(lambda: sum(cluster.records("beats")[str(other.pid)] for other in others) >= 6)
+        eventually(
+            "another beat takes over",
+            lambda: sum(cluster.records("beats")[str(other.pid)] for other in others) >= 6,
+            PATIENCE_S,
+        )
         for other in others:
             other.kill()
         sent = shared.queue("celery").counts().waiting

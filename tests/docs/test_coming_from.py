@@ -8,6 +8,7 @@ import textwrap
 from typing import Any
 
 from locations import ROOT
+from polling import until
 
 from raftify_ffi import kit
 from raftify_ffi.kit import SharedState
@@ -37,8 +38,7 @@ async def twice(shared: kit.Shared, lines: list[str]) -> list[str]:
 
     async def serve(item: str, token: int) -> None:
         said.append(item)
-        while not {"a", "b", "c"} <= set(said):
-            await asyncio.sleep(0.01)
+        await until(lambda: {"a", "b", "c"} <= set(said))
         raise Enough
 
     async def move(money: kit.Transaction) -> None:

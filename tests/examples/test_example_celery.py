@@ -13,8 +13,9 @@ from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
-from celery_cluster import PATIENCE_S, kill_group, wait_until
+from celery_cluster import PATIENCE_S, kill_group
 from locations import ROOT
+from polling import eventually
 from processes import Process, free_ports
 
 from raftify_ffi import kit
@@ -49,5 +50,9 @@ def test_an_order_is_packed_and_beat_restocks(tmp_path: Path) -> None:
         with kit.connect_blocking(f"127.0.0.1:{ports['7001']}") as shared:
             shared.within(PATIENCE_S).counter("started").add(1)
         task_id = request("POST", "/orders/tea")["id"]
-        wait_until(lambda: request("GET", f"/status/{task_id}") == {"state": "SUCCESS", "result": "packed tea"})
+        eventually(
+            "the task succeeds",
+            lambda: request("GET", f"/status/{task_id}") == {"state": "SUCCESS", "result": "packed tea"},
+            PATIENCE_S,
+        )
         worker.wait_for_line("restocked", PATIENCE_S)

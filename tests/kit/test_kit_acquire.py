@@ -4,6 +4,7 @@ import asyncio
 import threading
 
 import pytest
+from polling import until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, kit
 from raftify_ffi._client.loop_thread import ThreadCall
@@ -16,9 +17,8 @@ async def addr(raft_cluster):
     return (await raft_cluster(kit.SharedState, nodes=1)).addrs[1]
 
 
-async def until(shared, expected):
-    while [(one.holders, one.waiters) for one in await shared.list_locks()] != expected:
-        await asyncio.sleep(0.01)
+async def until_claims(shared, expected):
+    await until(shared.list_locks, lambda locks: [(one.holders, one.waiters) for one in locks] == expected)
 
 
 async def test_another_task_or_event_loop_can_release(addr):
@@ -38,7 +38,7 @@ async def test_another_task_or_event_loop_can_release(addr):
                 await lock.release(held)
         await asyncio.to_thread(asyncio.run, lock.acquire())  # its event loop is closed by now
         await lock.release()
-        await until(shared, [])
+        await until_claims(shared, [])
 
 
 async def test_release_prefers_the_callers_own_lease(addr):
@@ -58,10 +58,10 @@ async def test_any_thread_can_release_a_blocking_lock(addr):
     async with kit.connect(addr) as shared:
         await asyncio.to_thread(lock.acquire)
         waiting = asyncio.ensure_future(asyncio.to_thread(lock.acquire))
-        await until(shared, [(1, 1)])
+        await until_claims(shared, [(1, 1)])
         lock.release()  # on an event loop, which it must not block
         await asyncio.to_thread(lock.release, await waiting)
-        await until(shared, [])
+        await until_claims(shared, [])
     await asyncio.to_thread(blocking.close)
 
 
@@ -125,7 +125,7 @@ async def test_a_broken_lock_passes_on_and_its_holder_is_told_long_before_a_rene
         holding = asyncio.create_task(hold())
         token = await tokens.get()
         waiting = asyncio.create_task(lock.acquire())
-        await until(operator, [(1, 1)])
+        await until_claims(operator, [(1, 1)])
         assert await operator.break_lock("a/b", token=token + 1) == []
         assert [one.token for one in await operator.break_lock("a/b")] == [token]
         with pytest.raises(kit.LeaseLost, match="lock/a/b was broken by an operator"):

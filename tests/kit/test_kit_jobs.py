@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import threading
 import time
@@ -13,6 +14,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from polling import until
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftTimeout, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
@@ -23,12 +25,6 @@ from raftify_ffi.testing import Cluster, RaftClusters
 
 #: The jobs of the test in which workers and leaders die: `JOBS=10000 pytest …` takes longer.
 JOBS = int(os.environ.get("JOBS", "300"))
-
-
-async def until(look: Any) -> None:
-    """Waits until `await look()` is true."""
-    while not await look():
-        await asyncio.sleep(0.01)
 
 
 @pytest.mark.hangs_after(300 + JOBS / 5)
@@ -60,12 +56,12 @@ async def test_no_job_is_lost_or_done_by_two_at_once_while_workers_and_leaders_d
 
         workers = [asyncio.create_task(work()) for _ in range(20)]
         putting = asyncio.gather(*map(put, range(JOBS)))
-        while len(done) < JOBS / 2:
-            await asyncio.sleep(0.01)
+        await until(lambda: len(done) >= JOBS / 2, timeout=math.inf)
         await cluster.leader.kill()
         await putting
         await asyncio.wait(
-            [asyncio.create_task(until(lambda: _is_empty(queue))), *workers], return_when="FIRST_COMPLETED"
+            [asyncio.create_task(until(lambda: _is_empty(queue), timeout=math.inf)), *workers],
+            return_when="FIRST_COMPLETED",
         )
         for worker in workers:
             worker.cancel()

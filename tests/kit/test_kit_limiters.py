@@ -5,6 +5,7 @@ import random
 
 import pytest
 from cluster import free_addrs
+from polling import until
 
 from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
 from raftify_ffi._replicated import machine
@@ -90,8 +91,7 @@ async def cluster(raft_cluster):
 
 
 async def reserved(shared, count):
-    while [one.reserved for one in await shared.list_limiters()] != [count]:
-        await asyncio.sleep(0.01)
+    await until(shared.list_limiters, lambda limiters: [one.reserved for one in limiters] == [count])
 
 
 async def test_waiters_are_admitted_in_order_and_share_entries(cluster):
@@ -184,8 +184,7 @@ async def test_a_waiter_that_polls_joins_the_wait_queue_after_the_upgrade(raft_c
         await node.stop()
         monkeypatch.setattr(machine, "NEWEST_FORMAT", 2)
         await node.start()
-        while node.raft.status.format is None or node.raft.status.format.active < 2:
-            await asyncio.sleep(0.01)
+        await until(lambda: node.raft.status.format is not None and node.raft.status.format.active >= 2)
         upgraded.set()
         await reserved(shared, 1)
         await shared.limiter("api", HOURLY).reset()

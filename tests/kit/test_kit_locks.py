@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from locations import PROGRAMS
+from polling import until
 from processes import Process
 from programs.locked_writer import Ledger
 from skips import need
@@ -34,8 +35,7 @@ NOBODY = f"127.0.0.1:{free_ports(1)[0]}"
 
 async def waiting(cluster: Cluster[Any], number: int) -> None:
     """Waits until so many wait for something."""
-    while await cluster.read(lambda state: len(state.leases.waiting.items)) < number:
-        await asyncio.sleep(0.01)
+    await until(lambda: cluster.read(lambda state: len(state.leases.waiting.items) >= number))
 
 
 async def test_one_has_the_lock_at_a_time_in_the_order_in_which_they_came(raft_cluster: RaftClusters) -> None:

@@ -6,6 +6,7 @@ import sys
 from datetime import datetime, timedelta, timezone
 
 import pytest
+from polling import until
 
 from raftify_ffi import InvalidArgument, NoLeader, RaftServiceClient, RaftTimeout, Refused, Timed, kit
 from raftify_ffi._replicated.calls import Path, beginning_of
@@ -24,11 +25,6 @@ async def shared(cluster):
     async with kit.connect(*cluster.addrs.values()) as shared:
         await shared.within(60).counter("ready").add()
         yield shared
-
-
-async def until(is_true):
-    while not await is_true():
-        await asyncio.sleep(0.01)
 
 
 async def test_a_taken_lock_and_an_empty_queue_have_their_own_exceptions(cluster, shared):

@@ -7,6 +7,7 @@ from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import pytest
+from polling import until
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
@@ -29,11 +30,6 @@ async def shared(cluster):
     async with kit.connect(f"raftify://{cluster.addrs[1]}/shop") as shared:
         await shared.within(60).counter("ready").add()
         yield shared.within(60)
-
-
-async def until(is_true):
-    while not await is_true():
-        await asyncio.sleep(0.01)
 
 
 async def test_a_worker_takes_typed_batches_from_several_queues(cluster, shared):
@@ -70,7 +66,7 @@ async def test_auto_renew_keeps_a_job_until_it_is_dropped(cluster, shared):
     await mail.put("a")
     job = await mail.take(lease=2, auto_renew=True)
     taken_at = job._renewal.attempted
-    await until(lambda: asyncio.sleep(0, job._renewal.attempted > taken_at))
+    await until(lambda: job._renewal.attempted > taken_at)
     job = None
     gc.collect()
     assert (await mail.take()).attempt == 2

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, quick_config
+from polling import until
 
 from raftify_ffi import FormatTooNew, Raft, Refused, cli_main
 from raftify_ffi.kit import SqliteStore
@@ -31,8 +32,7 @@ async def applied_format(raft: Raft[Any]) -> int:
 
 
 async def wait_for_format_2(raft: Raft[Any]) -> None:
-    while raft.status.format is None or raft.status.format.active < 2:
-        await asyncio.sleep(0.02)
+    await until(lambda: raft.status.format is not None and raft.status.format.active >= 2)
 
 
 @pytest.mark.parametrize("upgrades", [("library", "sqlite"), ("sqlite", "library")], ids=" then ".join)
@@ -58,8 +58,7 @@ async def test_the_library_format_and_the_sqlite_version_rise_independently(
             await wait_for_format_2(raft)
             format = 2
         else:
-            while raft.status.versions is None or raft.status.versions.in_force < 3:
-                await asyncio.sleep(0.02)
+            await until(lambda raft=raft: raft.status.versions is not None and raft.status.versions.in_force >= 3)
             version = 3
         for node in cluster.nodes:
             db = SqliteStore.on(node.raft)

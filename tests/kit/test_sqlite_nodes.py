@@ -16,6 +16,7 @@ from child_environment import environment
 from cluster import free_addrs, one_node, quick_config
 from doc_examples import blocks
 from locations import PROGRAMS, ROOT
+from polling import until
 from processes import Process, free_ports, run_command
 from sqlite_clusters import rows_of, stores
 
@@ -130,8 +131,7 @@ async def test_a_member_with_another_sqlite_is_refused_and_a_new_one_comes_into_
     monkeypatch.setattr(cluster, "_wants_id", False)
     await cluster.start()
     db = SqliteStore.on(cluster.leader.raft)
-    while cluster.leader.status.versions.in_force < 3:
-        await asyncio.sleep(0.01)
+    await until(lambda: cluster.leader.status.versions.in_force >= 3)
     await db.execute("INSERT INTO t VALUES (1)")
     assert await db.query("SELECT version, sqlite FROM _raftify") == [(3, "9.1.0")]
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from cluster import STABLE_LEADER, one_node
+from polling import until
 from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
@@ -76,11 +77,9 @@ async def test_cancelling_a_query_stops_it_on_the_node(
             await session.execute(sql)
         running = store._opened.writer.watchdog._watches
         query = asyncio.create_task(session.execute(f"{ENDLESS} SELECT count(*) FROM n"))
-        while not running:
-            await asyncio.sleep(0.01)
+        await until(lambda: running)
         query.cancel()
-        while running:
-            await asyncio.sleep(0.01)
+        await until(lambda: not running)
         assert await session.execute("SELECT 2") == [(2,)]
 
 
@@ -134,8 +133,7 @@ async def test_a_full_write_ahead_log_ends_the_reads_that_pin_it(
         assert await write_and_measure(db, 200_000) > 200_000
         assert await read(b"idle", "SELECT v FROM t", 2) == ([(1,)], 2)
         running = asyncio.create_task(read(b"busy", f"{ENDLESS} SELECT count(*) FROM t, n", 2))
-        while not db.store._opened.writer.watchdog._watches:
-            await asyncio.sleep(0.01)
+        await until(lambda: db.store._opened.writer.watchdog._watches)
         assert await write_and_measure(db, 400_000) < 100_000
         with pytest.raises(Refused, match=r"query was stopped.*max_wal_bytes=500000"):
             await running

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from cluster import STABLE_LEADER, one_node
+from polling import until
 from processes import Process
 
 from raftify_ffi import RaftServiceClient, Refused
@@ -115,8 +116,7 @@ async def test_cancelling_a_statement_stops_it_on_the_leader(
         for db in (SqliteStore.on(client), SqliteStore.on(follower.raft)):
             tx = await db.begin(timeout=TIMEOUT_S)
             running = asyncio.create_task(tx.execute(f"CREATE TABLE t AS {ENDLESS}", timeout=NEVER_S))
-            while not cluster.leader.raft.store._opened.writer.watchdog._watches:
-                await asyncio.sleep(0.01)
+            await until(lambda: cluster.leader.raft.store._opened.writer.watchdog._watches)
             running.cancel()
             assert await db.execute("SELECT name FROM sqlite_master WHERE name = 't'", timeout=TIMEOUT_S) == []
             await asyncio.wait([running])

@@ -18,6 +18,7 @@ from typing import Any
 import directories
 import pytest
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from polling import until
 from processes import run_command
 
 from raftify_ffi import (
@@ -105,12 +106,6 @@ async def running(
         yield nodes
 
 
-async def eventually(condition: Callable[[], object]) -> None:
-    """Waits until it is so. A test that hangs is ended."""
-    while not condition():
-        await asyncio.sleep(0.02)
-
-
 # ---- a backup --------------------------------------------------------------------------------------------------------------------------------
 
 
@@ -190,7 +185,7 @@ async def test_a_command_that_is_killed_half_way_leaves_nothing_that_counts_as_a
         await raft.propose(pair("a", 1))
         save = ("snapshot", "save", raft.addr, "kv.snapshot")
         process = await asyncio.create_subprocess_exec(sys.executable, "-m", "raftify_ffi.cli", *save, cwd=tmp_path)
-        await eventually(lambda: part.exists() and part.stat().st_size > 1 << 20)
+        await until(lambda: part.exists() and part.stat().st_size > 1 << 20)
         process.kill()
         assert await process.wait() != 0
         assert not (tmp_path / "kv.snapshot").exists()
@@ -265,7 +260,7 @@ async def test_s23_directories_that_were_not_made_together_never_serve_together(
     for name in ("one", "other"):
         rebuild(tmp_path / "kv.snapshot", tmp_path / name, peers)
     async with running(tmp_path / "one", peers, [1]) as one, running(tmp_path / "other", peers, [2]) as other:
-        await eventually(lambda: one[1].status.peers[2].refused and other[2].status.peers[1].refused)
+        await until(lambda: one[1].status.peers[2].refused and other[2].status.peers[1].refused)
         assert "cluster" in str(one[1].status.peers[2].refused)
         assert (one[1].status.leader_id, other[2].status.leader_id) == (None, None)
         async with running(tmp_path / "one", peers, [3]) as third:
@@ -314,7 +309,7 @@ async def test_a_member_of_a_restored_cluster_with_an_empty_directory_is_refused
     async with running(tmp_path / "restored", peers, [1]) as restored:
         # Two of them are a majority, and yet found no cluster of their own.
         async with running(tmp_path / "empty", peers, [2, 3]) as empty:
-            await eventually(lambda: all(node.is_finished() for node in empty.values()))
+            await until(lambda: all(node.is_finished() for node in empty.values()))
             for node in empty.values():
                 with pytest.raises(WrongDirectory, match="different directory"):
                     await node.wait()
@@ -408,7 +403,7 @@ async def test_s23_members_that_were_lost_end_when_they_come_back(tmp_path: Path
         await new[1].propose(pair("after", "the loss"))
         # Together they are a majority of the old cluster.
         async with running(old, peers, [2, 3]) as lost:
-            await eventually(lambda: all(node.status.role is Role.REMOVED for node in lost.values()))
+            await until(lambda: all(node.status.role is Role.REMOVED for node in lost.values()))
         assert await new[1].read(Pairs.contents) == {**expected, "after": "the loss"}
         assert new[1].status.voters == (1,)
         ticket = await Raft.request_id(free_addrs(1)[0], peers[1])
@@ -477,7 +472,7 @@ async def test_a_command_at_which_every_node_stops_can_be_left_out(tmp_path: Pat
         # One that was away has the command still, and is told that it belongs to this cluster no more.
         await nodes[3].close()
         async with running(old, peers, [3], store=Pairs) as away:
-            await eventually(lambda: away[3].status.role is Role.REMOVED)
+            await until(lambda: away[3].status.role is Role.REMOVED)
     with pytest.raises(InvalidConfig, match=f"the command at index {index} was applied"):
         rebuild(tmp_path / "recovered" / "node-1", tmp_path / "wrong", peers, skip=index)
 

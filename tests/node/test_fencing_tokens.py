@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
@@ -11,6 +10,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, quick_config
+from polling import until
 
 from raftify_ffi import Raft, Replicated, Role, command, kit, query
 from raftify_ffi._ffi.offline import rebuild
@@ -146,8 +146,7 @@ async def test_a_node_that_cannot_take_its_first_snapshot_says_so_and_gets_one_f
     start = rebuild(tmp_path / "old" / "node-1", tmp_path / "new", peers)["resume_index"]
     config = quick_config(tmp_path / "new")
     async with Raft.build(1, peers[1], Counter(can_snapshot=False), config, peers) as failing:
-        while "out of ink" not in (failing.status.error or ""):
-            await asyncio.sleep(0.02)
+        await until(lambda: "out of ink" in (failing.status.error or ""))
         assert failing.status.role is Role.FOLLOWER
         async with Raft.build(2, peers[2], Counter(), config, peers):
             await failing.wait_for(applied=start + 1, timeout=TIMEOUT_S)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from cluster import free_addrs, one_node, quick_config
 from deploys import load, three
+from polling import until
 
 from raftify_ffi import (
     Applied,
@@ -67,9 +68,7 @@ OLD, NEW = partial(Recorder, 1), partial(Recorder, 2)
 
 
 async def format_status(raft: Raft[Any], ready: Callable[[LibraryFormat], bool]) -> LibraryFormat:
-    while (format := raft.status.format) is None or not ready(format):
-        await asyncio.sleep(0.02)
-    return format
+    return await until(lambda: raft.status.format, lambda format: format is not None and ready(format))
 
 
 async def recorded(raft: Raft[Recorder]) -> list[list[Any]]:

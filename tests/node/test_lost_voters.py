@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from pathlib import Path
 from typing import Any
 
 import pytest
+from polling import until
 from stores import KeyValue
 
 from raftify_ffi import Config, InvalidConfig, PeerStatus, Role, Status
@@ -84,16 +84,13 @@ async def test_a_learner_takes_the_place_of_a_killed_voter(tmp_path: Path, caplo
         _, one, lost, learner = await with_learner(cluster)
         await cluster.propose(b"a=1")
         await cluster[lost].kill()
-        while lost in cluster[one].status.voters or learner not in cluster[one].status.voters:
-            await asyncio.sleep(0.05)
+        await until(lambda: lost not in cluster[one].status.voters and learner in cluster[one].status.voters)
         assert len(cluster[one].status.voters) == 3
         await cluster.propose(b"b=2")
         assert await cluster[learner].raft.read(lambda store: store.data) == {"a": "1", "b": "2"}
-        while "which was removed after being unreachable for 3 s (replace_lost_voters)" not in caplog.text:
-            await asyncio.sleep(0.05)
+        await until(lambda: "which was removed after being unreachable for 3 s (replace_lost_voters)" in caplog.text)
         await cluster[lost].start()
-        while cluster[lost].status.role is not Role.REMOVED:
-            await asyncio.sleep(0.05)
+        await until(lambda: cluster[lost].status.role is Role.REMOVED)
 
 
 async def test_a_voter_that_only_the_leader_does_not_reach_is_kept(
@@ -105,8 +102,7 @@ async def test_a_voter_that_only_the_leader_does_not_reach_is_kept(
         voters = cluster[led].status.voters
         monkeypatch.setattr(cluster._links, "are_linked", lambda a, b: {a, b} != {led, cut})
         try:
-            while f"but node {one} is connected to it" not in caplog.text:
-                await asyncio.sleep(0.05)
+            await until(lambda: f"but node {one} is connected to it" in caplog.text)
             assert cluster[led].status.voters == voters
         finally:
             monkeypatch.undo()

@@ -20,7 +20,7 @@ from certificates import Authority
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from doc_examples import blocks, place_in
 from locations import ROOT
-from polling import eventually
+from polling import eventually, until
 from processes import Process, free_ports, run_command
 from stores import KeyValue
 
@@ -104,8 +104,7 @@ async def test_a_closed_node_reports_no_connections_and_no_lag(tmp_path: Path) -
     async with nodes_in_one_loop(tmp_path, 2, KeyValue) as nodes:
         leader = await leader_of(nodes)
         await leader.propose(b"a=1", timeout=PATIENCE)
-        while not all(peer.connected for node in nodes for peer in node.status.peers.values()):
-            await asyncio.sleep(0.02)
+        await until(lambda: all(peer.connected for node in nodes for peer in node.status.peers.values()))
     for node in nodes:
         metrics = node.metrics()
         assert value(metrics, f'raftify_peer_connected{{node_id="{node.node_id}",peer="{3 - node.node_id}"}}') == 0

@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 from browser import open_browser
 from monitoring import request, wait_for_status
-from polling import TIMEOUT
+from polling import TIMEOUT, until
 from processes import Process, free_ports
 from skips import need
 
@@ -58,8 +58,7 @@ async def scrape(addr: str, part: str = "raftify_queues") -> str:
 
 
 async def in_newest_format(raft: Raft[Any]) -> None:
-    while raft.status.format is None or raft.status.format.active < 2:
-        await asyncio.sleep(0.02)
+    await until(lambda: raft.status.format is not None and raft.status.format.active >= 2)
 
 
 SLOW_NODE = """

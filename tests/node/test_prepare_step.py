@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster import STABLE_LEADER, one_node
+from polling import until
 
 from raftify_ffi import (
     InvalidArgument,
@@ -92,11 +92,6 @@ class Heap:
 
     def frees_space(self, command: bytes) -> bool:
         return command.decode() == "free"
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.01)
 
 
 async def test_every_route_gets_results_replies_and_rejections(tmp_path: Path) -> None:

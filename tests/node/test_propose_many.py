@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from cluster import nodes_in_one_loop, one_node
+from polling import until
 from stores import AsyncKeyValue, KeyValue, Scripted
 
 from raftify_ffi import ApplyError, Closed, InvalidArgument, ProposalTooLarge, RaftServiceClient, RaftTimeout
@@ -226,6 +227,5 @@ async def test_commands_of_a_cancelled_client_are_given_up(tmp_path: Path) -> No
             await waits
         connection = client._connection
         assert connection is not None
-        while connection.bridge.waiters.batches:
-            await asyncio.sleep(0.01)
+        await until(lambda: not connection.bridge.waiters.batches)
         store.gate.set()

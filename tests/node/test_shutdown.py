@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
+from polling import until
 from scripts import run_program
 from stores import KeyValue, Scripted
 
@@ -576,8 +577,7 @@ async def test_a_peer_that_goes_and_comes_back_is_told_of_once_each_time(
         return [line for line in lines if line.startswith("node 3 (")]
 
     async def until_told(times: int) -> None:
-        while len(told()) < times:
-            await asyncio.sleep(0.01)
+        await until(lambda: len(told()) >= times)
 
     async with nodes_in_one_loop(tmp_path, 3, Scripted) as rafts:
         addr = rafts[2].addr
@@ -632,8 +632,7 @@ async def test_a_client_that_is_dropped_without_a_close_is_freed(tmp_path: Path)
             if number % 10 == 9:
                 gc.collect()
         bridge = raft._running.bridge  # type: ignore[union-attr]
-        while len(bridge._users) > 1 or sockets() > before:
-            await asyncio.sleep(0.05)
+        await until(lambda: len(bridge._users) <= 1 and sockets() <= before)
         await raft.propose(b"a=2")
 
 

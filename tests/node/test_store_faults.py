@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from applier_fakes import ENTRY, Clock, Node, Store, batch
 from cluster import free_addrs, one_node, quick_config
+from polling import until
 from stores import KeyValue
 
 from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
@@ -82,8 +83,7 @@ async def test_a_node_whose_command_was_lost_stops_also_where_a_snapshot_comes_n
         await raft.propose(b"a=1")
         monkeypatch.setattr(Applier, "put", loses_one)
         ended = [asyncio.create_task(raft.propose(b"a=2"))]
-        while not lost:
-            await asyncio.sleep(0.01)
+        await until(lambda: lost)
         ended.append(asyncio.create_task(raft.snapshot()))  # type: ignore[arg-type]
         with pytest.raises(MachineFailed, match="but received request"):
             await raft.wait(timeout=PATIENCE)
@@ -153,8 +153,7 @@ async def test_nobody_reads_what_a_failed_store_has_left_half_done(
     seen = [asyncio.create_task(raft.read(lambda store: list(store.accounts))) for _ in range(5)]
     applier = raft._running.applier  # type: ignore[union-attr]
     assert applier is not None
-    while len(applier.turns.readers) < len(seen):
-        await asyncio.sleep(0.01)
+    await until(lambda: len(applier.turns.readers) >= len(seen))
     bank.goes_on.set()
     for outcome in await asyncio.gather(*seen, moved, return_exceptions=True):
         assert isinstance(outcome, RaftError), outcome

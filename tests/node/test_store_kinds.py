@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, quick_config
+from polling import until
 from stores import KeyValue
 
 from raftify_ffi import CorruptData, Raft, Replicated, WrongDirectory, command, kit
@@ -130,8 +131,7 @@ async def test_member_with_another_store_is_rejected_until_it_has_the_right_one(
         odd = await stack.enter_async_context(node(wrong, tmp_path, peers, 3))
         first, _ = [await stack.enter_async_context(node(right, tmp_path, peers, one)) for one in (1, 2)]
         assert await write(right, first) == 1
-        while not odd.status.peers[1].refused:
-            await asyncio.sleep(0.02)
+        await until(lambda: odd.status.peers[1].refused)
         text = f"node 1 runs {NAMES[right]}, but node 3 runs {NAMES[wrong]}; .*`store`.*--sql on every node"
         assert re.match(text, odd.status.peers[1].refused)
         await odd.close()

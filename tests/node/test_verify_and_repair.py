@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import json
 import logging
@@ -12,6 +11,7 @@ from typing import Any
 
 import pytest
 from cluster import STABLE_LEADER
+from polling import until
 
 from raftify_ffi import (
     Applied,
@@ -64,12 +64,8 @@ class Sliced(Plain):
         return StateDigest([DigestPart("data", value, b"k%d" % position)], following, position / max(1, len(keys)))
 
 
-async def until(node: Node[Any], holds: Callable[[Status], object]) -> Status:
-    for _ in range(DEADLINE_S * 50):
-        if holds(status := node.status):
-            return status
-        await asyncio.sleep(0.02)
-    raise AssertionError(status)
+async def status_when(node: Node[Any], holds: Callable[[Status], object]) -> Status:
+    return await until(lambda: node.status, holds)
 
 
 def differences(status: Status | Verification) -> list[tuple[str, tuple[tuple[int, ...], ...]]]:
@@ -89,7 +85,7 @@ async def test_a_difference_is_reported_everywhere_and_repaired_from_a_follower_
         odd.store.data["b"] = "right"
         await cluster.propose(b"c=2")
         for node in cluster.nodes:
-            assert differences(await until(node, differences)) == [("data['b']", (others, (odd.id,)))]
+            assert differences(await status_when(node, differences)) == [("data['b']", (others, (odd.id,)))]
         errors = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
         assert any("states differ in data['b']" in message for message in errors)
 
@@ -98,7 +94,7 @@ async def test_a_difference_is_reported_everywhere_and_repaired_from_a_follower_
         assert (repair.source, repair.waiting_for) == (odd.id, ())
         assert await cluster.propose(b"b=!") == b"right!"
         for node in cluster.nodes:
-            status = await until(node, lambda status: not differences(status))
+            status = await status_when(node, lambda status: not differences(status))
             assert status.repair is not None and (status.repair.backup is None) == (node is odd)
             if status.repair.backup is not None:
                 assert b'{"a": "1", "b": "1", "c": "12"}' in Path(status.repair.backup).read_bytes()
@@ -136,7 +132,7 @@ async def test_a_member_that_missed_the_alarm_catches_up_only_after_it_has_saved
         (directory,) = tmp_path.rglob(f"node-{away.id}")
         (directory / "backups").write_text("not a directory")
         await away.start()
-        await until(away, lambda status: "cannot be saved as a backup" in (status.error or ""))
+        await status_when(away, lambda status: "cannot be saved as a backup" in (status.error or ""))
         assert away.store.data == {"a": "right"}
         await away.stop()
         (directory / "backups").unlink()
@@ -163,7 +159,7 @@ async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_p
         with pytest.raises(MembershipError, match="computes no digest"):
             await source.raft.verify()
         await away.stop()
-        await until(cluster.leader, lambda status: not status.peers[away.id].connected)
+        await status_when(cluster.leader, lambda status: not status.peers[away.id].connected)
         for node_id, reason in ((away.id, "not connected"), (9, "not a member")):
             with pytest.raises(MembershipError, match=reason):
                 await source.raft.repair(node_id)
@@ -172,7 +168,7 @@ async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_p
         assert repair.waiting_for == (away.id,)
         await cluster.propose(b"a=!")
         await away.start()
-        status = await until(away, lambda status: status.repair and status.repair.phase == "done")
+        status = await status_when(away, lambda status: status.repair and status.repair.phase == "done")
         await cluster.settle()
         assert away.store.data == {"a": "new!"}
         assert status.repair is not None and status.repair.backup is not None

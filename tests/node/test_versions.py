@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from cluster import free_addrs, one_node, quick_config
 from deploys import load, switched, three
+from polling import until
 
 from raftify_ffi import (
     Applied,
@@ -80,8 +81,7 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_takes_no_calls(tmp_
         assert await nodes.rafts[1].propose(b"x") == b"2"
         old = await nodes.start(1, Before)
         events = old.events(timeout=30)
-        while not (old.status.error or "").startswith("version 2 of the state machine is active"):
-            await asyncio.sleep(0.02)
+        await until(lambda: (old.status.error or "").startswith("version 2 of the state machine is active"))
         for call in (old.propose(b"x"), old.read(len)):
             with pytest.raises(
                 FormatTooNew, match=r"cannot serve requests.*supports version 1; run the new application"
@@ -92,8 +92,7 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_takes_no_calls(tmp_
         # Its vote and its disk still count: with it two of three are a majority.
         await nodes.rafts[3].close()
         assert await nodes.rafts[2].propose(b"y", timeout=60) == b"2"
-        while nodes.rafts[2].status.role != "leader":
-            await asyncio.sleep(0.02)
+        await until(lambda: nodes.rafts[2].status.role == "leader")
         # A client that asks it is sent on.
         async with RaftServiceClient.connect(nodes.peers[1], nodes.peers[2]) as client:
             assert await client.propose(b"z", timeout=60) == b"2"

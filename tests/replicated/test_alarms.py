@@ -5,6 +5,7 @@ import time
 from types import SimpleNamespace
 
 import pytest
+from polling import until
 
 from raftify_ffi import InvalidConfig, Replicated, Timed, command, query
 from raftify_ffi._node.alarm_clock import _when
@@ -138,8 +139,7 @@ async def test_an_alarm_that_fails_is_told_and_holds_up_no_other(
         await cluster.at("guests").call(Guests.come, name, 0.1)
     await cluster.at("guests").call(Guests.vanish, "ann")
     await have_left(cluster, ["bob"])
-    while "an alarm handler failed, and will not be retried: KeyError: 'ann'" not in caplog.text:
-        await asyncio.sleep(0.01)
+    await until(lambda: "an alarm handler failed, and will not be retried: KeyError: 'ann'" in caplog.text)
 
 
 async def test_alarms_ring_once_through_a_change_of_leader(raft_cluster: RaftClusters) -> None:

@@ -14,6 +14,7 @@ from typing import Annotated, Any
 import msgspec
 import pytest
 from cluster import free_addrs, quick_config
+from polling import until
 
 from raftify_ffi import Closed, Raft, Replicated, Since, command, query
 from raftify_ffi._replicated.replicated import versions_of
@@ -54,11 +55,6 @@ class Declared(Bank, name="Bank", version=2):
     def withdraw(self, amount: int) -> int:
         self.balance -= amount + (self.raft.version >= 2)
         return self.balance
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.02)
 
 
 @pytest.mark.parametrize("quota", [None, 1500], ids=["no quota", "with the prepare step"])

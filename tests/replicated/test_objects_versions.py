@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
 from deploys import load, switched, three
+from polling import until
 
 from raftify_ffi import (
     ApplyError,
@@ -144,8 +145,7 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_neither_serves_nor_
         await nodes.rafts[3].close()
         served = nodes.rafts[2]
         assert await served.within(60.0).call(New.deposit, "ann", 5) == 5
-        while served.status.role != "leader":
-            await asyncio.sleep(0.05)
+        await until(lambda: served.status.role == "leader")
         again = await nodes.start(1, New)
         assert await again.call(New.total) == 6
 
@@ -155,8 +155,11 @@ async def test_a_member_that_comes_back_with_the_old_program_goes_on_with_the_ne
         await nodes.rafts[1].call(Old.deposit, "ann", 5)
         await nodes.deploy(New)
         await nodes.rafts[3].close()
-        while nodes.rafts[1].status.peers[3].connected or (nodes.rafts[1].status.peers[3].last_seen or 0) < 1:
-            await asyncio.sleep(0.05)
+        await until(
+            lambda: (
+                not nodes.rafts[1].status.peers[3].connected and (nodes.rafts[1].status.peers[3].last_seen or 0) >= 1
+            )
+        )
         # Nobody knows with which program it will come back.
         with pytest.raises(MembershipError, match="node 3, so its version is unknown; start it, or remove the member"):
             await nodes.rafts[1].set_version(2)
@@ -213,8 +216,7 @@ async def test_a_rolling_deploy_under_load_loses_no_command_and_runs_each_in_one
             await nodes.rafts[1].snapshot()
             await switched(nodes.rafts[2])
             before = len(done)
-            while len(done) < before + 30:
-                await asyncio.sleep(0.01)
+            await until(lambda: len(done) >= before + 30)
             await nodes.rafts[3].snapshot()
             await nodes.deploy(New)
         states = [await raft.read(lambda store: (store.balance, store.upgraded_at)) for raft in nodes.rafts.values()]
@@ -320,8 +322,7 @@ async def test_an_upgrade_that_fails_leaves_the_old_class_in_use_until_it_is_men
         versions = raft.status.versions
         assert versions is not None and versions.refused
         # A mended program must not meet the entry again: it would not fail there.
-        while raft.status.snapshot_index < versions.since_index:
-            await asyncio.sleep(0.05)
+        await until(lambda: raft.status.snapshot_index >= versions.since_index)
     async with Raft.build(1, addr, New(), quick_config(tmp_path)) as raft:
         assert await raft.call(Old.touch) == 1
         await raft.set_version(2)

@@ -6,11 +6,11 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 from cluster import STABLE_LEADER
+from polling import until
 
 from raftify_ffi import ApplyError, Replicated, command, kit, query
 from raftify_ffi._apply.queries import Queries
@@ -61,14 +61,6 @@ class Shop(Replicated):
     @query
     def seen(self, name: str) -> tuple[bool, int]:
         return self.open, self.visits.value(name)
-
-
-async def until(is_so: Callable[[], bool]) -> None:
-    async def look() -> None:
-        while not is_so():
-            await asyncio.sleep(0.01)
-
-    await asyncio.wait_for(look(), PATIENCE)
 
 
 async def test_a_change_of_one_key_costs_no_query_of_those_who_watch_others(

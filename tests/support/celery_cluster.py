@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import signal
 import sys
-import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from celery import Celery
+from polling import eventually
 from processes import Process, free_ports
 
 from raftify_ffi import connect_blocking, kit
@@ -26,13 +26,6 @@ def app_for(url: str, **settings: object) -> Celery:
     app.conf.update(broker_transport="raftify_ffi.contrib.celery:Transport", broker_url=url, result_backend=url)
     app.conf.update(settings)
     return app
-
-
-def wait_until(holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not holds():
-        assert time.monotonic() < deadline, "the condition never held"
-        time.sleep(0.05)
 
 
 def kill_group(process: Process) -> None:
@@ -64,7 +57,7 @@ class Cluster:
 
     def leader(self) -> int:
         with connect_blocking(self.url()) as client:
-            wait_until(lambda: client.status().leader_id)
+            eventually("a leader is elected", lambda: client.status().leader_id, PATIENCE_S)
             return client.status().leader_id or self.leader()
 
     def celery(self, url: str, *arguments: str, lease: float = 30) -> Process:

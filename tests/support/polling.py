@@ -1,12 +1,27 @@
-"""Waits for a condition by polling."""
+"""Waits for a condition by polling: `until` in async code, and `eventually` in blocking code."""
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import time
 from collections.abc import Callable
 from typing import Any
 
 TIMEOUT = 60.0
+
+
+async def until(read: Callable[[], Any], holds: Callable[[Any], object] = bool, *, timeout: float = TIMEOUT) -> Any:
+    """Returns the first result of `read` that `holds` accepts, by default the first true one. `read` may be async."""
+    deadline = time.monotonic() + timeout
+    while True:
+        value = read()
+        if inspect.isawaitable(value):
+            value = await value
+        if holds(value):
+            return value
+        assert time.monotonic() < deadline, f"not within {timeout:g} s; the last value was {value!r}"
+        await asyncio.sleep(0.01)
 
 
 def eventually(what: str, ask: Callable[[], Any], timeout: float = TIMEOUT) -> Any:
