@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from .._errors import InvalidArgument, InvalidConfig
@@ -202,6 +203,9 @@ class StoreMethods(NamedTuple):
     discard: Callable[[], Awaitable[None] | None] | None = None
     #: Called when the node begins to stop, so that a running `prepare` can return early.
     interrupt: Callable[[], None] | None = None
+    #: Called at startup with the command at which the node has diverged, and a path for a backup. If a known bug
+    #: explains that, it saves and empties the store, and returns True. `applied_index` is then called again.
+    reset_diverged: Callable[[bytes, Path], Awaitable[bool]] | None = None
     #: Called when the node has stopped, or failed to start.
     closed: Callable[[], Awaitable[None]] | None = None
 

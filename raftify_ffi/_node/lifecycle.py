@@ -28,7 +28,7 @@ from .._apply.replies import text_of
 from .._bridge.cross_loop import stands_still
 from .._bridge.open_node import Opening
 from .._bridge.proposals import Outboxes
-from .._errors import ApplyError, Closed, MachineFailed, RaftError, Removed, error_from_json
+from .._errors import ApplyError, Closed, MachineFailed, RaftError, Removed, StateDiverged, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, hand_over, level_name, loggers_of
@@ -47,6 +47,7 @@ from .._util.cancel_scope import shielded
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .changed_code import CodeWatch
 from .final_snapshot import take_final_snapshot
+from .rebuild import Rebuild
 from .requests import NodeCalls
 
 _EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
@@ -97,6 +98,8 @@ class RunningNode(NodeCalls):
         self.failure: BaseException | None = None
         #: Whether the caller has stopped waiting for startup.
         self.given_up = False
+        #: Set if startup has emptied a diverged store.
+        self._rebuilt: Rebuild | None = None
 
         #: Creates tracing spans for `apply`. Set before startup begins, if tracing is enabled.
         self.spans: ApplySpans | None = None
@@ -175,7 +178,14 @@ class RunningNode(NodeCalls):
             self._methods,
             code_settings,
         )
-        raw = await bridge.open(opening)
+        try:
+            raw = await bridge.open(opening)
+        except StateDiverged as error:
+            if self._rebuilt or not (rebuild := await Rebuild.begin(self._methods, opening.directory, error.index)):
+                raise
+            self._rebuilt = rebuild
+            self._loggers["raft"].error(f"{self.name} {rebuild}", extra={"node_id": self.node_id, "term": None})
+            return await self._open()
         self.directory = opening.directory
         return Pointer(raw, lib.raftify_node_number(raw), self.name)
 
@@ -448,6 +458,8 @@ class RunningNode(NodeCalls):
             error = MachineFailed(
                 f"{self.name} was stopped, because the task that runs its store failed: {text_of(applier.fault)}"
             )
+        if error is not None and self._rebuilt is not None:
+            error = self._rebuilt.explain(error, applier.fault)
         if error is not None:
             error.__cause__ = applier.fault
         last = self._keep_last_status(error)

@@ -9,7 +9,7 @@ import asyncio
 import json
 import sqlite3
 from collections.abc import AsyncIterator, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
 import directories
@@ -17,8 +17,9 @@ import pytest
 from sqlite_store import opened
 from zeroed_changes import ARCHIVE, PEERS, PORTS, TIMEOUT_S, member, upsert
 
-from raftify_ffi import Raft, StateDiverged
+from raftify_ffi import Raft, StateDiverged, StorageError
 from raftify_ffi.kit import SqliteStore
+from raftify_ffi.testing import RaftClusters
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 
@@ -31,6 +32,9 @@ class Recorded:
         written = (directories.unpack(ARCHIVE, "log", tmp_path) / "sqlite").read_text()
         self._versions = list(dict.fromkeys([written, sqlite3.sqlite_version]))
         self.nodes: dict[int, Raft[SqliteStore]] = {}
+
+    def path(self, name: str) -> Path:
+        return self._directory / name
 
     def remove_files(self, node_ids: Iterable[int]) -> None:
         for node_id in node_ids:
@@ -55,6 +59,11 @@ class Recorded:
         assert not any(node.is_finished() for node in self.nodes.values())
 
 
+def visits(path: Path) -> list[int]:
+    with closing(sqlite3.connect(path)) as db:
+        return [number for (number,) in db.execute("SELECT number FROM visits")]
+
+
 @asynccontextmanager
 async def recorded(tmp_path: Path, name: str) -> AsyncIterator[Recorded]:
     async with AsyncExitStack() as stack:
@@ -71,13 +80,17 @@ async def test_followers_that_failed_to_apply_an_upsert_start(tmp_path: Path, re
         await cluster.check("visits", [3, 2])
 
 
-async def test_a_diverged_follower_starts_without_its_file(tmp_path: Path) -> None:
+async def test_a_diverged_follower_saves_its_file_and_rebuilds_it(tmp_path: Path) -> None:
     async with recorded(tmp_path, "diverged_follower") as cluster:
-        with pytest.raises(StateDiverged, match="empty store"):
+        before = visits(cluster.path("3.db"))
+        cluster.path("3/node-3/backups").touch()
+        with pytest.raises(StorageError, match=r"could not be saved as .*diverged-at-13\.db"):
             await cluster.start([3])
-        cluster.remove_files([3])
+        assert visits(cluster.path("3.db")) == before != [5, 4]
+        cluster.path("3/node-3/backups").unlink()
         await cluster.start(PEERS)
         await cluster.check("visits", [5, 4])
+        assert visits(cluster.path("3/node-3/backups/diverged-at-13.db")) == before
 
 
 async def test_nodes_that_outvoted_their_leader_rebuild_its_rows(tmp_path: Path) -> None:
@@ -90,10 +103,31 @@ async def test_nodes_that_outvoted_their_leader_rebuild_its_rows(tmp_path: Path)
 async def test_an_outvoted_leader_starts_after_a_repair(tmp_path: Path) -> None:
     async with recorded(tmp_path, "diverged_leader") as cluster:
         await cluster.start([2, 3])
+        with pytest.raises(StateDiverged, match=r"trailing_entries = 0.*member replace") as stopped:
+            await cluster.start([1])
+            await cluster.nodes[1].wait(timeout=TIMEOUT_S)
         await cluster.nodes[2].repair(2, timeout=TIMEOUT_S)
-        cluster.remove_files([1])
         await cluster.start([1])
         await cluster.check("visits", [5, 4, 1])
+        assert visits(Path(stopped.value.path)) == [5, 4]
+
+
+async def test_a_node_that_diverged_at_a_write_of_this_release_does_not_start(
+    raft_cluster: RaftClusters, tmp_path: Path
+) -> None:
+    cluster = await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"))
+    odd = cluster.nodes[-1]
+    await SqliteStore.on(odd.raft).executescript("CREATE TABLE visits (name, number); INSERT INTO visits VALUES (1, 1)")
+    await odd.stop()
+    with closing(sqlite3.connect(tmp_path / f"{odd.id}.db")) as db, db:
+        db.execute("INSERT INTO visits VALUES (2, 7)")
+    await SqliteStore.on(cluster.nodes[0].raft).execute("UPDATE visits SET number = number + 1", timeout=TIMEOUT_S)
+    with pytest.raises(StateDiverged):
+        await odd.start()
+        await odd.raft.wait(timeout=TIMEOUT_S)
+    with pytest.raises(StateDiverged, match="empty store"):
+        await odd.start()
+    assert visits(tmp_path / f"{odd.id}.db") == [2, 8]
 
 
 @pytest.mark.parametrize("batch", [1, 7])

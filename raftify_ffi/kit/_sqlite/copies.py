@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 from typing import IO, Final
 
+from ..._errors import StorageError
 from ..._util.threads import in_thread
 from .file import DatabaseFile, connect, create_private, page_damage, remove
 from .rules import PLACE
@@ -149,3 +150,38 @@ def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
         file.read_place()
     finally:
         remove(copy)
+
+
+def save_and_reset(path: Path, backup: Path) -> None:
+    """Copies a closed database, and makes its node rebuild it. An existing backup is kept, because it is from before the
+    first rebuild. Blocks on disk I/O."""
+    try:
+        with contextlib.closing(connect(path)) as db:
+            if not backup.exists():
+                _save(db, backup)
+            db.execute(f"DELETE FROM {PLACE}")
+    except (OSError, sqlite3.Error) as error:
+        raise StorageError(
+            f"{path} has diverged, and could not be saved as {backup} before it is rebuilt: {error}; free some disk "
+            "space, or move the file away, and start the node again",
+            path=str(backup),
+        ) from error
+
+
+def _save(db: sqlite3.Connection, backup: Path) -> None:
+    partial = _temporary_path(backup, "partial")
+    backup.parent.mkdir(mode=0o700, exist_ok=True)
+    remove(partial)
+    try:
+        create_private(partial)
+        with contextlib.closing(connect(partial)) as copy:
+            db.backup(copy)
+        partial.rename(backup)
+    finally:
+        remove(partial)
+    for directory in backup.parents[:2]:
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)

@@ -21,7 +21,7 @@ from ..._model.store_kind import SQL_STORE, sqlite_version_hash
 from ..._node.raft import Raft
 from ..._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
 from ..._util.threads import in_thread
-from .copies import Copy, remove_copies, restore
+from .copies import Copy, remove_copies, restore, save_and_reset
 from .database import BlockingDatabase, Database
 from .digests import DIGEST_VERSION, SqlDigests
 from .file import DatabaseFile
@@ -171,6 +171,13 @@ class SqliteStore:
                 self._opened = None
                 await closing.close()
 
+        async def reset_diverged(command: bytes, backup: Path) -> bool:
+            if (entry := read_entry(command)) is None or entry.keeps_counters:
+                return False  # release 0.2.0 did not log it (`zeroed_changes.py`)
+            await close()
+            await in_thread(lambda: save_and_reset(self._path, backup))
+            return True
+
         def now() -> OpenDatabase:
             assert opened is not None
             return opened
@@ -197,6 +204,7 @@ class SqliteStore:
             state_size=lambda: 0 if opened is None else opened.writer.size_bytes,
             watched=watches,
             reached=lambda index: now().writer.reached(index),
+            reset_diverged=reset_diverged,
             closed=close,
             digest=lambda cursor: now().digests.digest(cursor),
             digest_version=DIGEST_VERSION,
