@@ -22,7 +22,8 @@ from .. import (
     kit,
 )
 
-_OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
+#: The errors of a cluster that is unreachable, overloaded or without a leader.
+OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
 #: Subclasses of those errors that last until an operator acts.
 _PERMANENT: Final = (ClusterMismatch, QuotaExceeded, TlsError)
 _STARTUP_TIMEOUT_S: Final = 1.0
@@ -39,7 +40,7 @@ def connection_errors() -> Iterator[None]:
         yield
     except (ClusterUnavailable, *_PERMANENT):
         raise
-    except _OUTAGES as error:
+    except OUTAGES as error:
         raise ClusterUnavailable(error.message, committed=error.committed, retryable=error.retryable) from error
 
 

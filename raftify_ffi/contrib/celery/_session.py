@@ -19,20 +19,9 @@ from typing import Any, Final, TypeVar
 from celery.exceptions import ImproperlyConfigured
 from kombu.utils.compat import detect_environment
 
-from ... import (
-    Closed,
-    ConnectionFailed,
-    LeadershipLost,
-    NotLeader,
-    Overloaded,
-    RaftError,
-    RaftTimeout,
-    Refused,
-    ResultLost,
-    SessionExpired,
-    kit,
-)
+from ... import Closed, RaftError, Refused, kit
 from ..._model.background import log_if_failed
+from .._outages import OUTAGES
 
 T = TypeVar("T")
 
@@ -40,14 +29,13 @@ T = TypeVar("T")
 RETRY_DELAY_S: Final = 0.5
 #: How long a closing channel or an exiting process waits for its acknowledgements.
 FLUSH_TIMEOUT_S: Final = 10.0
-_OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
 #: The cluster is being bootstrapped or upgraded, or a busy node has abandoned a query.
 _OUTAGE_CODES: Final = ("raftify.no_state", "raftify.older_release", "raftify.given_up")
 
 
 def is_outage(error: BaseException | None) -> bool:
     """Returns whether the same call may succeed later."""
-    return isinstance(error, _OUTAGES) or (isinstance(error, Refused) and error.code in _OUTAGE_CODES)
+    return isinstance(error, OUTAGES) or (isinstance(error, Refused) and error.code in _OUTAGE_CODES)
 
 
 def is_conflict(error: RaftError) -> bool:
