@@ -152,8 +152,8 @@ from ._model.tls import TlsConfig
 from ._node.leadership import Leadership
 from ._node.legacy_handle import RaftNode
 from ._node.raft import Raft, wait_for_termination
-from ._node.run import run
 from ._replicated import Command, Query, Replicated, Since, Timed, command, query
+from ._run import run
 from .cli import cli_main
 from .compat import AbstractLogEntry, AbstractStateMachine
 

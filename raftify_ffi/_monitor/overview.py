@@ -1,14 +1,11 @@
-"""A summary of the queues, locks and timers in a node's own state. It holds names and numbers, and no stored values.
-
-The kit is above this layer, so it registers its readers in `READERS`.
-"""
+"""A summary of the queues, locks and timers in a node's own state. It holds names and numbers, and no stored values."""
 
 from __future__ import annotations
 
 import asyncio
 import zlib
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -50,9 +47,9 @@ class Section:
 
 #: The sections `queues`, `locks` and `timers`. One is missing if the state has no such part.
 Overview = dict[str, Section]
-#: By the class of a part: a function that adds the part to an overview, with a prefix for its names. It works in short
-#: steps, whose cost does not depend on the size of the part.
-READERS: Final[dict[type, Callable[[Any, Overview, str], Iterator[None]]]] = {}
+#: Adds a part to an overview, with a prefix for its names. It works in short steps, whose cost does not depend on the
+#: size of the part.
+Reader = Callable[[Any, Overview, str], Iterator[None]]
 
 
 def _paths(layout: Layout, cls: type) -> Iterator[tuple[str, ...]]:
@@ -64,11 +61,11 @@ def _paths(layout: Layout, cls: type) -> Iterator[tuple[str, ...]]:
             yield from ((name, *path) for path in _paths(part.layout, cls))
 
 
-async def read_overview(state: Callable[[], Awaitable[Any]]) -> Overview | None:
+async def read_overview(state: Callable[[], Awaitable[Any]], readers: Mapping[type, Reader]) -> Overview | None:
     """Reads the overview, or returns None if that was interrupted. `state` returns the state once no command is in
-    progress."""
+    progress. `readers` has the reader for each class of part."""
     overview: Overview = defaultdict(Section)
-    for cls, reader in list(READERS.items()):
+    for cls, reader in readers.items():
         root = await state()
         paths = [*([()] if isinstance(root, cls) else []), *_paths(layout_of(type(root)), cls)]
         for path in paths:

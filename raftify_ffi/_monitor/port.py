@@ -24,6 +24,7 @@ from .._model.address import checked_address
 from .._telemetry.metrics import CONTENT_TYPE
 from .frame import frame
 from .kit_metrics import kit_metrics
+from .kit_readers import READERS
 from .overview import Overview, read_overview
 from .web import BASE_CSS, Handler, Server
 
@@ -153,7 +154,7 @@ class MonitoringPort(Server):
     async def _read_overview(self) -> Overview | None:
         begun = time.thread_time()
         try:
-            overview = await read_overview(self._state)
+            overview = await read_overview(self._state, READERS)
         except TimeoutError:
             return None
         except Exception as error:  # the other metrics matter most when something is wrong

@@ -13,7 +13,6 @@ replicated SQLite database, is a separate store.
 
 from __future__ import annotations
 
-from . import _monitoring  # noqa: F401
 from ._blocking_shared import BlockingShared, connect_blocking
 from ._channels.handles import BlockingChannel, Channel, Subscription
 from ._channels.state import Channels

@@ -21,9 +21,11 @@ LAYERS = [
     ["_apply"],
     ["_replicated"],
     ["_client"],
-    ["_node", "_monitor"],
+    ["_node"],
     ["__init__"],
     ["kit"],
+    ["_monitor"],
+    ["_run"],
     ["contrib", "dbapi", "testing"],
     ["cli", "compat", "demo"],
 ]
@@ -49,7 +51,7 @@ def test_every_top_level_module_has_a_layer():
     assert found == set(HEIGHT)
 
 
-# The package's `__init__` re-exports raftify-py's names from `cli` and `compat`.
+# The package's `__init__` re-exports `run`, and raftify-py's names from `cli` and `compat`.
 @pytest.mark.parametrize("layer", sorted(HEIGHT.keys() - {"__init__"}))
 def test_a_layer_imports_only_from_below(layer):
     files = [*PACKAGE.glob(f"{layer}.py"), *PACKAGE.glob(f"{layer}/**/*.py")]

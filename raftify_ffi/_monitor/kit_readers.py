@@ -1,14 +1,14 @@
-"""Reads the kit's queues, timers and locks for the monitoring port. Importing this module registers the readers."""
+"""Reads the kit's queues, timers and locks for the monitoring port."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
 
-from .._monitor.overview import JOB_STATES, MAX_NAMED_ROWS, READERS, LockRow, Overview, TimerRow
-from ._leases.state import Leases
-from ._queues.state import Queues
-from ._queues.timer_handles import schedule_of
+from ..kit._leases.state import Leases
+from ..kit._queues.state import Queues
+from ..kit._queues.timer_handles import schedule_of
+from .overview import JOB_STATES, MAX_NAMED_ROWS, LockRow, Overview, Reader, TimerRow
 
 #: How many queues are read for their age and workers, and how many of them before the event loop gets a turn.
 _MAX_QUEUES: Final = 10_000
@@ -49,5 +49,4 @@ def _read_leases(part: Leases, overview: Overview, prefix: str) -> Iterator[None
     return iter(())
 
 
-READERS[Queues] = _read_queues
-READERS[Leases] = _read_leases
+READERS: Final[dict[type, Reader]] = {Queues: _read_queues, Leases: _read_leases}

@@ -7,17 +7,17 @@ import signal
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from .._errors import InvalidArgument, InvalidConfig, RaftError, Removed
-from .._ffi.logs import raft_log, shown_on_stderr
-from .._model.address import checked_node_id
-from .._model.config import Config
-from .._model.events import RoleChanged
-from .._model.peers import Peers, checked_peers
-from .._model.status import Role
-from .._util.escape import escape
-from .raft import Raft
-from .signals import EndSignals
-from .wait_reason import awaited
+from ._errors import InvalidArgument, InvalidConfig, RaftError, Removed
+from ._ffi.logs import raft_log, shown_on_stderr
+from ._model.address import checked_node_id
+from ._model.config import Config
+from ._model.events import RoleChanged
+from ._model.peers import Peers, checked_peers
+from ._model.status import Role
+from ._node.raft import Raft
+from ._node.signals import EndSignals
+from ._node.wait_reason import awaited
+from ._util.escape import escape
 
 S = TypeVar("S")
 
@@ -134,7 +134,7 @@ async def _serve(
     """
     port = None
     if http is not None:
-        from .._monitor.port import MonitoringPort  # `http.server` takes long to import
+        from ._monitor.port import MonitoringPort  # `http.server` takes long to import
 
         try:
             port = MonitoringPort(raft, http)
