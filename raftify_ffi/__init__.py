@@ -34,12 +34,8 @@ file.
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from ._client.blocking import BlockingClient, connect_blocking
-from ._client.blocking_watch import BlockingWatch
-from ._client.client import RaftServiceClient
 from ._errors import (
     ApplyError,
     Closed,
@@ -81,94 +77,181 @@ from ._errors import (
     WrongDirectory,
 )
 from ._ffi.library import version as _version
-from ._legacy.deserializers import (
-    set_confchange_context_deserializer,
-    set_confchangev2_context_deserializer,
-    set_entry_context_deserializer,
-    set_entry_data_deserializer,
-    set_fsm_deserializer,
-    set_log_entry_deserializer,
-    set_message_context_deserializer,
-    set_snapshot_data_deserializer,
-)
-from ._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
-from ._legacy.messages import (
-    ConfChangeRequest,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Entry,
-    EntryType,
-    Message,
-    MessageType,
-    Snapshot,
-    SnapshotMetadata,
-)
 from ._legacy.old_modules import register as _register_old_modules
-from ._model.config import Config
-from ._model.digests import (
-    CheckProgress,
-    CheckResult,
-    DigestPart,
-    RepairStatus,
-    ReplacedState,
-    StateDifference,
-    StateDigest,
-    Verification,
-)
-from ._model.events import (
-    BackupSaved,
-    DiskHung,
-    DiskRecovered,
-    Event,
-    HeldBack,
-    LeaderChanged,
-    MembersChanged,
-    NodeDiverged,
-    PeerRefused,
-    PresentState,
-    RepairFinished,
-    RepairStarted,
-    RoleChanged,
-    SnapshotDamaged,
-    SnapshotInstalled,
-    SnapshotNotSent,
-    SnapshotNotTaken,
-    SnapshotTaken,
-    StateReplaced,
-    StatesAgree,
-    StatesDiffer,
-    UnknownEvent,
-    VersionChanged,
-)
-from ._model.peers import InitialRole, Peer, Peers
-from ._model.raft_config import RaftConfig, ReadOnlyOption
-from ._model.status import LibraryFormat, PeerStatus, QuotaStatus, Role, SnapshotInfo, Status, Versions
-from ._model.store import Applied, StateMachine
-from ._model.ticket import ClusterJoinTicket
-from ._model.tls import TlsConfig
-from ._node.leadership import Leadership
-from ._node.legacy_handle import RaftNode
-from ._node.raft import Raft, wait_for_termination
-from ._replicated import Command, Query, Replicated, Since, Timed, command, query
-from ._run import run
-from .cli import cli_main
-from .compat import AbstractLogEntry, AbstractStateMachine
+from ._util.lazy_exports import export_lazily
+from ._util.process_hooks import register as _register_process_hooks
+
+if TYPE_CHECKING:
+    from ._client.blocking import BlockingClient, connect_blocking
+    from ._client.blocking_watch import BlockingWatch
+    from ._client.client import RaftServiceClient
+    from ._legacy.deserializers import (
+        set_confchange_context_deserializer,
+        set_confchangev2_context_deserializer,
+        set_entry_context_deserializer,
+        set_entry_data_deserializer,
+        set_fsm_deserializer,
+        set_log_entry_deserializer,
+        set_message_context_deserializer,
+        set_snapshot_data_deserializer,
+    )
+    from ._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
+    from ._legacy.messages import (
+        ConfChangeRequest,
+        ConfChangeSingle,
+        ConfChangeTransition,
+        ConfChangeType,
+        ConfChangeV2,
+        ConfState,
+        Entry,
+        EntryType,
+        Message,
+        MessageType,
+        Snapshot,
+        SnapshotMetadata,
+    )
+    from ._model.config import Config
+    from ._model.digests import (
+        CheckProgress,
+        CheckResult,
+        DigestPart,
+        RepairStatus,
+        ReplacedState,
+        StateDifference,
+        StateDigest,
+        Verification,
+    )
+    from ._model.events import (
+        BackupSaved,
+        DiskHung,
+        DiskRecovered,
+        Event,
+        HeldBack,
+        LeaderChanged,
+        MembersChanged,
+        NodeDiverged,
+        PeerRefused,
+        PresentState,
+        RepairFinished,
+        RepairStarted,
+        RoleChanged,
+        SnapshotDamaged,
+        SnapshotInstalled,
+        SnapshotNotSent,
+        SnapshotNotTaken,
+        SnapshotTaken,
+        StateReplaced,
+        StatesAgree,
+        StatesDiffer,
+        UnknownEvent,
+        VersionChanged,
+    )
+    from ._model.peers import InitialRole, Peer, Peers
+    from ._model.raft_config import RaftConfig, ReadOnlyOption
+    from ._model.status import LibraryFormat, PeerStatus, QuotaStatus, Role, SnapshotInfo, Status, Versions
+    from ._model.store import Applied, StateMachine
+    from ._model.ticket import ClusterJoinTicket
+    from ._model.tls import TlsConfig
+    from ._node.leadership import Leadership
+    from ._node.legacy_handle import RaftNode
+    from ._node.raft import Raft, wait_for_termination
+    from ._replicated.codec.additions import Since
+    from ._replicated.methods import Command, Query, command, query
+    from ._replicated.replicated import Replicated
+    from ._replicated.timed import Timed
+    from ._run import run
+    from .cli import cli_main
+    from .compat import AbstractLogEntry, AbstractStateMachine
+
+#: The same imports, which run when a name is first used.
+_EXPORTS: Final = {
+    "_client.blocking": ("BlockingClient", "connect_blocking"),
+    "_client.blocking_watch": ("BlockingWatch",),
+    "_client.client": ("RaftServiceClient",),
+    "_legacy.deserializers": (
+        "set_confchange_context_deserializer",
+        "set_confchangev2_context_deserializer",
+        "set_entry_context_deserializer",
+        "set_entry_data_deserializer",
+        "set_fsm_deserializer",
+        "set_log_entry_deserializer",
+        "set_message_context_deserializer",
+        "set_snapshot_data_deserializer",
+    ),
+    "_legacy.loggers": ("AbstractLogger", "OverflowStrategy", "Severity", "Slogger"),
+    "_legacy.messages": (
+        "ConfChangeRequest",
+        "ConfChangeSingle",
+        "ConfChangeTransition",
+        "ConfChangeType",
+        "ConfChangeV2",
+        "ConfState",
+        "Entry",
+        "EntryType",
+        "Message",
+        "MessageType",
+        "Snapshot",
+        "SnapshotMetadata",
+    ),
+    "_model.config": ("Config",),
+    "_model.digests": (
+        "CheckProgress",
+        "CheckResult",
+        "DigestPart",
+        "RepairStatus",
+        "ReplacedState",
+        "StateDifference",
+        "StateDigest",
+        "Verification",
+    ),
+    "_model.events": (
+        "BackupSaved",
+        "DiskHung",
+        "DiskRecovered",
+        "Event",
+        "HeldBack",
+        "LeaderChanged",
+        "MembersChanged",
+        "NodeDiverged",
+        "PeerRefused",
+        "PresentState",
+        "RepairFinished",
+        "RepairStarted",
+        "RoleChanged",
+        "SnapshotDamaged",
+        "SnapshotInstalled",
+        "SnapshotNotSent",
+        "SnapshotNotTaken",
+        "SnapshotTaken",
+        "StateReplaced",
+        "StatesAgree",
+        "StatesDiffer",
+        "UnknownEvent",
+        "VersionChanged",
+    ),
+    "_model.peers": ("InitialRole", "Peer", "Peers"),
+    "_model.raft_config": ("RaftConfig", "ReadOnlyOption"),
+    "_model.status": ("LibraryFormat", "PeerStatus", "QuotaStatus", "Role", "SnapshotInfo", "Status", "Versions"),
+    "_model.store": ("Applied", "StateMachine"),
+    "_model.ticket": ("ClusterJoinTicket",),
+    "_model.tls": ("TlsConfig",),
+    "_node.leadership": ("Leadership",),
+    "_node.legacy_handle": ("RaftNode",),
+    "_node.raft": ("Raft", "wait_for_termination"),
+    "_replicated.codec.additions": ("Since",),
+    "_replicated.methods": ("Command", "Query", "command", "query"),
+    "_replicated.replicated": ("Replicated",),
+    "_replicated.timed": ("Timed",),
+    "_run": ("run",),
+    "cli": ("cli_main",),
+    "compat": ("AbstractLogEntry", "AbstractStateMachine"),
+}
+
+export_lazily(__name__, _EXPORTS, subpackages=("cli", "compat", "kit", "testing"))
+_register_old_modules()
+_register_process_hooks()
 
 __version__ = _version()
-
-_register_old_modules()
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> object:
-        """Imports `raftify_ffi.kit` and `raftify_ffi.testing` when they are first used."""
-        if name in ("kit", "testing"):
-            return import_module(f"{__name__}.{name}")
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
 
 __all__ = [
     "AbstractLogEntry",

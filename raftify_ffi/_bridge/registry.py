@@ -7,10 +7,9 @@ process exit, and discarded in a forked child.
 from __future__ import annotations
 
 import asyncio
-import atexit
-import os
 
 from .._ffi.library import lib
+from .._util.process_hooks import after_fork_in_child, at_exit
 from .._util.threads import EXIT_TIMEOUT_S, forget_all, join_all
 from .bridge import Bridge
 from .completions import TOKENS
@@ -61,6 +60,5 @@ def _after_fork_in_child() -> None:
     forget_all()
 
 
-atexit.register(_at_exit)
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork_in_child)
+at_exit(_at_exit)
+after_fork_in_child(_after_fork_in_child)

@@ -13,7 +13,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import atexit
 import os
 import threading
 import time
@@ -24,6 +23,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from .._bridge import registry  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
 from .._errors import Closed
 from .._util.latch import Latch
+from .._util.process_hooks import at_exit
 from .._util.threads import EXIT_TIMEOUT_S, start_daemon, tell
 
 
@@ -275,4 +275,4 @@ def _at_exit() -> None:
         thread.join(max(0.0, deadline - time.monotonic()))
 
 
-atexit.register(_at_exit)
+at_exit(_at_exit)

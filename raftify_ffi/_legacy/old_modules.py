@@ -8,16 +8,16 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, Final
 
+from .._util.lazy_exports import export_lazily
+
 #: The modules of earlier releases that pickles name, and the modules that define their contents now.
 MOVED: Final = {
     "_blocking": "_client.blocking",
-    "_client": "_client.client",
     "_config": "_model.config",
     "_deserializers": "_legacy.deserializers",
     "_events": "_model.events",
     "_loggers": "_legacy.loggers",
     "_members": "_model.members",
-    "_node": "_node.raft",
     "_node.run": "_run",
     "_objects": "_replicated",
     "_objects._moment": "_replicated.context",
@@ -26,7 +26,7 @@ MOVED: Final = {
     "_objects._timed": "_replicated.timed",
     "_peers": "_model.peers",
     "_raft_config": "_model.raft_config",
-    "_sql": "kit._sqlite",
+    "_sql": "kit",
     "_sql._format": "kit._sqlite.format",
     "_sql._store": "kit._sqlite.store",
     "_status": "_model.status",
@@ -38,6 +38,11 @@ MOVED: Final = {
     "kit._keeper": "kit._common.errors",
     "kit._queue_handles": "kit._queues.handles",
 }
+#: The modules that are packages now, with the modules in them that define the old names.
+NOW_PACKAGES: Final = {
+    "_client": {"client": ("RaftServiceClient",)},
+    "_node": {"raft": ("Raft", "wait_for_termination")},
+}
 
 
 def _moved_attribute(module: str, name: str) -> Any:
@@ -47,7 +52,9 @@ def _moved_attribute(module: str, name: str) -> Any:
 
 
 def register() -> None:
-    """Makes the old names importable. Those that are packages now must have been imported."""
+    """Makes the old names importable."""
     for old, new in MOVED.items():
         module = sys.modules.setdefault(f"raftify_ffi.{old}", ModuleType(f"raftify_ffi.{old}"))
         vars(module)["__getattr__"] = partial(_moved_attribute, new)
+    for package, exports in NOW_PACKAGES.items():
+        export_lazily(import_module(f"raftify_ffi.{package}").__name__, exports)

@@ -16,12 +16,3 @@
 - `_node/call.py`: calls from members. `_client/call.py`: calls from clients. `calls.py`: calls to parts.
 - `_client/inherited_calls.py`: a client's calls through a base class.
 """
-
-from __future__ import annotations
-
-from .codec.additions import Since
-from .methods import Command, Query, command, query
-from .replicated import Replicated
-from .timed import Alarms, Timed
-
-__all__ = ["Alarms", "Command", "Query", "Replicated", "Since", "Timed", "command", "query"]

@@ -21,7 +21,7 @@ from ._exit import CliError, ExitCode
 if TYPE_CHECKING:
     from raftify_ffi import RaftServiceClient
 
-    from ..kit._sqlite import Rows
+    from ..kit import Rows
     from ..kit._sqlite.sessions import BlockingSession
 
 #: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
@@ -33,7 +33,7 @@ _AMBIGUOUS_TEXT: Final = re.compile(r"[\s']*(NULL|-?Infinity|base64:\S*)[\s']*")
 def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
-    from ..kit._sqlite import SqliteStore
+    from ..kit import SqliteStore
     from ..kit._sqlite.rules import CHANGES
     from ..kit._sqlite.scripts import statements_of
 
@@ -163,7 +163,7 @@ def sql(
 
     In the shell and in imports, a statement may take 60 seconds unless you pass --timeout.
     """
-    from ..kit._sqlite import Rows
+    from ..kit import Rows
     from . import _sql_dumps
     from ._sql_shell import Shell
 

@@ -20,7 +20,7 @@ from rich.console import Console
 from rich.progress import Progress
 
 from .._errors import InvalidArgument, RaftError, Refused
-from ..kit._sqlite import Rows
+from ..kit import Rows
 from ..kit._sqlite.dumps import Query, TableRows, dump_steps, literal, schema_of
 from ..kit._sqlite.scripts import located_statements, naming_lines
 from ..kit._sqlite.sessions import BlockingSession

@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from .._errors import RaftError
-from ..kit._sqlite import Rows
+from ..kit import Rows
 from ..kit._sqlite.dumps import schema_of, terminated
 from ..kit._sqlite.sessions import BlockingSession
 from ..kit._sqlite.syntax import Kind, classify, words_of

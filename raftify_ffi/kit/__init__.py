@@ -13,38 +13,87 @@ replicated SQLite database, is a separate store.
 
 from __future__ import annotations
 
-from ._blocking_shared import BlockingShared, connect_blocking
-from ._channels.handles import BlockingChannel, Channel, Subscription
-from ._channels.state import Channels
-from ._common.errors import LeaseLost, MessagesMissed, NotAcquired, QueueEmpty, WrongType
-from ._connect import Shared, connect
-from ._counters import BlockingCounter, Counter, Counters
-from ._dicts.blocking import BlockingDict, BlockingTransaction
-from ._dicts.handles import BeginAgain, Dict, Transaction
-from ._dicts.state import Dicts
-from ._leases.blocking import (
-    BlockingBarrier,
-    BlockingElection,
-    BlockingGroup,
-    BlockingLease,
-    BlockingReadWriteLock,
-)
-from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
-from ._leases.held import Held
-from ._leases.partition import Partition
-from ._leases.state import Leases
-from ._limiters.handles import BlockingLimiter, Limiter
-from ._limiters.state import Limits
-from ._on import on
-from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
-from ._queues.handles import JobInfo, Queue, QueueGroup
-from ._queues.jobs import Job
-from ._queues.messages import QueueStats
-from ._queues.state import Queues
-from ._queues.timer_handles import TimerInfo, Timers
-from ._sets import BlockingSet, Set, Sets
-from ._shared import SharedState
-from ._sqlite import BlockingDatabase, BlockingSqlTransaction, Database, Rows, SqliteStore, SqlTransaction
+from typing import TYPE_CHECKING, Final
+
+from .._util.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from ._blocking_shared import BlockingShared, connect_blocking
+    from ._channels.handles import BlockingChannel, Channel, Subscription
+    from ._channels.state import Channels
+    from ._common.errors import LeaseLost, MessagesMissed, NotAcquired, QueueEmpty, WrongType
+    from ._connect import Shared, connect
+    from ._counters import BlockingCounter, Counter, Counters
+    from ._dicts.blocking import BlockingDict, BlockingTransaction
+    from ._dicts.handles import BeginAgain, Dict, Transaction
+    from ._dicts.state import Dicts
+    from ._leases.blocking import (
+        BlockingBarrier,
+        BlockingElection,
+        BlockingGroup,
+        BlockingLease,
+        BlockingReadWriteLock,
+    )
+    from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
+    from ._leases.held import Held
+    from ._leases.partition import Partition
+    from ._leases.state import Leases
+    from ._limiters.handles import BlockingLimiter, Limiter
+    from ._limiters.state import Limits
+    from ._on import on
+    from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
+    from ._queues.handles import JobInfo, Queue, QueueGroup
+    from ._queues.jobs import Job
+    from ._queues.messages import QueueStats
+    from ._queues.state import Queues
+    from ._queues.timer_handles import TimerInfo, Timers
+    from ._sets import BlockingSet, Set, Sets
+    from ._shared import SharedState
+    from ._sqlite.database import BlockingDatabase, Database
+    from ._sqlite.format import Rows
+    from ._sqlite.store import SqliteStore
+    from ._sqlite.transactions import BlockingSqlTransaction, SqlTransaction
+
+#: The same imports, which run when a name is first used.
+_EXPORTS: Final = {
+    "_blocking_shared": ("BlockingShared", "connect_blocking"),
+    "_channels.handles": ("BlockingChannel", "Channel", "Subscription"),
+    "_channels.state": ("Channels",),
+    "_common.errors": ("LeaseLost", "MessagesMissed", "NotAcquired", "QueueEmpty", "WrongType"),
+    "_connect": ("Shared", "connect"),
+    "_counters": ("BlockingCounter", "Counter", "Counters"),
+    "_dicts.blocking": ("BlockingDict", "BlockingTransaction"),
+    "_dicts.handles": ("BeginAgain", "Dict", "Transaction"),
+    "_dicts.state": ("Dicts",),
+    "_leases.blocking": (
+        "BlockingBarrier",
+        "BlockingElection",
+        "BlockingGroup",
+        "BlockingLease",
+        "BlockingReadWriteLock",
+    ),
+    "_leases.handles": ("Barrier", "Election", "Group", "Lease", "ReadWriteLock"),
+    "_leases.held": ("Held",),
+    "_leases.partition": ("Partition",),
+    "_leases.state": ("Leases",),
+    "_limiters.handles": ("BlockingLimiter", "Limiter"),
+    "_limiters.state": ("Limits",),
+    "_on": ("on",),
+    "_queues.blocking": ("BlockingJob", "BlockingQueue", "BlockingQueueGroup", "BlockingTimers"),
+    "_queues.handles": ("JobInfo", "Queue", "QueueGroup"),
+    "_queues.jobs": ("Job",),
+    "_queues.messages": ("QueueStats",),
+    "_queues.state": ("Queues",),
+    "_queues.timer_handles": ("TimerInfo", "Timers"),
+    "_sets": ("BlockingSet", "Set", "Sets"),
+    "_shared": ("SharedState",),
+    "_sqlite.database": ("BlockingDatabase", "Database"),
+    "_sqlite.format": ("Rows",),
+    "_sqlite.store": ("SqliteStore",),
+    "_sqlite.transactions": ("BlockingSqlTransaction", "SqlTransaction"),
+}
+
+export_lazily(__name__, _EXPORTS)
 
 __all__ = [
     "Barrier",

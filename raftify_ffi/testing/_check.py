@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
+from .. import Replicated
 from .._errors import InvalidArgument
 from .._model.store import inspect_store
-from .._replicated import Replicated
 from .._replicated.machine import Machine
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of

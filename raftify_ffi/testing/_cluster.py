@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
+from .. import Query
 from .._errors import (
     Closed,
     ConnectionFailed,
@@ -27,7 +28,6 @@ from .._model.config import Config
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
-from .._replicated import Query
 from .._replicated.calls import At, Within
 from .._replicated.methods import Method, P, R
 from .._util.introspect import signature

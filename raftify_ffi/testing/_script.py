@@ -7,9 +7,9 @@ from typing import Any, Final, Generic
 
 import msgspec
 
+from .. import Query, Replicated
 from .._errors import InvalidArgument
 from .._model.store import contiguous_bytes
-from .._replicated import Query, Replicated
 from .._replicated.calls import Path, beginning_of
 from .._replicated.formats import NEWEST_FORMAT, prefix_for
 from .._replicated.methods import Command, Method, P, R, S

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from .._replicated import Replicated
+from .. import Replicated
 from .._replicated.context import RESERVED_ATTRIBUTE
 
 if TYPE_CHECKING:

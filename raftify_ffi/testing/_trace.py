@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from .._replicated import Replicated
+from .. import Replicated
 from ._script import Moment
 from ._states import places, state_of_object
 

@@ -17,7 +17,7 @@ import pytest
 from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
-from raftify_ffi.kit._sqlite import Rows, SqliteStore
+from raftify_ffi.kit import Rows, SqliteStore
 from raftify_ffi.kit._sqlite import copies as _copies
 from raftify_ffi.kit._sqlite.format import read_answers, write_command, write_query
 from raftify_ffi.kit._sqlite.rules import NO_TRANSACTION

@@ -13,7 +13,7 @@ from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
-from raftify_ffi.kit._sqlite import SqliteStore
+from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite.format import read_answers, read_rows, write_command, write_query
 
 #: Some day in 2033.

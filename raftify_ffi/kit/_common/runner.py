@@ -6,7 +6,6 @@ They wrap the async handles of `Shared`, which run on the blocking client's even
 
 from __future__ import annotations
 
-import atexit
 import inspect
 import os
 from collections.abc import Awaitable, Callable
@@ -23,6 +22,7 @@ from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from ..._replicated.calls import Path
 from ..._replicated.methods import Method, P
+from ..._util.process_hooks import at_exit
 
 if TYPE_CHECKING:
     from .._connect import Shared
@@ -108,10 +108,12 @@ class Runner:
 _runners: WeakSet[Runner] = WeakSet()
 
 
-@atexit.register  # runs before the clients are closed
 def _finish_all() -> None:
     for runner in list(_runners):
         runner.finish(program_ends=True)
+
+
+at_exit(_finish_all)  # runs before the clients are closed
 
 
 def refuse_async(what: str, function: Callable[..., Any]) -> None:

@@ -13,12 +13,3 @@
 - `file.py`: the file. `checkpoints.py` and `syncs.py`: its write-ahead log and syncs. `copies.py`: snapshots.
 - `queries.py`: queries. `watches.py`: which watched queries a write affects.
 """
-
-from __future__ import annotations
-
-from .database import BlockingDatabase, Database
-from .format import Rows
-from .store import SqliteStore
-from .transactions import BlockingSqlTransaction, SqlTransaction
-
-__all__ = ["BlockingDatabase", "BlockingSqlTransaction", "Database", "Rows", "SqlTransaction", "SqliteStore"]
