@@ -1,6 +1,7 @@
 """State machines written as classes, built on the bytes interface (docs/guides/objects.md).
 
-- `replicated.py`: the base class, which inspects each subclass when it is defined.
+- `replicated.py`: the base class, which inspects an application's subclass when it is defined, and the library's own
+  on first use.
 - `codec/generics.py`: classes with type parameters. `codec/hints.py`: resolving annotations.
 - `codec/annotations.py`: the types that survive a round trip.
 - `signature.py`: a method in one class version. `arguments.py`: its arguments. `query_check.py`: queries that write.

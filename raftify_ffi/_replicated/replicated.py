@@ -11,6 +11,7 @@ import types
 import typing
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec import msgpack
@@ -115,8 +116,9 @@ class Declared(NamedTuple):
     versions: dict[int, Interface]
 
 
-#: The classes whose fields are currently being inspected.
-_CLASSES_BEING_INSPECTED: Final[list[type[Any]]] = []
+#: The classes whose fields this thread is inspecting. Threads may inspect a class at the same time, and then all use the
+#: first result.
+_BEING_INSPECTED: Final[ContextVar[tuple[type[Any], ...]]] = ContextVar("being_inspected", default=())
 
 
 def _layout_of(cls: type[Any]) -> Layout:
@@ -124,16 +126,16 @@ def _layout_of(cls: type[Any]) -> Layout:
     yet."""
     declared: Declared = cls.__raftify__
     if not declared.layouts:
-        if cls in _CLASSES_BEING_INSPECTED:
+        if cls in _BEING_INSPECTED.get():
             raise TypeError(
                 f"{cls.__name__} contains itself as a part, which is not supported; store the objects in one dict, "
                 "and refer to children by key"
             )
-        _CLASSES_BEING_INSPECTED.append(cls)
+        token = _BEING_INSPECTED.set((*_BEING_INSPECTED.get(), cls))
         try:
             declared.layouts.append(_look_into(cls, declared.names))
         finally:
-            _CLASSES_BEING_INSPECTED.pop()
+            _BEING_INSPECTED.reset(token)
         declared.names.clear()
     return declared.layouts[0]
 
@@ -196,7 +198,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         annotations = method_hints(method.function, method.home or cls, names)
         annotations = {name: filled(one, types_here) for name, one in annotations.items()}
         frees_space = isinstance(method, Command) and method.frees_space
-        method.signature = Signature.declare(where, method.function, annotations, frees_space)
+        signature = Signature.declare(where, method.function, annotations, frees_space)
+        method.signature = method.signature or signature
         declared = (method.changed, None if isinstance(method, Command) else method.since)
         marks |= {mark: where for mark in (*method.signature.marks, *declared) if mark is not None}
         if isinstance(method, Command):
@@ -255,9 +258,18 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
     keys = None if key is None else look_at(where, key)
     if keys is not None and keys.nans:
         raise TypeError(f"{where}: the key of a part cannot be a float or a Decimal, because NaN never equals a key")
-    if annotation.__setattr__ is object.__setattr__:
-        annotation.__setattr__ = _set_declared  # type: ignore[method-assign]
-    return Part(where, field, annotation, layout, keys)
+    return Part(where, field, declared_fields_only(annotation), layout, keys)
+
+
+def declared_fields_only(cls: type[T]) -> type[T]:
+    """Makes a part's class reject undeclared attributes.
+
+    The kit's public parts use this as a decorator. Their commands, and those of applications' subclasses, must behave
+    the same whether or not this process has inspected `SharedState`.
+    """
+    if cls.__setattr__ is object.__setattr__:
+        cls.__setattr__ = _set_declared  # type: ignore[method-assign, assignment]
+    return cls
 
 
 def _set_declared(part: Any, name: str, value: Any) -> None:
@@ -365,7 +377,8 @@ class Replicated:
                 setattr(cls, attribute, method.of(cls))
         # Types defined in the enclosing function are only visible there.
         cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {})
-        if open_parameters(cls):
+        # Applications get their errors now. The library's own classes have none, and are inspected on first use.
+        if cls.__module__.startswith("raftify_ffi.") or open_parameters(cls):
             return
         try:
             # The `since=` markers of a part refer to versions of the class that contains it.
@@ -465,7 +478,7 @@ def _versions_of(cls: type[Any]) -> dict[int, Interface]:
     """Like `versions_of`, but raises `NameError` for a type that is not defined yet."""
     declared: Declared = cls.__raftify__
     if not declared.versions:
-        declared.versions.update(_look_at(cls, declared))
+        declared.versions.update(_look_at(cls, declared) | declared.versions)
         if declared.before is not None:
             previous = declared.before.__raftify__.version
             old, new = declared.versions[previous], declared.versions[previous + 1]

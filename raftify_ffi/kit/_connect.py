@@ -6,15 +6,13 @@ from collections.abc import Iterable
 from copy import copy
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.tls import TlsConfig
-from .._node.raft import Raft
-from .._replicated.replicated import layout_of
 from ._channels.handles import Channel, Publisher
 from ._channels.state import ChannelInfo, Channels
 from ._common.namespace import Namespace
@@ -43,6 +41,9 @@ from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import Set
 from ._shared import SharedState
 
+if TYPE_CHECKING:
+    from .._node.raft import Raft
+
 T = TypeVar("T")
 S = TypeVar("S", bound="Shared")
 
@@ -58,7 +59,7 @@ class Shared:
     """
 
     def __init__(self, cluster: Raft[Any] | RaftServiceClient, parts: Paths) -> None:
-        known = sorted(name.removeprefix("_") for name in layout_of(SharedState).parts)
+        known = sorted(name.removeprefix("_") for name in SharedState.__annotations__)
         if unknown := sorted(parts.keys() - known):
             raise InvalidArgument(
                 f"{unknown[0]}={parts[unknown[0]]!r}: unknown part; the kit's parts are {', '.join(known)}"

@@ -7,6 +7,7 @@ from typing import ClassVar
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
+from .._replicated.replicated import declared_fields_only
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.part import Place
 from ._common.runner import BlockingHandle
@@ -14,6 +15,7 @@ from ._common.sorted_page import PageSize, sorted_page
 from ._common.values import text_of
 
 
+@declared_fields_only
 class Counters(Replicated):
     """The state machine behind `Counter`. Counters with the value 0 are not stored."""
 

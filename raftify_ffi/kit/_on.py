@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from .._client.blocking import BlockingClient
 from .._client.client import RaftServiceClient
-from .._node.raft import Raft
 from ._blocking_shared import BlockingShared
 from ._connect import Shared
+
+if TYPE_CHECKING:
+    from .._node.raft import Raft
 
 
 @overload

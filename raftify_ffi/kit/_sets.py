@@ -7,6 +7,7 @@ from typing import Any, ClassVar, Final
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
+from .._replicated.replicated import declared_fields_only
 from ._common.lengths import MAX_KEY_CHARS, check_length
 from ._common.part import Place, Values
 from ._common.rows import Rows
@@ -22,6 +23,7 @@ class Members(Rows[str, bytes, None]):
     """The members of each set."""
 
 
+@declared_fields_only
 class Sets(Replicated):
     """The state machine behind `Set`. Empty sets are not stored."""
 

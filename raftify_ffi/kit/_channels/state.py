@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from ... import Refused, Replicated, command, query
+from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import check_length
 from .._common.sorted_page import PageSize, sorted_page
 
@@ -49,6 +50,7 @@ class ChannelInfo:
     size: int
 
 
+@declared_fields_only
 class Channels(Replicated):
     """The state machine behind `Channel`."""
 

@@ -26,6 +26,7 @@ from msgspec import Meta, msgpack
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import CHANGE_VERSION_FORMAT, CHECKPOINT_FORMAT, INLINE_TTL_FORMAT, Added, Derived, added_in
+from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds, value_of
@@ -100,6 +101,7 @@ class _Edit(NamedTuple):
     changes: Literal["value", "ttl"]
 
 
+@declared_fields_only
 class Dicts(Timed):
     """The state machine behind `Dict`. Empty dicts are not stored.
 

@@ -21,6 +21,7 @@ from msgspec import Meta
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import Added, added_in
+from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.rows import Rows
 from .._common.sorted_page import PageSize, sorted_page
@@ -114,6 +115,7 @@ class Rooms(Rows[str, int, int]):
     """By name: the number of holders for each value of `room`."""
 
 
+@declared_fields_only
 class Leases(Timed):
     """The state machine behind locks, semaphores, elections, groups and barriers.
 

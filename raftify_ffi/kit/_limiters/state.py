@@ -20,6 +20,7 @@ from msgspec import Meta
 from ... import Refused, Replicated, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import RATE_CHANGE_FORMAT, Added, added_in
+from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.sorted_page import PageSize, sorted_page
 from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
@@ -54,6 +55,7 @@ class LimiterInfo:
     full_in: float
 
 
+@declared_fields_only
 class Limits(Replicated):
     """The state machine behind `Limiter`."""
 

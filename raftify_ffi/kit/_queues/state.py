@@ -24,6 +24,7 @@ from ..._replicated.formats import (
     Added,
     added_in,
 )
+from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds
@@ -64,6 +65,7 @@ _WORKER_ALARM_PREFIX: Final = "worker "
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
 
 
+@declared_fields_only
 class Queues(Dispatcher):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
 
