@@ -11,8 +11,8 @@ Invariants:
   `_exit.ExitCode`.
 - Nothing on disk is written but by `import`, `recover`, `tls init`, `snapshot save` and `snapshot
   restore`, and these change no file that is there.
-- `click` and `rich` are not imported before a command runs: programs that use the package alone do
-  not wait for them.
+- `click` is not imported before a command runs, and `rich` not before it prints a table. A command
+  imports only what it uses.
 """
 
 from __future__ import annotations
@@ -34,15 +34,16 @@ def run(args: Sequence[str]) -> int:
     thread without a running event loop."""
     try:
         from ._app import execute
+
+        return execute(args)
     except ModuleNotFoundError as error:
-        if error.name not in ("click", "rich"):
+        if (package := (error.name or "").partition(".")[0]) not in ("click", "rich"):
             raise
         print(
-            f"raftify_cli: the package {error.name} is missing; install it with: pip install {error.name}",
+            f"raftify_cli: the package {package} is missing; install it with: pip install {package}",
             file=sys.stderr,
         )
         return 1
-    return execute(args)
 
 
 def main() -> None:

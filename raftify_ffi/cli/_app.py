@@ -1,61 +1,68 @@
 """The root of `raftify_cli`: its global options, its list of commands, and how failures become exit codes.
 
-Each command is declared next to its implementation, in a module that lists it in `COMMANDS`.
+Each command is declared next to its implementation, in a module that lists it in `COMMANDS`. That module is imported
+only when the command is needed.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from importlib import import_module
 from typing import Any
 
 import click
 
 from .._errors import ApplyError, Refused
 from .._util.escape import escape, escape_traceback
-from . import (
-    _arguments,
-    _backups,
-    _calls,
-    _certificates,
-    _channels,
-    _cluster,
-    _counters,
-    _debug,
-    _demo,
-    _dicts,
-    _endpoints,
-    _health,
-    _import,
-    _leader,
-    _limiters,
-    _locks,
-    _members,
-    _propose,
-    _queues,
-    _quota,
-    _rehearse,
-    _serve,
-    _sets,
-    _sql,
-    _verify,
-    _versions,
-)
+from . import _arguments, _cluster, _endpoints
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
 
 PROGRAM = "raftify_cli"
-#: The modules that declare commands, under their headings in the help.
-_COMMAND_MODULES = {
-    "Run a cluster": (_serve, _demo, _certificates),
-    "Read and write data": (_dicts, _counters, _sets, _sql),
-    "Queues, locks and coordination": (_queues, _locks, _limiters, _channels),
-    "Call your own state machine": (_calls, _propose),
-    "Monitor and inspect": (_health, _debug),
-    "Manage the cluster": (_members, _leader, _quota),
-    "Back up and recover": (_backups, _verify),
-    "Upgrade and migrate": (_versions, _rehearse, _import),
+#: The modules that declare commands, with the names of those, under their headings in the help.
+_COMMAND_MODULES: dict[str, dict[str, tuple[str, ...]]] = {
+    "Run a cluster": {"_serve": ("serve",), "_demo": ("demo",), "_certificates": ("tls",)},
+    "Read and write data": {
+        "_dicts": ("get", "set", "delete", "dict"),
+        "_counters": ("counter",),
+        "_sets": ("sets",),
+        "_sql": ("sql",),
+    },
+    "Queues, locks and coordination": {
+        "_queues": ("queue", "timer"),
+        "_locks": ("lock", "elect", "locks", "lease"),
+        "_limiters": ("limiter",),
+        "_channels": ("channel",),
+    },
+    "Call your own state machine": {"_calls": ("call", "query", "watch"), "_propose": ("propose",)},
+    "Monitor and inspect": {"_health": ("status", "health"), "_debug": ("debug", "describe")},
+    "Manage the cluster": {"_members": ("member",), "_leader": ("leader",), "_quota": ("quota",)},
+    "Back up and recover": {
+        "_backups": ("snapshot", "check", "recover"),
+        "_verify": ("verify", "repair", "acknowledge"),
+    },
+    "Upgrade and migrate": {"_versions": ("version",), "_rehearse": ("rehearse",), "_import": ("import",)},
 }
+
+
+class _Commands(Mapping[str, click.Command]):
+    """The commands by name. Looking one up imports its module."""
+
+    def __init__(self) -> None:
+        self._modules = {
+            name: module for modules in _COMMAND_MODULES.values() for module, names in modules.items() for name in names
+        }
+
+    def __getitem__(self, name: str) -> click.Command:
+        commands: Sequence[click.Command] = import_module(f"{__package__}.{self._modules[name]}").COMMANDS
+        return next(command for command in commands if command.name == name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._modules)
+
+    def __len__(self) -> int:
+        return len(self._modules)
 
 
 class ReaderHasEnough(Exception):
@@ -70,7 +77,7 @@ class Tree(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.commands))
         for heading, modules in _COMMAND_MODULES.items():
-            commands = [command for module in modules for command in module.COMMANDS]
+            commands = [self.commands[name] for names in modules.values() for name in names]
             with formatter.section(heading):
                 formatter.write_dl([(f"{one.name:{width}}", one.get_short_help_str(limit=120)) for one in commands])
 
@@ -84,7 +91,7 @@ class Tree(click.Group):
 
 def _show_version(context: click.Context, _parameter: click.Parameter, asked: bool) -> None:
     if asked:
-        context.invoke(_versions.version)
+        context.invoke(app.commands["version"])
         context.exit()
 
 
@@ -94,7 +101,7 @@ _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.te
 
 @click.group(
     cls=Tree,
-    commands=[command for modules in _COMMAND_MODULES.values() for module in modules for command in module.COMMANDS],
+    commands=_Commands(),
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=_EXIT_CODES_HELP,
 )
@@ -175,6 +182,8 @@ def execute(args: Sequence[str]) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return ExitCode.OK
     except Exception as error:
+        if isinstance(error, ModuleNotFoundError) and (error.name or "").partition(".")[0] == "rich":
+            raise  # `run` says what to install
         if state.get("debug"):
             click.echo(escape_traceback(error), err=True)
         if isinstance(error, CliError):

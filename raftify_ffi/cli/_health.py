@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 import click
-from rich.text import Text
 
-from . import _cluster, _options, _render, _status, _watch
+from . import _cluster, _options, _render, _status
 from ._exit import CliError, ExitCode
 from ._library_format import describe_format
 
@@ -29,6 +28,8 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
     Contacts the nodes at ADDR, and every member that they report.
     """
     if watch:
+        from . import _watch
+
         _watch.watch(_cluster.split_addrs(addrs), timeout, output)
         return
     view = _cluster.run(_status.assess(_cluster.split_addrs(addrs), timeout, min(timeout, _STATUS_CATCH_UP_S)))
@@ -42,7 +43,7 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
     console = _render.console()
     console.print(_status.status_table(view))
     if (newest := view.newest()) is not None and newest.get("format"):
-        console.print(Text(describe_format(newest)))
+        console.print(_render.styled(describe_format(newest)))
     console.print(_status.explained(view))
 
 
@@ -65,7 +66,7 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     if _render.wants_json(output):
         _render.print_json({"healthy": healthy, "reason": why, "advice": advice})
     elif healthy:
-        _render.console().print(Text(f"healthy: {why}", style="green"))
+        _render.console().print(_render.styled(f"healthy: {why}", style="green"))
     if not healthy:
         raise CliError("; ".join([f"unhealthy: {why}", *advice]), ExitCode.UNHEALTHY)
 

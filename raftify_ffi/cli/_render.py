@@ -1,5 +1,8 @@
 """Output: a table for people, JSON for programs. Control characters are escaped here, so commands pass
-their text unchanged."""
+their text unchanged.
+
+Importing `rich` is slow, so only the functions that need it do that.
+"""
 
 from __future__ import annotations
 
@@ -7,18 +10,18 @@ import json
 import shutil
 import sys
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import click
-from rich import box
-from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
-from rich.measure import Measurement
-from rich.segment import Segment
-from rich.table import Table
-from rich.text import Text
 
 from .._util.escape import escape, escape_json
 from ._decode import TABLE_WIDTH
+
+if TYPE_CHECKING:
+    from rich.console import Console, ConsoleOptions, RenderResult
+    from rich.table import Table
+    from rich.text import Text
 
 #: A width that no table reaches.
 UNLIMITED_WIDTH = 10_000
@@ -68,23 +71,12 @@ def print_json(value: object) -> None:
     click.echo(escape_json(json.dumps(value, indent=2, ensure_ascii=False)))
 
 
-class _Console(Console):
-    def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
-        """Escapes control characters in text that has not passed through `printable`."""
-        for segment in super().render(renderable, options):
-            is_safe = segment.control or segment.text.isprintable()
-            yield segment if is_safe else Segment(escape(segment.text, keep="\n"), segment.style)
-
-    def on_broken_pipe(self) -> None:
-        """Raises `BrokenPipeError`. rich itself would end the program with exit code 1, but it is
-        no failure if the reader has closed the pipe."""
-        raise BrokenPipeError
-
-
 def console() -> Console:
+    from ._console import EscapingConsole
+
     # A pipe has no width. If a user asks for a table there, it must not be cut to 80 columns.
     width = None if sys.stdout.isatty() else 200
-    return _Console(file=sys.stdout, width=width, markup=False, emoji=False, highlight=False, soft_wrap=False)
+    return EscapingConsole(file=sys.stdout, width=width, markup=False, emoji=False, highlight=False, soft_wrap=False)
 
 
 def whole(value: object) -> str:
@@ -115,16 +107,27 @@ def size_text(size: float) -> str:
     return f"{size:.{min(step, 1)}f} {units[step]}"
 
 
+def styled(text: str, style: str = "") -> Text:
+    """Returns text for the console or a table. It is never parsed as markup."""
+    from rich.text import Text
+
+    return Text(text, style=style)
+
+
 def cell(value: object) -> Text:
     """Returns a cell of a table. Its text is never parsed as markup, because it may come from a
     node or a disk."""
-    return Text("-" if value is None else printable(value) if isinstance(value, str) else short(value))
+    return styled("-" if value is None else printable(value) if isinstance(value, str) else short(value))
 
 
 def table(
     title: str | None, columns: Sequence[str], rows: Sequence[Sequence[object]], *, narrow: bool = False
 ) -> Table:
     """Returns a table. With `narrow` it has no lines between the columns, which saves some width."""
+    from rich import box
+    from rich.table import Table
+    from rich.text import Text
+
     form = box.SIMPLE_HEAD if narrow else box.HEAVY_HEAD
     made = Table(
         title=title and printable(title), title_justify="left", header_style="bold", title_style="bold", box=form
@@ -146,6 +149,8 @@ class Fitted:
         self._columns, self._rows, self._spare = columns, rows, spare
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        from rich.measure import Measurement
+
         for count in range(len(self._spare) + 1):
             kept = [at for at, name in enumerate(self._columns) if name not in self._spare[:count]]
             rows = [[row[at] for at in kept] for row in self._rows]

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 from click.core import ParameterSource
-from rich.measure import Measurement
-from rich.text import Text
 
 from .._errors import Refused
 from .._model.url import duration_option
@@ -112,7 +110,7 @@ def _plain(rows: Rows) -> Any:
 
 def _cell(value: object) -> object:
     if value is None:
-        return Text("NULL", style="dim")
+        return _render.styled("NULL", style="dim")
     shown = _calls.plain(value)
     return f"'{shown}'" if isinstance(shown, str) and _AMBIGUOUS_TEXT.fullmatch(shown) else shown
 
@@ -122,7 +120,7 @@ def _print(rows: Rows) -> None:
     console = _render.console()
     plain = [[_cell(value) for value in row] for row in rows]
     table = _render.table(None, rows.columns, plain)
-    whole = Measurement.get(console, console.options.update(max_width=1 << 20), table).maximum
+    whole = console.measure(table, options=console.options.update(max_width=1 << 20)).maximum
     if plain and whole > console.width and len(rows.columns) * _MIN_COLUMN_CHARS > console.width:
         for number, row in enumerate(plain, start=1):
             console.print(

@@ -6,15 +6,16 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
-
-from rich.text import Text
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._model.certificate_expiry import certificate_warning
 from .._model.quota import quota_usage, quota_warning
 from . import _differences, _render
 from ._cluster import node_status
 from ._exit import CliError, ExitCode, code_of, one_line
+
+if TYPE_CHECKING:
+    from rich.text import Text
 
 #: The seconds after which a silent member no longer counts as up. A process that is stopped keeps
 #: its connections, so these alone do not show it.
@@ -429,10 +430,16 @@ def rows_of(view: View, facts: Callable[[dict[str, Any], int], list[object]]) ->
     for addr, answer in view.answers.items():
         if isinstance(answer, CliError):
             rows.append(
-                [ids.get(addr), addr, Text("unreachable", style="red"), *[None] * 5, view.release_of(ids.get(addr))]
+                [
+                    ids.get(addr),
+                    addr,
+                    _render.styled("unreachable", style="red"),
+                    *[None] * 5,
+                    view.release_of(ids.get(addr)),
+                ]
             )
             continue
-        role = Text("leader *", style="green bold") if answer["role"] == "leader" else answer["role"]
+        role = _render.styled("leader *", style="green bold") if answer["role"] == "leader" else answer["role"]
         lag = max(0, commit - answer["applied_index"])
         # Only releases that predate this field omit it from their own status.
         rows.append([answer["node_id"], addr, role, *facts(answer, lag), answer.get("release", "older")])
@@ -442,7 +449,7 @@ def rows_of(view: View, facts: Callable[[dict[str, Any], int], list[object]]) ->
 def explained(view: View) -> Text:
     """Returns the lines below a table of nodes: the counts, each reason, and what to do."""
     healthy, summary, reasons = view.verdict()
-    text = Text(summary, style="green" if healthy else "yellow")
+    text = _render.styled(summary, style="green" if healthy else "yellow")
     for reason in (*reasons, *view.hints()):
         text.append(f"\n{_render.printable(reason)}", style="default")
     if (quota := (view.newest() or {}).get("quota")) and not (view.is_full() or (healthy and view.quota_warning())):

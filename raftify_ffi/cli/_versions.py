@@ -6,7 +6,6 @@ import json
 from typing import Any
 
 import click
-from rich.text import Text
 
 from . import _cluster, _options, _render, _status
 from ._exit import CliError
@@ -60,13 +59,13 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
         _render.print_json({**told, "older_needed_by": waiting, "format": format_of(newest)})
         return
     console = _render.console()
-    console.print(Text(f"version {in_force} is active" + (f" since index {since}" if since else "")))
+    console.print(_render.styled(f"version {in_force} is active" + (f" since index {since}" if since else "")))
     rows = [[one["id"], ", ".join(map(str, one["knows"] or ["?"])), one["snapshot_index"]] for one in members]
     console.print(_render.table(None, ("id", "knows", "snapshot_index"), rows))
     if refused:
         nodes = ", ".join(map(str, refused))
         console.print(
-            Text(
+            _render.styled(
                 f"the store failed to upgrade on: {nodes}. Deploy a fixed application to every member, then run: "
                 f"raftify_cli version set ADDR {in_force}"
             )
@@ -74,13 +73,13 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
     elif since:
         nodes = ", ".join(map(str, waiting))
         console.print(
-            Text(
+            _render.styled(
                 f"the previous version is still needed, until these nodes take a new snapshot: {nodes}"
                 if waiting
                 else "older versions are no longer needed, and can be removed"
             )
         )
-    console.print(Text(describe_format(newest)))
+    console.print(_render.styled(describe_format(newest)))
 
 
 @version.command("set", short_help="Activate the next version.")
