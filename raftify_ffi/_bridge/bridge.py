@@ -25,7 +25,7 @@ import warnings
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._errors import Closed, Forked, RaftError
 from .._ffi.event_queue import Answer, Queue, Record
@@ -33,8 +33,10 @@ from .._ffi.library import call, ffi, lib
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, start_daemon, start_daemon_or_run
 from .completions import TOKENS, Waiters
 from .cross_loop import OtherLoop, OtherLoops, gone
-from .open_node import Opening
 from .routing import Source, Sources
+
+if TYPE_CHECKING:
+    from .open_node import Opening
 
 T = TypeVar("T")
 

@@ -8,8 +8,6 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, Final
 
-from .._util.lazy_exports import export_lazily
-
 #: The modules of earlier releases that pickles name, and the modules that define their contents now.
 MOVED: Final = {
     "_blocking": "_client.blocking",
@@ -38,11 +36,6 @@ MOVED: Final = {
     "kit._keeper": "kit._common.errors",
     "kit._queue_handles": "kit._queues.handles",
 }
-#: The modules that are packages now, with the modules in them that define the old names.
-NOW_PACKAGES: Final = {
-    "_client": {"client": ("RaftServiceClient",)},
-    "_node": {"raft": ("Raft", "wait_for_termination")},
-}
 
 
 def _moved_attribute(module: str, name: str) -> Any:
@@ -56,5 +49,3 @@ def register() -> None:
     for old, new in MOVED.items():
         module = sys.modules.setdefault(f"raftify_ffi.{old}", ModuleType(f"raftify_ffi.{old}"))
         vars(module)["__getattr__"] = partial(_moved_attribute, new)
-    for package, exports in NOW_PACKAGES.items():
-        export_lazily(import_module(f"raftify_ffi.{package}").__name__, exports)

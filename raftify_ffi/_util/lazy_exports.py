@@ -10,7 +10,8 @@ from importlib import import_module
 def export_lazily(package: str, exports: Mapping[str, Sequence[str]], subpackages: Sequence[str] = ()) -> None:
     """Gives a package a `__getattr__` and a `__dir__`. `exports` maps its modules to the names that they define.
 
-    Type checkers see neither function, so the package must also import these names under `TYPE_CHECKING`.
+    Type checkers see neither function, so a public package also imports these names under `TYPE_CHECKING`. It must not
+    import those modules at runtime: two threads that load different ones could then deadlock.
     """
     namespace = vars(sys.modules[package])
     homes = {name: module for module, names in exports.items() for name in names}

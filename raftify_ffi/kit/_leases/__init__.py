@@ -1,6 +1,6 @@
 """Locks, elections, groups, barriers and partitions, which are all built on leases."""
 
-from .state import Claimant, Holder
+from ..._util.lazy_exports import export_lazily
 
-# Pickles of earlier releases look for these classes here.
-__all__ = ["Claimant", "Holder"]
+# Pickles of earlier releases look for these names here.
+export_lazily(__name__, {"state": ("Claimant", "Holder")})

@@ -1,6 +1,6 @@
 """Job queues and timers."""
 
-from .messages import Counts
+from ..._util.lazy_exports import export_lazily
 
-# Pickles of earlier releases look for these classes here.
-__all__ = ["Counts"]
+# Pickles of earlier releases look for these names here.
+export_lazily(__name__, {"messages": ("Counts",)})

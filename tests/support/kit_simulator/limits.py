@@ -9,6 +9,10 @@ from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from unittest.mock import patch
 
+# Loads the modules that copy a limit. One that was first imported during a run would keep the small value.
+from raftify_ffi import Raft  # noqa: F401
+from raftify_ffi.kit import SharedState, on  # noqa: F401
+
 #: By module and constant.
 SMALL_VALUES = {
     "kit._dicts.state._MAX_KEPT_CHANGES": (6, 16),

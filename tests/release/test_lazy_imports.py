@@ -1,0 +1,189 @@
+"""A process loads and inspects only what it uses, and behaves as if it had loaded everything."""
+
+import ast
+import asyncio
+import inspect
+import json
+import sys
+import textwrap
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
+from pathlib import Path
+from typing import Annotated
+
+import pytest
+from processes import run_command
+
+import raftify_ffi
+from raftify_ffi import Replicated, command, kit
+from raftify_ffi._replicated.replicated import interface_of, layout_of, signature_of
+from raftify_ffi.cli import _app
+
+#: What a client never needs, by module or package.
+NODE_MODULES = {
+    "http.server",
+    "raftify_ffi._apply.applier",
+    "raftify_ffi._model.config",
+    "raftify_ffi._model.events",
+    "raftify_ffi._monitor",
+    "raftify_ffi._node",
+    "raftify_ffi._replicated.digest",
+    "raftify_ffi._replicated.machine",
+    "raftify_ffi._replicated.size",
+    "raftify_ffi._replicated.snapshot",
+    "raftify_ffi.compat",
+    "raftify_ffi.testing",
+}
+OPTIONAL_MODULES = {"cryptography", "raftify_ffi.kit._sqlite", "rich", "sqlite3"}
+
+
+def output_of(program: str, directory: Path) -> str:
+    done = run_command([sys.executable, "-c", textwrap.dedent(program)], directory)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def loaded_by(program: str, directory: Path) -> tuple[set[str], set[str]]:
+    """Runs a program, and returns the modules that it loaded and the methods of replicated classes that it inspected."""
+    report = """
+import json, sys
+modules = {name: module for name, module in sys.modules.items() if getattr(module, "__file__", None)}
+classes = [one for module in modules.values() for one in vars(module).values() if isinstance(one, type)]
+members = [one for cls in classes if "__raftify__" in vars(cls) for one in vars(cls).values()]
+print(json.dumps([list(modules), [one.signature.where for one in members if getattr(one, "signature", None)]]))
+"""
+    modules, methods = json.loads(output_of(program + report, directory).splitlines()[-1])
+    return set(modules), set(methods)
+
+
+def cli(*words: str) -> str:
+    return f"from raftify_ffi.cli import run; assert run({words!r}) == 0"
+
+
+def command_modules(modules: set[str]) -> set[str]:
+    return {name for group in _app._COMMAND_MODULES.values() for name in group if f"raftify_ffi.cli.{name}" in modules}
+
+
+async def test_a_command_loads_only_what_it_uses(raft_cluster, tmp_path):
+    cluster = await raft_cluster(kit.SharedState, nodes=1)
+    (addr,) = cluster.addrs.values()
+    await kit.on(cluster[1].raft).dict("config").set("colour", "blue")
+
+    modules, methods = await asyncio.to_thread(loaded_by, cli("get", addr, "config", "colour"), tmp_path)
+    assert modules & (NODE_MODULES | OPTIONAL_MODULES) == set()
+    assert command_modules(modules) == {"_dicts", "_calls"}
+    assert {name.partition(".")[0] for name in methods} == {"Dicts"}
+
+    modules, methods = await asyncio.to_thread(loaded_by, cli("health", addr), tmp_path)
+    assert modules & {*NODE_MODULES, *OPTIONAL_MODULES, "raftify_ffi.kit"} == set()
+    assert (command_modules(modules), methods) == ({"_health"}, set())
+
+
+def test_importing_the_clients_loads_no_node_and_inspects_no_class(tmp_path):
+    program = "from raftify_ffi import connect_blocking; from raftify_ffi.kit import SharedState, connect_blocking, on"
+    modules, methods = loaded_by(program, tmp_path)
+    assert (modules & {*NODE_MODULES, *OPTIONAL_MODULES, "click"}, methods) == (set(), set())
+
+
+def test_the_index_of_commands_matches_their_modules():
+    indexed = {name: names for group in _app._COMMAND_MODULES.values() for name, names in group.items()}
+    files = Path(_app.__file__).parent.glob("*.py")
+    modules = {
+        file.stem: import_module(f"raftify_ffi.cli.{file.stem}") for file in files if not file.stem.endswith("__")
+    }
+    declared = {name: module.COMMANDS for name, module in modules.items() if hasattr(module, "COMMANDS")}
+    assert indexed == {name: tuple(one.name for one in commands) for name, commands in declared.items()}
+
+
+def test_a_command_that_needs_rich_says_how_to_install_it(tmp_path):
+    program = (
+        "import sys; sys.modules['rich'] = None; from raftify_ffi.cli import run; sys.exit(run(['status', '--watch']))"
+    )
+    done = run_command([sys.executable, "-c", program], tmp_path)
+    assert (done.returncode, done.stderr.endswith("install it with: pip install rich\n")) == (1, True), done.stderr
+
+
+@pytest.mark.parametrize("package", [raftify_ffi, kit])
+def test_type_checkers_and_programs_see_the_same_names(package):
+    (block,) = (one for one in ast.parse(inspect.getsource(package)).body if isinstance(one, ast.If))
+    assert {one.module: tuple(alias.name for alias in one.names) for one in block.body} == package._EXPORTS
+    names = {}
+    exec(f"from {package.__name__} import *", names)
+    assert {name for group in package._EXPORTS.values() for name in group} <= names.keys()
+    with pytest.raises(AttributeError, match=f"module '{package.__name__}' has no attribute 'Nothing'"):
+        _ = package.Nothing
+
+
+def test_names_are_listed_before_their_first_use_which_any_threads_may_make(tmp_path):
+    program = """
+        import sys
+        from concurrent.futures import ThreadPoolExecutor
+        import raftify_ffi
+
+        names = [(package, name) for package in (raftify_ffi, raftify_ffi.kit) for name in package.__all__]
+        names += [(raftify_ffi, "cli"), (raftify_ffi, "compat")]
+        assert all(name in dir(package) for package, name in names)
+        sys.setswitchinterval(1e-4)
+        with ThreadPoolExecutor(32) as threads:
+            list(threads.map(getattr, *zip(*names)))
+    """
+    output_of(program, tmp_path)
+
+
+async def test_exit_and_fork_handlers_of_an_application_can_use_clients(raft_cluster, tmp_path):
+    cluster = await raft_cluster(kit.SharedState, nodes=1)
+    program = f"""
+        import atexit, os, warnings
+        from raftify_ffi import kit
+
+        def reconnect():
+            global shared
+            shared = kit.connect_blocking({cluster.addrs[1]!r}).within(30)
+            shared.counter("calls").add(1)
+
+        atexit.register(lambda: print(shared.counter("calls").add(1)))
+        os.register_at_fork(after_in_child=reconnect)
+        reconnect()
+        warnings.simplefilter("ignore", DeprecationWarning)  # about forking with threads
+        if os.fork() == 0:
+            shared.counter("calls").add(1)
+            os._exit(0)
+        os.wait()
+    """
+    assert await asyncio.to_thread(output_of, program, tmp_path) == "4\n"
+
+
+def test_the_kit_s_parts_reject_undeclared_attributes_before_shared_state_is_used(tmp_path):
+    parts = sorted(part.cls.__name__ for part in layout_of(kit.SharedState).parts.values())
+    program = f"""
+        from raftify_ffi import kit
+
+        for name in {parts}:
+            try:
+                getattr(kit, name)().undeclared = 1
+            except AttributeError:
+                print(name)
+    """
+    assert output_of(program, tmp_path).split() == parts
+
+
+def test_threads_that_inspect_a_class_together_get_one_result():
+    barrier = None
+
+    def meet():
+        if barrier is None:
+            raise NameError("like a forward reference, this defers the inspection")
+        barrier.wait(timeout=30)
+
+    class Late(Replicated):
+        value: "Annotated[int, meet()]"
+
+        @command
+        def add(self, amount: int) -> None: ...
+
+    barrier = threading.Barrier(2)
+    with ThreadPoolExecutor(2) as threads:
+        first, second = threads.map(interface_of, [Late, Late])
+    assert first is second
+    assert first.commands["add"] is signature_of(Late.add)
