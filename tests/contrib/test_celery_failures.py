@@ -90,7 +90,7 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
         assert cluster.records("started") == {"crash": 2, "plain": 1, "join": 1, "during": 1, "last": 1}
         with kit.connect_blocking(url) as shared:
             waiting = "".join(job.value for job in shared.queue("celery").jobs())
-            assert ("'unstarted'" in waiting, "'last'" in waiting) == (True, False)
+            assert ("'unstarted'" in waiting, "'last'" in waiting) == (True, False), worker.text()
 
 
 def test_a_publish_that_is_retried_after_an_unknown_outcome_is_enqueued_once(tmp_path: Path) -> None:
