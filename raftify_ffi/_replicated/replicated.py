@@ -140,12 +140,29 @@ def _layout_of(cls: type[Any]) -> Layout:
     return declared.layouts[0]
 
 
-def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
+def _check_bound(cls: type[Any]) -> None:
     if parameters := open_parameters(cls):
         raise TypeError(
             f"{cls.__name__} does not bind the type parameter {parameters[0]}; define a subclass that does, as in "
             f"`class Numbers({cls.__name__}[int])`"
         )
+
+
+def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any]) -> Signature:
+    """Returns the signature of one method. Raises `NameError` for a type that is not defined yet."""
+    if method.signature is None:
+        _check_bound(cls)
+        given = {} if method.home is None else types_given(cls).get(method.home, {})
+        hints = method_hints(method.function, method.home or cls, cls.__raftify__.names)
+        hints = {name: filled(one, given) for name, one in hints.items()}
+        frees_space = isinstance(method, Command) and method.frees_space
+        signature = Signature.declare(f"{cls.__name__}.{attribute}", method.function, hints, frees_space)
+        method.signature = method.signature or signature  # another thread may have finished first
+    return method.signature
+
+
+def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
+    _check_bound(cls)
     hints, given = field_hints(cls, names), types_given(cls)
     if RESERVED_ATTRIBUTE in hints:
         raise _ours(cls)
@@ -194,18 +211,13 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         where = f"{cls.__name__}.{attribute}"
         if attribute in hints:
             raise TypeError(f"{where} is both a field and a {method.what}; rename one of them")
-        types_here = {} if method.home is None else given.get(method.home, {})
-        annotations = method_hints(method.function, method.home or cls, names)
-        annotations = {name: filled(one, types_here) for name, one in annotations.items()}
-        frees_space = isinstance(method, Command) and method.frees_space
-        signature = Signature.declare(where, method.function, annotations, frees_space)
-        method.signature = method.signature or signature
+        signature = _signature_in(cls, attribute, method)
         declared = (method.changed, None if isinstance(method, Command) else method.since)
-        marks |= {mark: where for mark in (*method.signature.marks, *declared) if mark is not None}
+        marks |= {mark: where for mark in (*signature.marks, *declared) if mark is not None}
         if isinstance(method, Command):
             if method.name in commands:
                 raise TypeError(f"{where}: another command already uses the name {method.name!r} in the log")
-            commands[method.name] = method.signature
+            commands[method.name] = signature
             if method.since is not None:
                 since[method.name] = method.since
             if method.formats is not None:
@@ -264,11 +276,11 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
 def declared_fields_only(cls: type[T]) -> type[T]:
     """Makes a part's class reject undeclared attributes.
 
-    The kit's public parts use this as a decorator. Their commands, and those of applications' subclasses, must behave
-    the same whether or not this process has inspected `SharedState`.
+    The kit's public parts use this as a decorator. They and applications' subclasses must behave the same
+    whether or not this process has inspected `SharedState`.
     """
     if cls.__setattr__ is object.__setattr__:
-        cls.__setattr__ = _set_declared  # type: ignore[method-assign, assignment]
+        cls.__setattr__ = _set_declared  # type: ignore[method-assign]
     return cls
 
 
@@ -496,12 +508,12 @@ def interface_of(cls: type[Any]) -> Interface:
 
 
 def signature_of(method: Method[Any, Any, Any]) -> Signature:
-    if method.signature is None:
-        if method.owner is None:
-            raise TypeError(f"{method.__name__} is a {method.what}, so it must be defined in a subclass of Replicated")
-        layout_of(method.owner)
-    assert method.signature is not None
-    return method.signature
+    """Returns a method's signature, without inspecting the rest of its class."""
+    if method.signature is not None:
+        return method.signature
+    if method.owner is None:
+        raise TypeError(f"{method.__name__} is a {method.what}, so it must be defined in a subclass of Replicated")
+    return _named(method.owner, functools.partial(_signature_in, attribute=method.__name__, method=method))
 
 
 def _home_that_sets(cls: type[Any], field: str) -> str:

@@ -73,7 +73,7 @@ async def test_a_command_loads_only_what_it_uses(raft_cluster, tmp_path):
     modules, methods = await asyncio.to_thread(loaded_by, cli("get", addr, "config", "colour"), tmp_path)
     assert modules & (NODE_MODULES | OPTIONAL_MODULES) == set()
     assert command_modules(modules) == {"_dicts", "_calls"}
-    assert {name.partition(".")[0] for name in methods} == {"Dicts"}
+    assert [name.partition(".")[0] for name in methods] == ["Dicts"]
 
     modules, methods = await asyncio.to_thread(loaded_by, cli("health", addr), tmp_path)
     assert modules & {*NODE_MODULES, *OPTIONAL_MODULES, "raftify_ffi.kit"} == set()
