@@ -18,7 +18,7 @@ _fork_handlers: Final[list[Callable[[], None]]] = []
 
 
 def at_exit(handler: Callable[[], None]) -> None:
-    """Runs `handler` at exit, before those that were registered earlier."""
+    """Runs `handler` at exit, before any handler that was registered earlier."""
     _exit_handlers.callback(handler)
 
 

@@ -61,6 +61,6 @@ def _commands_in_0_2_0(interface: Interface) -> dict[str, str]:
 
 
 def _signatures(interface: Interface) -> Iterator[Signature]:
-    """Yields the commands of the class and its parts, including those that later versions add."""
+    """Yields the commands of the class and its parts, including the commands added by later versions."""
     for layout in (interface.layout, *(part.layout for part in interface.parts.values())):
         yield from layout.commands.values()

@@ -9,7 +9,7 @@ from typing import Any
 from raftify_ffi import QuotaExceeded
 from raftify_ffi.kit import SharedState
 
-#: By part: the commands that are always accepted, and those that are always rejected.
+#: By part: the commands that are always accepted, and the commands that are always rejected.
 ACCEPTED = {
     "dicts": "clear_keys touch_key",
     "sets": "discard",

@@ -66,7 +66,7 @@ class _ErrorsFail(logging.Handler):
 
 
 def profiles(first: int, count: int, workload: str | None = None) -> Iterator[Profile]:
-    """Yields the runs of consecutive seeds, or only those of one workload."""
+    """Yields the runs of consecutive seeds, optionally for one workload only."""
     named = ((WORKLOADS[seed % len(WORKLOADS)].__name__, seed) for seed in itertools.count(first))
     return itertools.islice((Profile.draw(name, seed) for name, seed in named if workload in (None, name)), count)
 
