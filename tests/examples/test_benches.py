@@ -86,6 +86,13 @@ def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+def test_the_start_of_the_cli_is_measured(tmp_path: Path) -> None:
+    done = run(["startup.py", "--rounds", "1"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "| `raftify_cli get config colour` |" in done.stdout
+    assert not any(tmp_path.iterdir())
+
+
 def test_what_programs_share_is_measured(tmp_path: Path) -> None:
     done = run(["-m", "kit", "--only", "lock,insert", "--inflight", "8", "--windows", "1", "raftify"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
