@@ -24,9 +24,8 @@ from processes import Process, free_ports
 from skips import need
 
 from raftify_ffi import Config, Raft, Replicated, kit, run
-from raftify_ffi._monitor import kit_metrics, port, web
+from raftify_ffi._monitor import kit_metrics, kit_readers, port, web
 from raftify_ffi._monitor.overview import Section
-from raftify_ffi.kit import _monitoring
 from raftify_ffi.testing import RaftClusters
 
 HOSTILE = '<img src=x onerror="document.title=1">\\'
@@ -162,8 +161,8 @@ async def test_embedded_queues_are_found_and_their_series_are_bounded(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module, name, value in (
-        (_monitoring, "_MAX_QUEUES", 7),
-        (_monitoring, "_PAGE_QUEUES", 2),
+        (kit_readers, "_MAX_QUEUES", 7),
+        (kit_readers, "_PAGE_QUEUES", 2),
         (kit_metrics, "MAX_NAMED_ROWS", 2),
     ):
         monkeypatch.setattr(module, name, value)
