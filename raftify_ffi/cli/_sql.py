@@ -33,8 +33,9 @@ def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: floa
     transaction."""
     from ..kit import SqliteStore
     from ..kit._sqlite.rules import CHANGES
-    from ..kit._sqlite.scripts import statements_of
+    from ..kit._sqlite.scripts import check_comments, statements_of
 
+    check_comments(sql)
     statements = statements_of(sql)
     if len(statements) > 1 and parameters:
         raise CliError(

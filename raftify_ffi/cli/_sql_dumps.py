@@ -22,7 +22,7 @@ from rich.progress import Progress
 from .._errors import InvalidArgument, RaftError, Refused
 from ..kit import Rows
 from ..kit._sqlite.dumps import Query, TableRows, dump_steps, literal, schema_of
-from ..kit._sqlite.scripts import located_statements, naming_lines
+from ..kit._sqlite.scripts import check_comments, line_ending, located_statements, naming_lines
 from ..kit._sqlite.sessions import BlockingSession
 from ..kit._sqlite.syntax import Kind, classify
 from . import _render
@@ -51,11 +51,21 @@ class Source:
         self._stream = stream
         self._head = [stream.readline().removeprefix(codecs.BOM_UTF8)]
         self.is_database = self._head[0].startswith(_DATABASE_HEADER)
+        self._rest = stream
+        self._line_ending = None if self.is_database else line_ending(self._head[0].decode(errors="replace"))
+        if self._line_ending == "\r":
+            self._convert_cr_line_ends()
         if self._head[0].startswith(_DUMP_WARNING.encode()):
-            self._head.append(stream.readline())
+            self._head.append(self._rest.readline())
         if self._head[-1].strip() == _DUMP_HEADER[0].encode():
-            self._head.append(stream.readline())
+            self._head.append(self._rest.readline())
         self.is_dump = tuple(line.strip().decode(errors="replace") for line in self._head[-2:]) == _DUMP_HEADER
+
+    def _convert_cr_line_ends(self) -> None:
+        """Converts a file whose lines all end with CR. If they are mixed, a CR in a string may be meant as it is."""
+        text, rest = self._head[0], self._stream.read()
+        self._rest = io.BytesIO(text + rest if rest.strip() else text.replace(b"\r", b"\n"))
+        self._head = [self._rest.readline()]
 
     def size(self) -> int | None:
         with contextlib.suppress(OSError):
@@ -64,9 +74,9 @@ class Source:
         return None
 
     def lines(self) -> Iterator[str]:
-        """Yields the lines. If a dump has been converted to CRLF, so have its strings, and this undoes that."""
-        is_converted = self.is_dump and self._head[0].endswith(b"\r\n")
-        for line in chain(self._head, self._stream):
+        """Yields the lines. If a file was saved with CRLF, so were its strings, and this undoes that."""
+        is_converted = self._line_ending == "\r\n"
+        for line in chain(self._head, self._rest):
             yield (line.replace(b"\r\n", b"\n") if is_converted else line).decode(errors="surrogateescape")
 
     def copy_to(self, file: IO[bytes]) -> None:
@@ -96,9 +106,12 @@ def is_complete(text: str) -> bool:
 def located(text: str, lines_before: int) -> Located:
     """Splits a part of a script, and numbers the lines as in the whole."""
     try:
+        check_comments(text)
         return [(lines_before + line, sql) for line, sql in located_statements(text)]
     except InvalidArgument:
-        return located_statements("\n" * lines_before + text)  # raises again, with the right line
+        if not lines_before:
+            raise
+        return located("\n" * lines_before + text, 0)  # raises again, with the right line
 
 
 def _query_of(session: BlockingSession) -> Query:

@@ -97,10 +97,10 @@ class Shell:
         if text.lstrip().startswith("."):
             with _naming_line(None if lines_before is None else lines_before + 1):
                 self._run_command(text)
-        elif _sql_dumps.is_complete(text):
+        elif _sql_dumps.is_complete(text) or (not any(words_of(text)) and _sql_dumps.is_complete(f"{text}\n;")):
             self._run_sql(text, lines_before)
-        elif any(words_of(text)) or not _sql_dumps.is_complete(f"{text}\n;"):  # an open comment continues too
-            return text
+        else:
+            return text  # an open statement or comment
         return ""
 
     def _run_sql(self, text: str, lines_before: int | None) -> None:

@@ -98,6 +98,38 @@ def test_a_dump_of_the_sqlite3_shell_loads_with_bom_and_crlf(
     assert contents(dbapi.connect(f"raftify://{addr}")) == contents(sqlite3.connect(old))
 
 
+@pytest.mark.parametrize("how", ["stdin", "shell", "import", "dump"])
+@pytest.mark.parametrize("ending", [b"\r", b"\r\n"])
+def test_a_script_has_the_same_effect_with_any_line_ending(sql: Sql, addr: str, ending: bytes, how: str) -> None:
+    script = b"-- Ann's notes\nCREATE TABLE t (v); -- one\n/* two\nlines */\nINSERT INTO t VALUES ('a\nb');\n"
+    if how == "dump":
+        script = b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n%bCOMMIT;\n" % script
+    arguments, options = ["-"] * (how in ("stdin", "dump")), ("--import=-",) * (how == "import")
+    code, output = sql(*arguments, stdin=script.replace(b"\n", ending), options=options)
+    assert code == 0, output
+    with closing(dbapi.connect(f"raftify://{addr}")) as db:
+        assert db.execute("SELECT v FROM t").fetchall() == [("a\nb",)]
+
+
+@pytest.mark.parametrize("value", ["a\rb", "a\r\nb"])
+def test_a_carriage_return_in_a_string_is_kept(sql: Sql, addr: str, value: str) -> None:
+    assert sql("-", stdin=f"CREATE TABLE t AS SELECT '{value}' AS v;\n".encode())[0] == 0
+    with closing(dbapi.connect(f"raftify://{addr}")) as db:
+        assert db.execute("SELECT v FROM t").fetchall() == [(value,)]
+
+
+def test_a_comment_that_hides_a_statement_is_rejected(sql: Sql) -> None:
+    script = "SELECT 1;\n-- the table\rCREATE TABLE t (v);\nSELECT 2;\n"
+    stdin = script.encode()
+    for code, output in (
+        sql(script),
+        sql("-", stdin=stdin),
+        sql(stdin=stdin),
+        sql(stdin=stdin, options=("--import=-",)),
+    ):
+        assert code != 0 and "line 2 of the SQL script has a carriage return" in " ".join(output.split())
+
+
 def test_a_database_file_is_imported_and_dumped(
     sql: Sql, addr: str, old: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

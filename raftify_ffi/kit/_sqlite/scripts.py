@@ -19,6 +19,28 @@ _TOKENS: Final = re.compile(
 _BLANK: Final = ("--", "/*", "\ufeff")
 #: Characters that `sqlite3` cannot pass to SQLite. Surrogates stand for bytes that could not be decoded.
 _INVALID: Final = re.compile(r"[\0\ud800-\udfff]")
+#: A carriage return that is followed by more text on the same line.
+_CR_IN_LINE: Final = re.compile(r"\r[^\S\r\n]*\S")
+#: Captures a line ending, unless it is in a string or a quoted name.
+_LINE_END: Final = re.compile(
+    r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|--[^\r\n]*|/\*[^\r\n]*?(?:\*/|(?=[\r\n])|\Z)|(\r\n|\r|\n)"""
+)
+
+
+def line_ending(script: str) -> str | None:
+    """Returns the first line ending of a script that is not part of a string or a quoted name."""
+    return next((found[1] for found in _LINE_END.finditer(script) if found[1]), None)
+
+
+def check_comments(script: str) -> None:
+    """Raises `InvalidArgument` if a `--` comment hides what an editor shows as the next line."""
+    for token in _TOKENS.finditer(script) if _CR_IN_LINE.search(script) else ():
+        if token[0].startswith("--") and _CR_IN_LINE.search(token[0]):
+            line = script.count("\n", 0, token.start()) + 1
+            raise InvalidArgument(
+                f"line {line} of the SQL script has a carriage return (CR) in a comment, and SQLite would skip the text "
+                "after it; save the script with LF or CRLF line endings"
+            )
 
 
 def statements_of(script: str) -> list[str]:
