@@ -9,6 +9,8 @@ BYTE_STORE: Final = "a byte-level store"
 SQL_STORE: Final = "SqliteStore"
 CLASS_PREFIX: Final = "the class "
 KIT_STORE: Final = f"{CLASS_PREFIX}SharedState"
+#: Part of the reason that the engine gives when it rejects a peer of another kind.
+STORE_MISMATCH_ADVICE: Final = "give every member the same `store` argument"
 
 
 def sqlite_version_hash(version: str) -> str:

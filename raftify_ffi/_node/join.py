@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Sequence
-from typing import TypeVar
+from collections.abc import Awaitable, Sequence
+from typing import Final, TypeVar
 
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument, MembershipError
@@ -12,13 +13,17 @@ from .._ffi.logs import raft_log
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.address import checked_address, checked_node_id
 from .._model.config import Config
+from .._model.events import EventStream, PeerRefused
 from .._model.peers import Peers
 from .._model.status import Status
+from .._model.store_kind import STORE_MISMATCH_ADVICE
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
 from .raft import Raft
 
 S = TypeVar("S")
+
+_HANDSHAKE_TIMEOUT_S: Final = 2.0
 
 
 async def request_id(addrs: Sequence[str], timeout: Timeout, tls: TlsConfig | None) -> ClusterJoinTicket:
@@ -74,16 +79,44 @@ async def join_cluster(
         node_id: addr for node_id, addr in ticket.peers.items() if node_id != ticket.reserved_id and addr != raft_addr
     }
     raft = kind(ticket.reserved_id, raft_addr, store, config, Peers(contacts))
-    try:
-        await raft._start(left())
+
+    async def become_member() -> None:
         if replace is not None:
             async with RaftServiceClient.connect(*seeds, tls=config.tls) as client:
                 await client.members.replace(replace, raft.node_id, raft.addr, timeout=left())
         await raft.join(ticket, timeout=DEFAULT if timeout is DEFAULT else left())
+
+    try:
+        await raft._start(left())
+        await _unless_store_differs(raft.events(), become_member())
     except BaseException:
         await raft.close()
         raise
     return raft
+
+
+async def _unless_store_differs(events: EventStream, join: Awaitable[None]) -> None:
+    """Awaits a join, but raises `MembershipError` as soon as a member turns out to run another kind of store."""
+
+    async def mismatch() -> str | None:
+        async for event in events:
+            if isinstance(event, PeerRefused) and STORE_MISMATCH_ADVICE in event.reason:
+                return event.reason
+        return None
+
+    tasks = joining, watching = asyncio.ensure_future(join), asyncio.ensure_future(mismatch())
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        if joining.done() and isinstance(joining.exception(), MembershipError):
+            # The leader may reject the store's versions before the handshake has found the cause.
+            await asyncio.wait([watching], timeout=_HANDSHAKE_TIMEOUT_S)
+        if watching.done() and watching.exception() is None and (reason := watching.result()):
+            raise MembershipError(f"{reason}. Then join again from the same address", committed=None)
+        await joining
+    finally:
+        joining.cancel()
+        watching.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _warn_of_absent(members: Status, replaced: int | None) -> None:

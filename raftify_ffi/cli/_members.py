@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from typing import TYPE_CHECKING, Any
 
@@ -151,8 +152,8 @@ async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner
         if learner or not error.committed:
             raise
         raise CliError(
-            f"node {node_id} at {addr} is still a learner, because it did not catch up within {timeout:g} s; it "
-            "becomes a voter automatically once it is running and has caught up",
+            f"node {node_id} at {addr} is still a learner, because it did not catch up within {timeout:g} s; "
+            f"{await _learner_advice(client, node_id, timeout)}",
             ExitCode.TIMEOUT,
         ) from error
 
@@ -175,9 +176,20 @@ async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, a
             raise
         raise CliError(
             f"node {old_id} was removed, but node {node_id} at {addr} is still a learner, because it did not catch up "
-            f"within {timeout:g} s; it becomes a voter automatically once it is running and has caught up",
+            f"within {timeout:g} s; {await _learner_advice(client, node_id, timeout)}",
             ExitCode.TIMEOUT,
         ) from error
+
+
+async def _learner_advice(client: RaftServiceClient, node_id: int, timeout: float) -> str:
+    """Says why the cluster rejects a new member, or else that waiting is enough."""
+    from raftify_ffi import RaftError
+
+    with contextlib.suppress(RaftError):
+        peer = (await client.status(timeout=timeout)).peers.get(node_id)
+        if peer is not None and peer.refused:
+            return peer.refused
+    return "it becomes a voter automatically once it is running and has caught up"
 
 
 async def remove_member(client: RaftServiceClient, node_id: int, timeout: float) -> bool:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._model.certificate_expiry import certificate_warning
 from .._model.quota import quota_usage, quota_warning
+from .._model.store_kind import STORE_MISMATCH_ADVICE
 from . import _differences, _render
 from ._cluster import node_status
 from ._exit import CliError, ExitCode, code_of, one_line
@@ -235,6 +236,9 @@ class View:
             *_differences.known(newest),
             *_differences.replaced(self.statuses),
         )
+        # A node that is rejected for its store only reports that it is waiting to be added.
+        mismatch = [reason for reason in refused if STORE_MISMATCH_ADVICE in reason]
+        errors, refused = [*mismatch, *errors], [] if mismatch else refused
         wrong = [reason for reason in (*errors, *diverged, *refused, *missing, *self.behind.values()) if reason]
         if newest["leader_id"] is None:
             # Candidates do not count as up, because a majority cannot rely on them. They are running, though, so

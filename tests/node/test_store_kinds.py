@@ -16,7 +16,7 @@ from cluster import free_addrs, quick_config
 from polling import until
 from stores import KeyValue
 
-from raftify_ffi import CorruptData, Raft, Replicated, WrongDirectory, command, kit
+from raftify_ffi import CorruptData, MembershipError, Raft, Replicated, WrongDirectory, command, kit
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
 
@@ -40,16 +40,20 @@ class Counter(Replicated):
         return self.value
 
 
-def node(kind: str, folder: Path, peers: dict[int, str], node_id: int = 1, **settings: Any) -> Raft[Any]:
+def store_of(kind: str, folder: Path, node_id: int) -> Any:
     stores = {
         "kit": kit.SharedState,
         "sql": lambda: kit.SqliteStore(folder / f"{node_id}.db"),
         "class": Counter,
         "bytes": KeyValue,
     }
+    return stores[kind]()
+
+
+def node(kind: str, folder: Path, peers: dict[int, str], node_id: int = 1, **settings: Any) -> Raft[Any]:
     folder.mkdir(exist_ok=True)
     config = quick_config(folder, shutdown_snapshot_timeout=0, **settings)
-    return Raft.build(node_id, peers[node_id], stores[kind](), config, peers)
+    return Raft.build(node_id, peers[node_id], store_of(kind, folder, node_id), config, peers)
 
 
 async def write(kind: str, raft: Raft[Any]) -> int:
@@ -139,3 +143,35 @@ async def test_member_with_another_store_is_rejected_until_it_has_the_right_one(
             shutil.rmtree(tmp_path / "node-3")  # either directory will do
         async with node(right, tmp_path, peers, 3) as corrected:
             assert await write(right, corrected) == 2
+
+
+@pytest.mark.parametrize(("right", "wrong"), [("sql", "kit"), ("kit", "sql"), ("class", "bytes")])
+async def test_joining_with_another_store_names_the_option(tmp_path: Path, right: str, wrong: str) -> None:
+    seed, addr = free_addrs(2)
+
+    async def join(kind: str) -> Raft[Any]:
+        return await Raft.join_cluster(addr, store_of(kind, tmp_path, 2), quick_config(tmp_path), seeds=[seed])
+
+    async with node(right, tmp_path, {1: seed}) as first:
+        await write(right, first)
+        with pytest.raises(MembershipError, match=f"node 1 runs {NAMES[right]}, but .* runs {NAMES[wrong]}; .*--sql"):
+            await join(wrong)
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback((joined := await join(right)).close)
+            assert await write(right, joined) == 2
+            assert (joined.status.voters, joined.status.learners) == ((1, joined.node_id), ())
+
+
+async def test_the_cli_names_the_option_when_a_new_member_has_another_store(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    peers = dict(enumerate(free_addrs(2), 1))
+    async with node("sql", tmp_path, {1: peers[1]}) as first:
+        await write("sql", first)
+        async with node("kit", tmp_path, peers, 2):
+            await first.members.add(2, peers[2], learner=True)
+            while not first.status.peers[2].refused:
+                await asyncio.sleep(0.02)
+            for words in (["member", "add", "--timeout=2", peers[1], "2", peers[2]], ["health", peers[1]]):
+                assert await asyncio.to_thread(_app.execute, words) != 0
+                assert "use --sql on every node" in " ".join("".join(capsys.readouterr()).split()), words
