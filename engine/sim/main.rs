@@ -102,7 +102,9 @@ fn seeds_keep_every_promise() {
 fn a_seed_means_the_same_run_every_time() {
     for seed in [3, 4, 20] {
         assert_eq!(sim::run(seed, false), sim::run(seed, false));
+        assert_eq!(sim::fingerprint(seed), sim::fingerprint(seed));
     }
+    assert_ne!(sim::fingerprint(3), sim::fingerprint(4));
 }
 
 /// S20 (separate random streams): the script of a run repeats that run.

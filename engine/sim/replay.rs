@@ -1,7 +1,8 @@
 //! Prints what happens in one seed:
 //! `cargo run -p raftify-engine --example sim -- --seed N [--quiet]`. With `--script FILE` it
 //! replays a script. With `--count M` it runs so many seeds, and prints the failures and what
-//! happened in the others. `RAFTIFY_SIM_SECONDS=t` makes the runs as long as the test does.
+//! happened in the others. `RAFTIFY_SIM_SECONDS=t` makes the runs as long as the test does. With `--fingerprint` it
+//! prints a hash of each run, for comparison before and after a refactoring.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 #[allow(dead_code)]
@@ -17,6 +18,10 @@ fn main() {
         let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("cannot read {path}: {e}"));
         let script: sim::record::Script = serde_json::from_str(&text).expect("a script");
         println!("{}: {:?}", script.what, script.run(!args.iter().any(|a| a == "--quiet")));
+        return;
+    }
+    if args.iter().any(|a| a == "--fingerprint") {
+        (seed..seed + count).for_each(|seed| println!("{seed} {:016x}", sim::fingerprint(seed)));
         return;
     }
     let quiet = args.iter().any(|a| a == "--quiet");

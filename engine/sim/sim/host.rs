@@ -384,6 +384,9 @@ impl World {
 
     fn carry_out(&mut self, at: Place, mut actions: Actions, voters_before: Vec<Vec<u64>>) {
         let id = at.0;
+        if let Some(fingerprint) = &mut self.fingerprint {
+            fingerprint.add(self.now, id, &mut actions);
+        }
         let told = std::mem::take(&mut actions.events);
         self.hear(id, told);
         if !actions.writes.is_empty() {

@@ -12,6 +12,7 @@ pub mod draws;
 pub mod failover;
 pub mod faults;
 pub mod files;
+pub mod fingerprint;
 mod formats;
 pub mod history;
 pub mod host;
@@ -34,6 +35,7 @@ pub mod writing;
 
 use act::Act;
 use draws::Draws;
+use fingerprint::Fingerprint;
 use raftify_engine::status::Role;
 use world::{Event, Profile, World, MILLI, SECOND};
 
@@ -54,6 +56,17 @@ pub fn run(seed: u64, told: bool) -> Summary {
     let mut profile = Profile::drawn(&mut draws);
     profile.stretch();
     run_with(seed, profile, draws, told)
+}
+
+/// Runs one seed, and returns the hash of everything that its cores did.
+pub fn fingerprint(seed: u64) -> u64 {
+    let mut draws = Draws::new(seed);
+    let mut profile = Profile::drawn(&mut draws);
+    profile.stretch();
+    let mut world = drawing(seed, profile, draws, false);
+    world.fingerprint = Some(Fingerprint::default());
+    live(&mut world);
+    world.fingerprint.as_ref().map_or(0, Fingerprint::finish)
 }
 
 pub fn run_with(seed: u64, profile: Profile, draws: Draws, told: bool) -> Summary {

@@ -247,6 +247,8 @@ pub struct World {
     pub events: u64,
     /// A running hash of everything that happens. It is equal for equal seeds.
     pub trace: u64,
+    /// Computed only on request, because it is slow.
+    pub fingerprint: Option<super::fingerprint::Fingerprint>,
     pub lives: u64,
     queue: BinaryHeap<Reverse<Scheduled>>,
     number: u64,
@@ -269,6 +271,7 @@ impl World {
             told,
             events: 0,
             trace: mix(0, seed),
+            fingerprint: None,
             lives: 0,
             queue: BinaryHeap::new(),
             number: 0,
