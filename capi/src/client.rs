@@ -363,42 +363,6 @@ pub unsafe extern "C" fn raftify_client_transfer_leader(
     unsafe { submit(client, token, timeout_ms, error, || Ok(Request::TransferLeader(transferee(to)))) }
 }
 
-/// Like raftify_set_machine_version, but sends the request to the cluster's leader.
-///
-/// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
-///   30 s.
-/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_client_set_machine_version(
-    client: *mut ClientHandle,
-    token: u64,
-    version: u32,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { submit(client, token, timeout_ms, error, || Ok(Request::SetVersion(version))) }
-}
-
-/// Like raftify_set_state_quota, but sends the request to the cluster's leader.
-///
-/// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
-///   30 s.
-/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_client_set_state_quota(
-    client: *mut ClientHandle,
-    token: u64,
-    bytes: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { submit(client, token, timeout_ms, error, || Ok(Request::SetQuota(bytes))) }
-}
-
 /// Like raftify_snapshot, but takes the snapshot on the node that the client contacts. That is usually
 /// the leader, once the client has found it.
 ///

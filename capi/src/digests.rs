@@ -1,21 +1,17 @@
-//! State digests and repair: the digest that a state machine returns, and the requests that compare and repair
-//! the members' states.
+//! State digests: the digest that a state machine returns.
 
 use std::ffi::c_char;
 use std::time::Duration;
 
 use raftify_engine::machine::MachineAnswer;
-use raftify_engine::request::Request;
 use raftify_engine::verification::{DigestPart, SliceDigest};
 use raftify_engine::Result;
 
-use crate::client::{self, ClientHandle};
 use crate::error::{raftify_status, ErrorObject};
 use crate::machine::DigestWriter;
 use crate::node::NodeHandle;
 use crate::open_requests::Kind;
 use crate::pointer::{call, invalid, null, slice, words};
-use crate::requests;
 
 /// The hash of one named part of a slice, such as a table or a key.
 #[repr(C)]
@@ -133,115 +129,4 @@ pub unsafe extern "C" fn raftify_digest_done(
             node.node().answer(MachineAnswer::Digested { id: request, digest })
         })
     }
-}
-
-/// Starts a full comparison of the members' states, at full speed. COMPLETION: the request is committed, and
-/// `data` is {"index":N}. The comparison has finished once "verification" in raftify_node_status has a "last" whose
-/// "started_index" is above that index. If a member computes no digests, the request fails with
-/// RAFTIFY_ERR_MEMBERSHIP.
-///
-/// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_verify(
-    node: *mut NodeHandle,
-    token: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { requests::submit(node, token, timeout_ms, error, || Ok(Request::Verify)) }
-}
-
-/// Replaces the state of every other member with that of `source`. Each of them first saves its own state in
-/// `backups/` in its directory. Commands wait on a node until it has the new state. COMPLETION: the repair is
-/// committed, and `data` is {"index":N}. It continues even if nodes crash, and "repair" in raftify_node_status shows its progress.
-///
-/// The request fails with RAFTIFY_ERR_MEMBERSHIP if `source` is not a connected member, or if a member is known
-/// not to support repairs.
-///
-/// token, timeout_ms, error: as for raftify_propose, but without a timeout "conf_change_request_timeout" applies.
-/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_repair(
-    node: *mut NodeHandle,
-    token: u64,
-    source: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { requests::submit(node, token, timeout_ms, error, || Ok(Request::Repair(source))) }
-}
-
-/// Stops reporting this node's replaced states. While the members' states differ, a node saves its own state in
-/// `backups/` before it catches up from another group's snapshot. It lists that backup in "replaced_states" in
-/// raftify_node_status, also after a restart, until you call this function. The backups stay. COMPLETION: `data` is
-/// the acknowledged list, [{"index", "source", "backup"}].
-///
-/// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_acknowledge_replaced_states(
-    node: *mut NodeHandle,
-    token: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { requests::submit(node, token, timeout_ms, error, || Ok(Request::AcknowledgeReplacedStates)) }
-}
-
-/// Like raftify_acknowledge_replaced_states, for the node that replies. Only the client's own addresses are asked.
-///
-/// token, timeout_ms, error: as for raftify_client_propose.
-/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_client_acknowledge_replaced_states(
-    client: *mut ClientHandle,
-    token: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { client::submit(client, token, timeout_ms, error, || Ok(Request::AcknowledgeReplacedStates)) }
-}
-
-/// Like raftify_verify, but for a client.
-///
-/// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
-///   30 s.
-/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_client_verify(
-    client: *mut ClientHandle,
-    token: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { client::submit(client, token, timeout_ms, error, || Ok(Request::Verify)) }
-}
-
-/// Like raftify_repair, but for a client.
-///
-/// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
-///   30 s.
-/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_client_repair(
-    client: *mut ClientHandle,
-    token: u64,
-    source: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { client::submit(client, token, timeout_ms, error, || Ok(Request::Repair(source))) }
 }

@@ -54,6 +54,8 @@ mod client;
 
 mod digests;
 
+mod admin;
+
 mod inspect;
 
 mod offline;
@@ -76,6 +78,7 @@ mod pointer;
 mod sink;
 mod wake;
 
+pub use admin::*;
 pub use answers::*;
 pub use client::*;
 pub use config::*;

@@ -483,50 +483,6 @@ pub unsafe extern "C" fn raftify_transfer_leader(
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::TransferLeader(transferee(to)))) }
 }
 
-/// Activates the next version of the state machine for all later commands. Every node applies each
-/// command with the version that was active at that point in the log, including during replay. You cannot
-/// go back to an older version. COMPLETION: this node's state machine has switched to the version, and
-/// `index` is its applied index.
-///
-/// Every member must be available and support the version (see "versions" in raftify_config_set).
-/// Otherwise nothing changes, and the request fails with RAFTIFY_ERR_MEMBERSHIP and a message that names
-/// those members.
-///
-/// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_set_machine_version(
-    node: *mut NodeHandle,
-    token: u64,
-    version: u32,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { submit(node, token, timeout_ms, error, || Ok(Request::SetVersion(version))) }
-}
-
-/// Sets the cluster's state quota to `bytes`, and enforces it. The value is replicated, and takes
-/// precedence over the members' "state_quota" settings; 0 returns to those. COMPLETION: this node has the
-/// new quota. The request fails with RAFTIFY_ERR_INVALID_ARGUMENT if the state machine reports no size,
-/// or if a member does not support quotas yet.
-///
-/// token, timeout_ms, error: as for raftify_propose.
-/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
-#[no_mangle]
-pub unsafe extern "C" fn raftify_set_state_quota(
-    node: *mut NodeHandle,
-    token: u64,
-    bytes: u64,
-    timeout_ms: i64,
-    error: *mut *mut ErrorObject,
-) -> raftify_status {
-    // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { submit(node, token, timeout_ms, error, || Ok(Request::SetQuota(bytes))) }
-}
-
 /// Gives up leadership without choosing a successor. COMPLETION: this node is no longer the leader. If
 /// it was not the leader, the status is RAFTIFY_ERR_NOT_LEADER.
 ///

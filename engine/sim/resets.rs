@@ -2,7 +2,7 @@
 //! outcomes). The oracle checks that no command is applied twice.
 
 use raftify_engine::prepare::PrepareMode;
-use raftify_engine::request::{MemberChange, Reply, Request, Token};
+use raftify_engine::request::{AdminCommand, MemberChange, Reply, Request, Token};
 use raftify_engine::{Error, ErrorCode};
 
 use crate::sim::clients::Op;
@@ -85,7 +85,7 @@ fn s25_a_verification_survives_a_reset() {
     world.done(leader, 3);
     world.run_for(SECOND);
     let follower = world.others(leader)[0];
-    let token = world.ask(leader, Op::Verify, Request::Verify, DEADLINE).unwrap();
+    let token = world.ask(leader, Op::Verify, Request::Admin(AdminCommand::Verify), DEADLINE).unwrap();
     // The other follower commits the entries, and this one's digest is lost.
     world.network.cut.insert((follower, leader));
     world.run_for(50 * MILLI);

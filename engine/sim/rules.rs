@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use raftify_engine::request::{MemberChange, Reply, Request};
+use raftify_engine::request::{AdminCommand, MemberChange, Reply, Request};
 use raftify_engine::status::Role;
 use raftify_engine::{Committed, ErrorCode};
 
@@ -880,7 +880,8 @@ fn deploy(world: &mut World, id: u64, versions: &[u32]) {
 }
 
 fn set_version(world: &mut World, id: u64, version: u32) -> Result<Reply, raftify_engine::Error> {
-    let token = world.ask(id, Op::Version, Request::SetVersion(version), Some(5 * SECOND)).unwrap();
+    let token =
+        world.ask(id, Op::Version, Request::Admin(AdminCommand::SetVersion(version)), Some(5 * SECOND)).unwrap();
     world.outcome(token)
 }
 
@@ -931,7 +932,8 @@ fn s22_a_member_that_comes_back_with_an_older_program_stores_and_votes_and_takes
         // The leader must have heard from every member since the restarts.
         [old, other, leader].into_iter().for_each(|id| world.done(id, 5));
         // It gets the entry with another program than it had when the leader asked.
-        let token = world.ask(leader, Op::Version, Request::SetVersion(2), Some(5 * SECOND)).unwrap();
+        let token =
+            world.ask(leader, Op::Version, Request::Admin(AdminCommand::SetVersion(2)), Some(5 * SECOND)).unwrap();
         world.run_for(seed * 300);
         let versions = if seed % 3 == 0 { vec![] } else { vec![1] };
         world.perform(Act::Deploy { node: old, versions, down: 5 * MILLI });

@@ -357,10 +357,7 @@ fn timeout_of(request: &Request, timeout: Timeout, default: Duration) -> Option<
             | Request::ChangeMembers(_)
             | Request::Leave
             | Request::TransferLeader(_)
-            | Request::SetQuota(_)
-            | Request::Verify
-            | Request::Repair(_)
-            | Request::SetVersion(_) => default.max(MEMBERSHIP_TIMEOUT),
+            | Request::Admin(_) => default.max(MEMBERSHIP_TIMEOUT),
             _ => default,
         }),
     }

@@ -7,7 +7,7 @@
 //! No production logic may live here. Each bug is one `if` at the place that enforces its rule; this module
 //! holds any extra code that a bug needs.
 
-use super::Core;
+use crate::log_cache::LogCache;
 use crate::types::entry::Entry;
 
 /// A bug that a real system has shipped, or that one of our rules (S1 …) exists to prevent.
@@ -211,25 +211,14 @@ pub(crate) const fn on(_: Bug) -> bool {
     false
 }
 
-impl Core {
-    /// Implements [`Bug::CommitsEntriesOfOldTerms`].
-    pub(super) fn commit_too_much(&mut self) {
-        let (majority, _) = self.raw.raft.mut_prs().maximal_committed_index();
-        let log = &mut self.raw.raft.raft_log;
-        if majority > log.committed && majority <= log.last_index() {
-            log.commit_to(majority);
-        }
-    }
-
-    /// Implements [`Bug::KeepsConflictingSuffix`].
-    pub(super) fn keep_conflicting_suffix(&self, entries: &mut Vec<Entry>) {
-        if let (Some(first), Some(last)) = (entries.first().map(|e| e.index), entries.last().map(|e| e.index)) {
-            if first <= self.raw.store().last() {
-                self.raw.store().for_each(last.saturating_add(1), u64::MAX, |entry| {
-                    entries.push(entry.clone());
-                    true
-                });
-            }
+/// Implements [`Bug::KeepsConflictingSuffix`].
+pub(crate) fn keep_conflicting_suffix(log: &LogCache, entries: &mut Vec<Entry>) {
+    if let (Some(first), Some(last)) = (entries.first().map(|e| e.index), entries.last().map(|e| e.index)) {
+        if first <= log.last() {
+            log.for_each(last.saturating_add(1), u64::MAX, |entry| {
+                entries.push(entry.clone());
+                true
+            });
         }
     }
 }

@@ -22,10 +22,11 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
 
 mod actions;
+mod admin;
 mod apply;
 mod clock;
+mod consensus;
 mod divergence;
-mod election_timer;
 mod failover;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -34,10 +35,12 @@ pub mod known_bugs;
 #[cfg(not(feature = "known-bugs"))]
 mod known_bugs;
 mod library_format;
+mod local;
 mod log_cache;
 mod log_time;
 mod machine_versions;
 mod membership;
+mod own_entries;
 mod peers;
 mod prepare;
 mod repair;
@@ -53,24 +56,17 @@ pub mod test_cores;
 pub mod types;
 mod verification;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use prost_raft::Message as _;
-use raft::eraftpb::{
-    ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, EntryType, HardState,
-    MessageType,
-};
-use raft::{RawNode, StateRole};
+use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, EntryType};
 
 pub use actions::{Actions, Fetch, Outbound, PeerMessage, SnapshotSend};
+pub use admin::AdminCommand;
 pub use apply::session_notes::SessionNotes;
 pub use clock::Micros;
 pub use divergence::digest_notes::{noted_applied, MAX_NOTES};
-pub use log_cache::entry_context::in_session;
-pub use log_cache::entry_context::is_too_new;
-pub use log_cache::entry_context::note_session;
-pub use log_cache::entry_context::{Context, EntryKind, Origin};
+pub use log_cache::entry_context::{in_session, is_too_new, note_session, Context, EntryKind, Origin};
 pub use log_cache::entry_slice::{Append, EntrySlice};
 pub use peers::bootstrap::{founder_is_fresh, founding_digest};
 pub use prepare::PREPARE_FORMAT;
@@ -79,25 +75,25 @@ pub use snapshot::SnapshotFile;
 pub use start::{new_log, CoreOptions};
 pub use status::Positions;
 
+use crate::replication::fetches::resume_sending;
+use crate::requests::left_while_joining;
+use crate::snapshot::index_jump::pending_jump;
+use crate::status::role;
 use crate::types::cluster::Uid;
 pub use crate::types::cluster::{ClusterState, NodeId};
 pub use crate::types::config::Config;
 use crate::types::entry::Entry;
 pub use crate::types::error::{Committed, Error, ErrorCode};
 pub use crate::types::incoming_message::IncomingMessage;
-use crate::types::log_state::{Identity, SnapshotMeta};
 use crate::types::request::Reply;
 use crate::types::status::{Event, Role};
-use apply::delay::ApplyDelay;
 use apply::pipeline::ApplyPipeline;
-use apply::sessions::Sessions;
+use consensus::Consensus;
 use divergence::compare::Divergence;
-use divergence::result_digest::ResultDigest;
-use election_timer::ElectionTimer;
 use failover::Failover;
 use known_bugs::Bug;
-use log_cache::payloads::EntryPayloads;
-use log_cache::LogCache;
+use library_format::FormatProposal;
+use local::Local;
 use log_time::LogTime;
 use machine_versions::Program;
 use peers::handshake::was_removed;
@@ -110,9 +106,10 @@ use repair::Repairs;
 use replication::commit_coalescer::CommitCoalescer;
 use replication::fetches::Fetches;
 use replication::pending_writes::PendingWrites;
+use requests::forward::Forwards;
+use requests::leader_transfer::Transfers;
 use requests::queries::Queries;
 use requests::read_index::PendingReads;
-use requests::watches::Watches;
 use requests::Requests;
 use snapshot::Snapshots;
 use verification::Checks;
@@ -122,81 +119,48 @@ use verification::Checks;
 pub const FOUNDING_INDEX: u64 = 1;
 pub const FOUNDING_TERM: u64 = 1;
 
+/// Routes inputs to the features, and orders their steps. Each feature owns its state, and gets the other parts that it
+/// needs as arguments.
 pub struct Core {
-    id: NodeId,
-    addr: String,
-    start: u64,
-    config: Config,
-    raw: RawNode<LogCache>,
-    identity: Identity,
-    initial: BTreeMap<NodeId, String>,
-    given: BTreeMap<NodeId, String>,
+    local: Local,
+    consensus: Consensus,
     rng: Rng,
-    /// The time at which this node was started.
-    began: Micros,
-    now: Micros,
-    wall_us: u64,
-    /// The cluster as of `core_applied`.
-    cluster: Arc<ClusterState>,
-    /// Recent cluster states, as (first index at which it applies, state), in ascending order; never empty.
-    /// The list starts at the state machine's index, or at the stored configuration's index while older
-    /// entries are replayed.
-    versions: VecDeque<(u64, Arc<ClusterState>)>,
-    /// The leader's clock at the newest entry that the core has applied.
-    time_us: u64,
     /// The time of the newest entry in the log, committed or not.
     log_time: LogTime,
-    /// The index up to which the core has acted on the log: raft's applied cursor. The state
-    /// machine has a cursor of its own, which may be behind (S14, two applied cursors).
-    core_applied: u64,
-    timer: ElectionTimer,
+    last_role: Role,
+    last_leader: (u64, NodeId),
+
     failover: Failover,
-    payloads: EntryPayloads,
-    /// Raft messages that could not be sent, as (peer, kind). They are kept until it is safe to notify raft.
-    unsent: Vec<(NodeId, MessageType)>,
     writes: PendingWrites,
+    fetches: Fetches,
+    commit_coalescer: CommitCoalescer,
+
     requests: Requests,
-    prepare: PrepareStep,
-    /// The size of the state in bytes, if the state machine reports it (S28, state quota).
-    state_size: Option<u64>,
+    forwards: Forwards,
+    transfers: Transfers,
     reads: PendingReads,
     queries: Queries,
-    watches: Watches,
+    prepare: PrepareStep,
+
     pipeline: ApplyPipeline,
-    /// The client sessions, as of the last entry that was put into a batch for the state machine.
-    sessions: Sessions,
-    result_digest: ResultDigest,
-    outcomes_window: u64,
-    /// The applied index at which result digest notes were last written.
-    notes_upto: u64,
+    program: Program,
+    format_proposal: FormatProposal,
     divergence: Divergence,
     checks: Checks,
     repairs: Repairs,
-    /// Set by the driver, and only shown in the status.
-    pub certificate_expires: Option<u64>,
-    /// Set by the driver, and only shown in the status.
-    pub certificate_renewal_due: Option<u64>,
     snapshots: Snapshots,
-    fetches: Fetches,
+
     peers: PeerTable,
     roll_calls: RollCalls,
     older_copies: OlderCopies,
     own_address: OwnAddress,
-    program: Program,
-    /// The term and number of the last library format that this node proposed as the leader.
-    proposed_format: (u64, u32),
-    commit_coalescer: CommitCoalescer,
-    apply_delay: ApplyDelay,
-    last_role: Role,
-    last_leader: (u64, NodeId),
-    /// The reason given to callers once this node is no longer a member.
-    removed: Option<String>,
-    failed: Option<Error>,
+
+    /// Set by the driver, and only shown in the status.
+    pub certificate_expires: Option<u64>,
+    /// Set by the driver, and only shown in the status.
+    pub certificate_renewal_due: Option<u64>,
     /// A non-fatal storage problem that the driver has reported.
     storage_error: Option<String>,
-    /// The snapshot that the log references, set while older snapshot files await deletion. They are deleted
-    /// once no restore needs them.
-    prune: Option<Arc<SnapshotMeta>>,
     out: Actions,
 }
 
@@ -219,107 +183,98 @@ impl Core {
     /// Begins a turn at the present moment. `now` is the monotonic clock in microseconds. `wall_us`
     /// is the wall clock (microseconds since 1970), from which new entries get their time.
     pub fn begin_turn(&mut self, now: Micros, wall_us: u64) {
-        self.now = self.now.max(now);
-        self.wall_us = wall_us;
-        self.resume_sending();
+        self.local.now = self.local.now.max(now);
+        self.local.wall_us = wall_us;
+        resume_sending(&self.local, &mut self.consensus);
     }
 
     /// Changes settings while the node runs: those that [`Config::change`] allows.
     pub fn set_config(&mut self, config: Config) {
-        self.config = config;
+        self.local.config = config;
     }
 
     /// Returns when to call [`Core::expire`] and then [`Core::poll`], even if no input arrives. A core that
     /// [owes entries](Core::owes_entries) must be called immediately, regardless of this value.
     pub fn next_deadline(&self) -> Option<Micros> {
-        let commit = self.commit_coalescer.next_due().filter(|_| self.failed.is_none());
-        let rest = self.raw.store().quota().throttled_until().filter(|_| self.failed.is_none());
-        let delayed = self.apply_delay.next_due().filter(|_| self.failed.is_none());
-        let look = self.next_look_at_watched();
-        let held = self.prepare.next_deadline().filter(|_| self.failed.is_none());
-        let campaign = self.next_failover_campaign();
-        [self.requests.next_deadline(), held, commit, rest, delayed, look, campaign].into_iter().flatten().min()
+        if self.local.failed.is_some() {
+            return self.requests.next_deadline();
+        }
+        let deadlines = [
+            self.requests.next_deadline(),
+            self.prepare.next_deadline(),
+            self.commit_coalescer.next_due(),
+            self.consensus.log().quota().throttled_until(),
+            self.pipeline.delay.next_due(),
+            self.requests.watches.next_poll().filter(|_| self.follows_log()),
+            self.failover.next_campaign().filter(|_| self.may_campaign()),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     pub fn id(&self) -> NodeId {
-        self.id
+        self.local.id
     }
 
     pub fn term(&self) -> u64 {
-        self.raw.raft.term
+        self.consensus.term()
     }
 
     pub fn cluster(&self) -> &ClusterState {
-        &self.cluster
+        &self.local.cluster
     }
 
     /// Returns the incarnation of this node's cluster, once it is known.
     pub fn incarnation(&self) -> Option<Uid> {
-        self.identity.incarnation
+        self.local.identity.incarnation
     }
 
     pub fn is_leader(&self) -> bool {
-        self.raw.raft.state == StateRole::Leader
-    }
-
-    pub(crate) fn leader_id(&self) -> NodeId {
-        self.raw.raft.leader_id
-    }
-
-    fn leader_hint(&self) -> Option<(NodeId, String)> {
-        let id = self.leader_id();
-        (id != 0).then(|| (id, self.addr_of(id)))
-    }
-
-    /// Returns a member's address as far as this node knows it, or an empty string.
-    pub(crate) fn addr_of(&self, id: NodeId) -> String {
-        if id == self.id {
-            return self.addr.clone();
-        }
-        let said = self.peers.learned_addrs.get(&id);
-        said.or_else(|| self.cluster.member(id).map(|m| &m.addr)).cloned().unwrap_or_default()
+        self.consensus.is_leader()
     }
 
     /// Returns the first index that the log holds.
     pub fn first_index(&self) -> u64 {
-        self.raw.store().first()
+        self.consensus.log().first()
     }
 
     /// Returns the state machine's applied index. After a restart, a durable state machine may be ahead of
     /// the core, so the result is capped at the index that the core has processed.
     pub fn applied(&self) -> u64 {
-        self.pipeline.stands_at().min(self.core_applied)
+        self.pipeline.applied_index().min(self.local.core_applied)
     }
 
     /// Handles one tick of the configured interval: elections, heartbeats, and the node's own
     /// housekeeping.
     pub fn tick(&mut self) {
-        self.watch_disk();
-        if self.removed.is_some() && self.leader_id() != 0 {
+        self.writes.watch_disk(&self.local, &mut self.consensus, &mut self.out);
+        if self.local.removed.is_some() && self.consensus.leader_id() != 0 {
             // A removed node does not tick, so it would trust its last leader forever and never grant a vote.
             // Forget that leader: a member that lost the removal in a crash needs this vote.
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, raft::INVALID_ID);
+            self.consensus.become_follower();
         }
         if self.may_tick() {
-            self.draw_election_timeout();
-            if self.raw.tick() && !self.is_leader() {
-                // If the campaign fails, the next one waits for a new election timeout.
-                self.timer.restart();
-            }
+            // A node that could not serve requests waits longer, so that others win (S22, versions).
+            self.consensus.tick(&self.local.config, self.program.is_held_back(), &mut self.rng);
         }
         self.tick_requests();
-        self.tick_held_forwards();
-        self.tick_reads();
-        self.record_known_directories();
-        self.correct_own_address();
-        self.forget_idle_unknown();
-        self.tell_hearsay();
+        for (node, answer) in self.prepare.keepalives(&self.local) {
+            self.forwards.answer(&self.local, &mut self.out, node, answer);
+        }
+        self.reads.retry_overdue(&self.local, &self.requests);
+        let mut entries = self.own_entries();
+        self.peers.record_known_directories(&self.local, &self.consensus, &mut entries);
+        self.append_own(entries);
+        self.own_address.correct(&self.local, &self.consensus, &mut self.requests);
+        self.peers.forget_idle_unknown(&self.local, &mut self.out);
+        self.peers.report_hearsay(&self.local, &self.consensus, &mut self.out);
         self.promote_learners();
-        self.tick_divergence();
-        self.retry_snapshots();
-        self.tick_suspect();
-        self.tick_digest_notes();
+        let judgement =
+            self.divergence.report_outcomes(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut self.out);
+        self.follow_judgement(judgement);
+        self.snapshots.retry_transfers(&self.local, &mut self.consensus);
+        let judgement = self.divergence.judge_suspect(&self.local, &self.consensus, &self.pipeline);
+        self.follow_judgement(judgement);
+        self.divergence.write_notes(&self.pipeline, &mut self.out);
         self.roll_calls.look();
         self.tick_versions();
         self.tick_repair();
@@ -328,74 +283,124 @@ impl Core {
 
     /// Tells raft that a peer is unreachable. Raft then switches from streaming entries to probing.
     pub fn unreachable(&mut self, peer: NodeId) {
-        self.raw.report_unreachable(peer);
+        self.consensus.report_unreachable(peer);
     }
 
     /// Returns all actions that result from the inputs since the last call.
     pub fn poll(&mut self) -> Actions {
-        if self.failed.is_none() {
-            if known_bugs::on(Bug::CommitsEntriesOfOldTerms) && self.is_leader() {
-                self.commit_too_much();
+        if self.local.failed.is_none() {
+            if known_bugs::on(Bug::CommitsEntriesOfOldTerms) && self.consensus.is_leader() {
+                self.consensus.commit_too_much();
             }
-            self.campaign_alone();
-            self.drive_failover();
+            if self.consensus.must_campaign_alone() && self.may_tick() {
+                self.consensus.campaign_alone();
+            }
+            if self.failover.is_turn_to_campaign(&self.local, &self.consensus, &self.writes) && self.may_campaign() {
+                self.failover.campaign(self.local.now, &mut self.consensus);
+            }
             self.note_role();
-            self.found_cluster();
-            self.raise_format();
-            self.append_repair();
-            self.call_roll();
+            self.set_up_cluster();
+            if let Some((data, origin)) = self.repairs.take_drained_repair(&self.local, &self.consensus) {
+                self.append_request(EntryKind::Repair, data, origin);
+            }
+            let mut entries = self.own_entries();
+            self.roll_calls.append_if_due(&self.local, &self.consensus, &self.peers, &mut entries);
+            self.append_own(entries);
             self.send_own_commands();
             self.flush_proposals();
             self.run_prepare_step();
-            self.begin_read_round();
+            self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
             // A Ready that was cut by size, or that changed the membership, is followed by another.
             // The number of rounds is bounded.
             for _ in 0..64 {
-                if !self.raw.has_ready() {
+                if !self.consensus.has_ready() {
                     break;
                 }
                 self.handle_ready();
                 self.note_role();
             }
-            if !self.raw.has_ready() {
-                self.payloads.forget();
-            }
-            self.found_cluster();
-            self.raise_format();
-            self.begin_read_round();
+            self.consensus.release_payloads();
+            self.set_up_cluster();
+            self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
             self.feed_machine();
-            self.end_graces_early();
-            self.ask_machine();
+            self.requests.end_graces_early(&self.local, &self.consensus, &self.peers, &self.pipeline);
+            let follows_log = self.follows_log();
+            self.queries.ask_machine(&self.local, &self.pipeline, &mut self.requests, &mut self.out, follows_log);
             if self.send_own_commands() {
                 self.flush_proposals();
             }
             self.run_prepare_step();
             self.consider_snapshot();
-            self.write_extra();
-            self.fetch_wanted();
-            self.send_due_commits();
-            self.report_unsent();
+            self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
+            self.fetches.fetch_wanted(&mut self.consensus, &mut self.pipeline, &mut self.out);
+            for message in self.commit_coalescer.take_due_commits(&self.local, &self.consensus) {
+                self.send_now(message);
+            }
+            self.consensus.report_unsent();
             self.forget_ended();
-            self.raw.mut_store().free_some();
+            self.consensus.log_mut().free_some();
         }
-        std::mem::take(&mut self.out)
+        Actions { completions: self.requests.take_completions(), ..std::mem::take(&mut self.out) }
     }
 
     /// Whether there is more work to do without further input.
     pub fn has_more(&self) -> bool {
-        self.failed.is_none() && self.raw.has_ready()
+        self.local.failed.is_none() && self.consensus.has_ready()
+    }
+
+    /// Whether raft's clock, and so the election timer, is running. It always runs on a leader and never on a
+    /// removed node. Any other node first waits for five things:
+    /// - a responsive disk (S4, hung disk);
+    /// - a majority of initial members with fresh directories (S11, cluster bootstrap);
+    /// - its entire log to be durable, because a voter that wins immediately must not lead with entries that
+    ///   a crash could lose;
+    /// - a newer copy of its directory, where there may be one (S21, older copies);
+    /// - the index jump of a recovered cluster (S23, rebuilt clusters).
+    fn may_tick(&self) -> bool {
+        if self.consensus.is_leader() {
+            return true;
+        }
+        self.local.removed.is_none()
+            && !self.writes.hung()
+            && self.consensus.is_log_durable()
+            && self.peers.may_take_part(&self.local, &self.consensus)
+            && pending_jump(&self.local, &self.consensus).is_none()
+            && self.older_copies.may_lead_copies(
+                &self.local,
+                &self.peers,
+                (self.consensus.last_term(), self.consensus.last_index()),
+            )
+    }
+
+    /// Whether this node may campaign ahead of its election timeout (S31, fast failover).
+    fn may_campaign(&self) -> bool {
+        self.local.failed.is_none()
+            && self.consensus.is_promotable()
+            && self.may_tick()
+            && self.writes.durable_term() == self.consensus.term()
+    }
+
+    /// On a leader, appends the bootstrap entry and the entry for a newer library format, if they are due.
+    fn set_up_cluster(&mut self) {
+        self.peers.allow_bootstrap(&self.local, &self.consensus);
+        let mut entries = self.own_entries();
+        self.peers.bootstrap(&self.local, &self.consensus, &mut self.rng, &mut entries);
+        if self.takes_proposals() {
+            self.format_proposal.raise(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut entries);
+        }
+        self.append_own(entries);
     }
 
     fn note_role(&mut self) {
         self.follow_leadership();
-        let role = self.role();
-        let raft = &self.raw.raft;
-        let leader = (raft.term, raft.leader_id);
+        let role = role(&self.local, &self.consensus, &self.peers);
+        let leader = (self.consensus.term(), self.consensus.leader_id());
         if leader != self.last_leader {
             let lost = self.last_leader;
             self.last_leader = leader;
-            self.leader_changed(lost);
-            self.restart_reads();
+            self.requests.leader_changed(&self.local, &self.consensus, lost);
+            self.transfers.settle(&self.local, &mut self.consensus, &self.peers, &mut self.requests);
+            self.reads.restart(&self.requests);
             if lost.1 != leader.1 || leader.1 != 0 {
                 self.out
                     .events
@@ -408,105 +413,105 @@ impl Core {
         }
     }
 
-    /// Gives up leadership without a new term: the others elect, and this node waits. This happens
-    /// when the disk hangs (S4, hung disk) and on request.
-    fn step_down(&mut self) {
-        if self.is_leader() {
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, raft::INVALID_ID);
-            self.timer.restart();
-        }
-    }
-
     /// Stops the node after a fatal error. All pending requests fail with this error, and the node no longer
     /// responds (P7, a node survives its input).
     pub fn fail(&mut self, error: Error) {
-        if self.failed.is_none() {
+        if self.local.failed.is_none() {
             self.end_requests(&error);
-            self.failed = Some(error.clone());
+            self.local.failed = Some(error.clone());
             self.out.stop = Some(Err(error));
+        }
+    }
+
+    fn stop_on_error(&mut self, result: Result<(), Error>) {
+        if let Err(error) = result {
+            self.fail(error);
         }
     }
 
     /// Fails all pending requests. Call [`Core::poll`] once more, then drop the core.
     pub fn close(&mut self) {
-        if self.failed.is_none() {
+        if self.local.failed.is_none() {
             let error = Error::unknown(ErrorCode::Closed, "the node was closed");
             self.end_requests(&error);
-            self.failed = Some(error);
+            self.local.failed = Some(error);
         }
     }
 
+    /// Applies an entry's change to the cluster state.
+    fn change_cluster(&mut self, index: u64, change: impl FnOnce(&mut ClusterState)) {
+        let mut cluster = ClusterState::clone(&self.local.cluster);
+        change(&mut cluster);
+        self.set_cluster(index, cluster);
+    }
+
     fn set_cluster(&mut self, index: u64, cluster: ClusterState) {
-        let before = std::mem::replace(&mut self.cluster, Arc::new(cluster));
-        self.versions.push_back((index, Arc::clone(&self.cluster)));
-        self.own_address.changed(index, self.id, &self.addr, &self.cluster);
+        let before = std::mem::replace(&mut self.local.cluster, Arc::new(cluster));
+        self.local.cluster_history.push_back((index, Arc::clone(&self.local.cluster)));
+        self.own_address.changed(index, self.local.id, &self.local.addr, &self.local.cluster);
         self.writes.cluster_changed();
-        let members_changed = before.members() != self.cluster.members();
-        if members_changed || before.voters != self.cluster.voters || before.learners != self.cluster.learners {
+        let members_changed = before.members() != self.local.cluster.members();
+        if members_changed
+            || before.voters != self.local.cluster.voters
+            || before.learners != self.local.cluster.learners
+        {
             self.out.events.push(Event::MembersChanged {
                 index,
-                voters: self.cluster.voters.clone(),
-                learners: self.cluster.learners.clone(),
-                addresses: self.cluster.members().iter().map(|m| (m.id, m.addr.clone())).collect(),
+                voters: self.local.cluster.voters.clone(),
+                learners: self.local.cluster.learners.clone(),
+                addresses: self.local.cluster.members().iter().map(|m| (m.id, m.addr.clone())).collect(),
             });
         }
         let gone: Vec<NodeId> =
-            before.members().iter().map(|m| m.id).filter(|id| self.cluster.is_removed(*id)).collect();
+            before.members().iter().map(|m| m.id).filter(|id| self.local.cluster.is_removed(*id)).collect();
         for gone in gone {
-            if gone == self.id {
-                self.note_removed(was_removed(self.id));
+            if gone == self.local.id {
+                self.note_removed(was_removed(self.local.id));
             } else {
                 self.out.disconnect.push(gone);
             }
         }
-        if before.incarnation.is_empty() && !self.cluster.incarnation.is_empty() {
+        if before.incarnation.is_empty() && !self.local.cluster.incarnation.is_empty() {
             // The cluster has just been bootstrapped. Members that connected earlier but are not listed in
             // the bootstrap entry must repeat the handshake, so that their directories are recorded (S11, cluster
             // bootstrap).
-            self.out.disconnect.extend(self.peers_without_directory());
+            self.out.disconnect.extend(self.peers.without_directory(&self.local));
         }
         if members_changed {
-            self.forget_outdated_addrs(&before);
+            self.peers.forget_outdated_addrs(&self.local, &before);
         }
-        if members_changed || before.incarnation != self.cluster.incarnation {
-            self.update_dialled_peers();
+        if members_changed || before.incarnation != self.local.cluster.incarnation {
+            self.peers.update_dialled_peers(&self.local, &mut self.out);
         }
-        if before.format() != self.cluster.format() {
-            self.disconnect_older_formats();
+        if before.format() != self.local.cluster.format() {
+            self.peers.disconnect_older_formats(&self.local, &mut self.out);
         }
-        self.announce_checks(&before, index);
-        self.weigh_versions();
+        self.checks.announce(&self.local, &mut self.out, &before, index);
+        self.program.check_support(&self.local, &self.pipeline, &mut self.requests, &mut self.out);
     }
 
     fn note_removed(&mut self, reason: String) {
-        if self.removed.is_some() {
+        if self.local.removed.is_some() {
             return;
         }
-        self.removed = Some(reason.clone());
+        self.local.removed = Some(reason.clone());
         self.out.hello_changed = true;
-        self.step_down();
-        self.disconnect_all();
+        self.consensus.step_down();
+        self.peers.disconnect_all(&mut self.out);
         // Pending requests to leave have now succeeded.
-        self.requests_to_leave().into_iter().for_each(|request| self.complete(request, Ok(Reply::Done)));
+        for request in self.requests.requests_to_leave(&self.local) {
+            self.requests.complete(request, Ok(Reply::Done));
+        }
         if self.requests.leaving {
-            let error = self.left_while_joining();
+            let error = left_while_joining(&self.local);
             for request in std::mem::take(&mut self.requests.joining) {
-                self.complete(request, Err(error.clone()));
+                self.requests.complete(request, Err(error.clone()));
             }
         }
         let error = Error::unknown(ErrorCode::Removed, reason);
         self.end_requests(&error);
-        if self.config.terminate_on_remove {
+        if self.local.config.terminate_on_remove {
             self.out.stop = Some(Ok(()));
         }
-    }
-
-    fn conf_state_applied(&mut self, conf: &ConfState) {
-        self.raw.mut_store().set_conf_state(conf.clone());
-    }
-
-    pub fn hard_state(&self) -> HardState {
-        self.raw.raft.hard_state()
     }
 }

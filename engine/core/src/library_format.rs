@@ -18,15 +18,20 @@
 
 use prost::Message as _;
 
+use crate::apply::pipeline::ApplyPipeline;
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
+use crate::local::Local;
 use crate::log_cache::entry_context::EntryKind;
+use crate::own_entries::OwnEntries;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
 use crate::types::status::FormatStatus;
 use crate::types::wire::{Hello, Verdict};
-use crate::{Config, Core};
+use crate::{Actions, Config};
 
 /// The library formats of a node's state machine.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +54,19 @@ impl AnnouncedFormats {
     }
 }
 
+/// The term and number of the last library format that this node proposed as the leader.
+#[derive(Default)]
+pub(crate) struct FormatProposal {
+    pub newest: (u64, u32),
+}
+
+impl FormatProposal {
+    /// Whether this leader has proposed a format that a node with formats up to `supported` lacks.
+    pub fn excludes(&self, term: u64, supported: u32) -> bool {
+        self.newest > (term, supported.max(1))
+    }
+}
+
 /// Returns the format that an [`EntryKind::SetFormat`] entry activates, or 0 if it is malformed.
 pub(crate) fn format_of(entry: &Entry) -> u32 {
     MachineVersion::decode(entry.data.as_ref()).map_or(0, |format| format.number)
@@ -68,109 +86,108 @@ pub(crate) fn too_new(node: NodeId, supported: u32, active: u32) -> Error {
     Error::unknown(ErrorCode::FormatTooNew, unsupported(node, supported, active))
 }
 
-impl Core {
-    /// Fails if this node does not support the format of a stored or received cluster state.
-    pub(crate) fn check_own_format(&self, cluster: &ClusterState) -> Result<()> {
-        match cluster.format().number {
-            active if active > self.config.format => Err(too_new(self.id, self.config.format, active)),
-            _ => Ok(()),
-        }
+/// Fails if this node does not support the format of a stored or received cluster state.
+pub(crate) fn check_own_format(local: &Local, cluster: &ClusterState) -> Result<()> {
+    match cluster.format().number {
+        active if active > local.config.format => Err(too_new(local.id, local.config.format, active)),
+        _ => Ok(()),
     }
+}
 
-    /// Fails if another node, which supports formats up to `supported`, lacks the active one.
-    pub(crate) fn check_peer_format(&self, peer: NodeId, supported: u32) -> Result<()> {
-        let active = self.cluster.format().number;
-        if active <= supported.max(1) || known_bugs::on(Bug::AcceptsOlderFormats) {
-            return Ok(());
-        }
-        Err(Error::not_done(ErrorCode::Membership, unsupported(peer, supported, active)).lasting())
+/// Fails if another node, which supports formats up to `supported`, lacks the active one.
+pub(crate) fn check_peer_format(local: &Local, peer: NodeId, supported: u32) -> Result<()> {
+    let active = local.cluster.format().number;
+    if active <= supported.max(1) || known_bugs::on(Bug::AcceptsOlderFormats) {
+        return Ok(());
     }
+    Err(Error::not_done(ErrorCode::Membership, unsupported(peer, supported, active)).lasting())
+}
 
-    pub(crate) fn check_format(&self, hello: &Hello) -> (Verdict, String) {
-        match self.check_peer_format(hello.node_id, hello.format) {
-            Ok(()) => (Verdict::Accepted, String::new()),
-            Err(error) => (Verdict::Version, error.message),
-        }
+pub(crate) fn check_format(local: &Local, hello: &Hello) -> (Verdict, String) {
+    match check_peer_format(local, hello.node_id, hello.format) {
+        Ok(()) => (Verdict::Accepted, String::new()),
+        Err(error) => (Verdict::Version, error.message),
     }
+}
 
-    /// The formats that a member has announced. `None` if it never sent a handshake.
-    fn announced_formats(&self, id: NodeId) -> Option<AnnouncedFormats> {
-        match id == self.id {
-            true => Some(AnnouncedFormats::of(&self.config)),
-            false => self.peers.info(id).map(|info| info.formats),
-        }
+/// The formats that a member has announced. `None` if it never sent a handshake.
+fn announced_formats(local: &Local, peers: &PeerTable, id: NodeId) -> Option<AnnouncedFormats> {
+    match id == local.id {
+        true => Some(AnnouncedFormats::of(&local.config)),
+        false => peers.info(id).map(|info| info.formats),
     }
+}
 
-    /// The newest format that a member can be relied on to request. A disconnected member may come
-    /// back with any release, so it counts as format 1. During the bootstrap a handshake is enough,
-    /// because connections may still be opening.
-    fn reliable_format(&self, id: NodeId) -> u32 {
-        let connected = id == self.id || self.peers.info(id).is_some_and(|info| info.connected);
-        let announced = self.announced_formats(id).filter(|_| connected || self.cluster.incarnation.is_empty());
-        announced.map_or(1, |formats| formats.requested)
-    }
+/// The newest format that a member can be relied on to request. A disconnected member may come
+/// back with any release, so it counts as format 1. During the bootstrap a handshake is enough,
+/// because connections may still be opening.
+fn reliable_format(local: &Local, peers: &PeerTable, id: NodeId) -> u32 {
+    let connected = id == local.id || peers.info(id).is_some_and(|info| info.connected);
+    let announced = announced_formats(local, peers, id).filter(|_| connected || local.cluster.incarnation.is_empty());
+    announced.map_or(1, |formats| formats.requested)
+}
 
+/// `None` if no member is known to support a format above 1.
+pub(crate) fn format_status(local: &Local, peers: &PeerTable) -> Option<FormatStatus> {
+    let members = || local.cluster.members().iter().map(|member| member.id);
+    let announced = || members().chain([local.id]).filter_map(|id| Some((id, announced_formats(local, peers, id)?)));
+    announced().find(|(_, formats)| formats.supported > 1)?;
+    let supported = announced().map(|(id, formats)| (id, formats.supported)).collect();
+    let newest = announced().map(|(_, formats)| formats.requested).max()?;
+    let MachineVersion { number: active, since: since_index, .. } = local.cluster.format();
+    let waiting_for = members().filter(|id| active < newest && reliable_format(local, peers, *id) < newest).collect();
+    Some(FormatStatus { active, since_index, supported, waiting_for })
+}
+
+impl FormatProposal {
     /// On the leader, appends an entry for the newest format that all members request. In a new cluster it
     /// directly follows the bootstrap entry, so it precedes the first command, and absent members do not count.
-    pub(crate) fn raise_format(&mut self) {
-        let active = self.cluster.format().number;
+    pub(crate) fn raise(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        entries: &mut OwnEntries,
+    ) {
+        let active = local.cluster.format().number;
         // A pending membership change may add a node that has not announced its format yet. A leader assumes one in
         // any log that it inherits, but during the bootstrap it must not wait: the first command would get ahead.
-        let is_bootstrap = self.cluster.incarnation.is_empty();
-        let may_grow = self.raw.raft.has_pending_conf() && !is_bootstrap;
-        if active >= AnnouncedFormats::of(&self.config).requested || !self.takes_proposals() || may_grow {
+        let is_bootstrap = local.cluster.incarnation.is_empty();
+        let may_grow = consensus.has_pending_conf() && !is_bootstrap;
+        if active >= AnnouncedFormats::of(&local.config).requested || may_grow {
             return;
         }
         // The change cannot be undone, so the state machine must first get through the existing log.
         // Otherwise a release that fails on these data would lock out the one that wrote them.
-        let proven = self.config.activate_format && self.pipeline.stands_at() >= self.raw.raft.pending_conf_index;
+        let proven = local.config.activate_format && pipeline.applied_index() >= consensus.pending_conf_index();
         if !proven && !is_bootstrap {
             return;
         }
         // A leader that inherited entries after the bootstrap entry may be in an old cluster, even though it has not
         // applied them yet. `pending_conf_index` is at least the last inherited index.
-        let inherited = self.raw.raft.pending_conf_index;
+        let inherited = consensus.pending_conf_index();
         let is_absent =
-            |id| is_bootstrap && self.announced_formats(id).is_none() && self.peers.missed_founding(id, inherited);
-        let present = self.cluster.members().iter().map(|member| member.id).filter(|id| !is_absent(*id));
-        let common = present.map(|id| self.reliable_format(id)).min().unwrap_or(1);
-        let proposal = (self.raw.raft.term, common);
-        if common > active && proposal > self.proposed_format {
+            |id| is_bootstrap && announced_formats(local, peers, id).is_none() && peers.missed_founding(id, inherited);
+        let present = local.cluster.members().iter().map(|member| member.id).filter(|id| !is_absent(*id));
+        let common = present.map(|id| reliable_format(local, peers, id)).min().unwrap_or(1);
+        let proposal = (consensus.term(), common);
+        if common > active && proposal > self.newest {
             let format = MachineVersion { number: common, ..MachineVersion::FIRST };
-            if self.append_own_entry(EntryKind::SetFormat, format.encode_to_vec()) {
-                self.proposed_format = proposal;
+            if entries.push(EntryKind::SetFormat, format.encode_to_vec()) {
+                self.newest = proposal;
             }
         }
     }
+}
 
-    /// Activates the entry's format, unless an earlier entry has already reached it.
-    pub(crate) fn apply_format(&mut self, entry: &Entry) {
-        let number = format_of(entry);
-        if number > self.cluster.format().number {
-            let mut cluster = ClusterState::clone(&self.cluster);
-            cluster.set_format(MachineVersion { number, hash: 0, since: entry.index });
-            self.set_cluster(entry.index, cluster);
-        }
-    }
-
+impl PeerTable {
     /// Disconnects peers that lack the active format, so that their next handshake tells them why
     /// they are rejected.
-    pub(crate) fn disconnect_older_formats(&mut self) {
-        let active = self.cluster.format().number;
-        let older = self.peers.infos.iter().filter(|(_, info)| info.formats.supported < active);
-        self.out.disconnect.extend(older.map(|(id, _)| *id));
-    }
-
-    /// `None` if no member is known to support a format above 1.
-    pub(crate) fn format_status(&self) -> Option<FormatStatus> {
-        let members = || self.cluster.members().iter().map(|member| member.id);
-        let announced = || members().chain([self.id]).filter_map(|id| Some((id, self.announced_formats(id)?)));
-        announced().find(|(_, formats)| formats.supported > 1)?;
-        let supported = announced().map(|(id, formats)| (id, formats.supported)).collect();
-        let newest = announced().map(|(_, formats)| formats.requested).max()?;
-        let MachineVersion { number: active, since: since_index, .. } = self.cluster.format();
-        let waiting_for = members().filter(|id| active < newest && self.reliable_format(*id) < newest).collect();
-        Some(FormatStatus { active, since_index, supported, waiting_for })
+    pub(crate) fn disconnect_older_formats(&self, local: &Local, out: &mut Actions) {
+        let active = local.cluster.format().number;
+        let older = self.infos.iter().filter(|(_, info)| info.formats.supported < active);
+        out.disconnect.extend(older.map(|(id, _)| *id));
     }
 }
 

@@ -10,7 +10,7 @@ use crate::types::cluster::Uid;
 use crate::types::error::Committed;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::request::Request;
-use crate::{Config, CoreOptions, IncomingMessage};
+use crate::{Config, Core, CoreOptions, IncomingMessage};
 
 /// The handshake of a release that requests the format that it supports, without saying so.
 fn handshake(core: &mut Core, id: NodeId, format: u32) -> Verdict {
@@ -45,18 +45,18 @@ fn s24_the_leader_proposes_the_newest_format_that_all_connected_members_support_
     {
         let mut core = leader(3, true);
         // The state machine counts as caught up.
-        core.raw.raft.pending_conf_index = 0;
+        core.consensus.raft().pending_conf_index = 0;
         let mut cluster = core.cluster().clone();
         (cluster.voters, cluster.learners) = (vec![1, 2], vec![3]);
         core.set_cluster(10, cluster);
-        core.config.format = 3;
+        core.local.config.format = 3;
         for (id, format, connected) in [(2, 4, true), (3, format, connected)] {
             assert_eq!(handshake(&mut core, id, format), Verdict::Accepted);
             core.connected(id, connected);
         }
         (0..3).for_each(|_| drop(core.poll()));
         let mut proposed = Vec::new();
-        core.raw.store().for_each(10, u64::MAX, |entry| {
+        core.consensus.log().for_each(10, u64::MAX, |entry| {
             proposed.extend(Context::of(entry).filter(|c| c.kind == EntryKind::SetFormat).map(|_| format_of(entry)));
             true
         });
@@ -72,14 +72,14 @@ fn s24_a_format_is_proposed_only_if_every_member_requests_it() {
         [(2, 2, 2, &[][..]), (3, 2, 2, &[3]), (2, 3, 2, &[1, 2]), (3, 0, 3, &[]), (9, 9, 3, &[]), (1, 1, 0, &[])]
     {
         let mut core = leader(3, true);
-        core.raw.raft.pending_conf_index = 0;
-        (core.config.format, core.config.requested_format) = (3, own);
+        core.consensus.raft().pending_conf_index = 0;
+        (core.local.config.format, core.local.config.requested_format) = (3, own);
         for (id, requested) in [(2, own), (3, other)] {
             assert_eq!(requesting(&mut core, id, 3, requested), Verdict::Accepted);
             core.connected(id, true);
         }
-        core.raise_format();
-        assert_eq!(core.proposed_format.1, expected, "{own} {other}");
+        core.set_up_cluster();
+        assert_eq!(core.format_proposal.newest.1, expected, "{own} {other}");
         assert_eq!(core.status().format.unwrap().waiting_for, waiting_for, "{own} {other}");
     }
 }
@@ -96,40 +96,40 @@ fn s24_only_a_new_cluster_does_not_wait_for_an_absent_initial_member() {
         (&[1, 2], 5, Some(0), 0),
     ] {
         let mut core = leader(3, true);
-        core.config.format = 2;
+        core.local.config.format = 2;
         core.peers.infos.clear();
         handshake(&mut core, 2, 2);
         announced.map(|format| handshake(&mut core, 3, format));
         let mut cluster = core.cluster().clone();
         cluster.incarnation.clear();
-        core.cluster = cluster.into();
+        core.local.cluster = cluster.into();
         core.peers.note_founding(5, listed.iter().map(|id| (*id, Uid((*id).into()))).collect());
-        core.raw.raft.pending_conf_index = inherited;
-        core.raise_format();
-        assert_eq!(core.proposed_format.1, expected, "{listed:?} {inherited} {announced:?}");
+        core.consensus.raft().pending_conf_index = inherited;
+        core.set_up_cluster();
+        assert_eq!(core.format_proposal.newest.1, expected, "{listed:?} {inherited} {announced:?}");
     }
 }
 
 #[test]
 fn s24_a_second_leader_of_a_new_cluster_proposes_the_format_without_waiting_for_its_inherited_log() {
     let mut core = leader(3, true);
-    core.config.format = 2;
+    core.local.config.format = 2;
     assert_eq!([2, 3].map(|id| handshake(&mut core, id, 2)), [Verdict::Accepted; 2]);
     let mut cluster = core.cluster().clone();
     cluster.incarnation.clear();
-    core.cluster = cluster.into();
+    core.local.cluster = cluster.into();
     core.peers.founding_directories = Some(Default::default());
-    core.raw.raft.pending_conf_index = u64::MAX;
-    assert!(core.raw.raft.has_pending_conf());
-    core.raise_format();
-    assert_eq!(core.proposed_format.1, 2);
+    core.consensus.raft().pending_conf_index = u64::MAX;
+    assert!(core.consensus.has_pending_conf());
+    core.set_up_cluster();
+    assert_eq!(core.format_proposal.newest.1, 2);
 }
 
 #[test]
 fn s24_the_format_is_not_raised_before_the_state_machine_has_accepted_the_existing_log() {
     for (replayed, activate_format) in [(true, true), (true, false), (false, true)] {
         let mut core = if replayed { lone_leader() } else { leader(1, true) };
-        (core.config.format, core.config.activate_format) = (2, activate_format);
+        (core.local.config.format, core.local.config.activate_format) = (2, activate_format);
         sent(&mut core);
         assert_eq!(core.cluster().format().number == 2, replayed && activate_format, "{replayed} {activate_format}");
     }
@@ -160,7 +160,7 @@ fn s24_a_durable_machine_that_is_behind_gets_each_command_in_its_own_format() {
 fn s24_a_node_stops_at_an_unsupported_format_and_a_later_entry_never_lowers_it() {
     for supported in [2, 3] {
         let mut core = follower();
-        core.config.format = supported;
+        core.local.config.format = supported;
         let entries = [set_format(10, 3), set_format(11, 2), command(12)].map(|entry| Entry { term: 3, ..entry });
         let head = Message { index: 9, log_term: 2, commit: 12, ..message(MessageType::MsgAppend, 2, 3) };
         core.receive(2, IncomingMessage { head, entries: entries.into() });
@@ -170,7 +170,7 @@ fn s24_a_node_stops_at_an_unsupported_format_and_a_later_entry_never_lowers_it()
             Some(stop) => {
                 let error = stop.unwrap_err();
                 assert_eq!((supported, error.code, error.index), (2, ErrorCode::FormatTooNew, Some(10)));
-                assert_eq!(core.core_applied, 9);
+                assert_eq!(core.local.core_applied, 9);
             }
             None => assert_eq!((supported, core.cluster().format_at(12).number), (3, 3)),
         }
@@ -180,10 +180,10 @@ fn s24_a_node_stops_at_an_unsupported_format_and_a_later_entry_never_lowers_it()
 #[test]
 fn s24_a_node_without_the_active_format_is_rejected_and_does_not_start() {
     let mut core = leader(3, true);
-    core.config.format = 2;
+    core.local.config.format = 2;
     assert_eq!([handshake(&mut core, 2, 2), handshake(&mut core, 3, 0)], [Verdict::Accepted; 2]);
-    core.apply_format(&set_format(10, 2));
-    assert_eq!([2, 3].map(|id| core.listens_to(id)), [true, false]);
+    core.apply_own_entry(&set_format(10, 2));
+    assert_eq!([2, 3].map(|id| core.peers.listens_to(&core.local, &core.consensus, id)), [true, false]);
     assert_eq!(core.poll().disconnect, [3]);
     assert_eq!([0, 1, 2].map(|format| handshake(&mut core, 3, format) == Verdict::Version), [true, true, false]);
     let (addr, directory) = ("h:4".into(), vec![4; 16]);

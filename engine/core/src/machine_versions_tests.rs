@@ -4,10 +4,10 @@ use super::*;
 use crate::log_cache::entry_context::{Context, Origin};
 use crate::peers::handshake_tests::{fresh_founder, stranger};
 use crate::test_cores::{command, founders, leader, log, lone_leader, options, snapshot};
-use crate::types::cluster::Uid;
+use crate::types::cluster::{ClusterState, Uid};
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::parse;
-use crate::types::request::{Reply, Request};
+use crate::types::request::{AdminCommand, Reply, Request};
 use crate::types::wire::PROTOCOL_VERSION;
 use crate::{Config, CoreOptions};
 
@@ -28,8 +28,8 @@ fn greet(core: &mut Core, id: NodeId, versions: &str) -> Verdict {
 }
 
 fn with_program(mut core: Core, versions: &str) -> Core {
-    core.config.versions = parse("versions", versions).unwrap();
-    core.weigh_versions();
+    core.local.config.versions = parse("versions", versions).unwrap();
+    core.program.check_support(&core.local, &core.pipeline, &mut core.requests, &mut core.out);
     core
 }
 
@@ -103,7 +103,7 @@ fn s22_a_version_comes_into_force_only_where_every_member_is_there_and_knows_it(
                 assert_eq!(greet(&mut core, id, versions), Verdict::Accepted);
             }
         }
-        let refused = refusal(&mut core, Request::SetVersion(number));
+        let refused = refusal(&mut core, Request::Admin(AdminCommand::SetVersion(number)));
         let text = refused.as_ref().map_or("", |error| &error.message);
         assert!(text.contains(says) && says.is_empty() == text.is_empty(), "{own} {second:?} {third:?}: {text}");
         assert!(refused.is_none_or(|error| error.committed == Committed::No));
@@ -119,7 +119,7 @@ fn s22_a_learner_holds_a_version_up_like_a_voter() {
     core.set_cluster(11, cluster);
     greet(&mut core, 2, "1,2");
     greet(&mut core, 3, "1");
-    let refused = refusal(&mut core, Request::SetVersion(2)).unwrap();
+    let refused = refusal(&mut core, Request::Admin(AdminCommand::SetVersion(2))).unwrap();
     assert!(refused.message.contains("node 3 does not support version 2"), "{refused}");
 }
 
@@ -129,7 +129,7 @@ fn s22_a_batch_ends_at_the_change_and_has_one_version() {
     let propose =
         |core: &mut Core, tokens: &[u64]| core.propose(tokens.iter().map(|t| (*t, "x".into())).collect(), None);
     propose(&mut core, &[1, 2]);
-    core.submit(3, Request::SetVersion(2), None);
+    core.submit(3, Request::Admin(AdminCommand::SetVersion(2)), None);
     let (batches, ended) = run(&mut core);
     assert_eq!(batches, [(1, 2), (2, 0)], "the machine is told of the change by itself");
     assert!(ended.iter().all(|(_, result)| result.is_ok()), "{ended:?}");
@@ -137,7 +137,7 @@ fn s22_a_batch_ends_at_the_change_and_has_one_version() {
     assert_eq!(run(&mut core).0, [(2, 1)]);
     // A machine that could not go over to it is told once more. The cluster's state stays the same.
     let before = core.cluster().machine_versions().to_vec();
-    core.submit(5, Request::SetVersion(2), None);
+    core.submit(5, Request::Admin(AdminCommand::SetVersion(2)), None);
     assert_eq!(run(&mut core).0, [(2, 0)]);
     assert_eq!(core.cluster().machine_versions(), before);
     let status = core.status().versions.unwrap();
@@ -148,7 +148,7 @@ fn s22_a_batch_ends_at_the_change_and_has_one_version() {
 fn s22_who_asked_for_a_version_hears_what_the_machine_made_of_it() {
     for told in [false, true] {
         let mut core = with_program(lone_leader(), "1,2");
-        core.submit(3, Request::SetVersion(2), None);
+        core.submit(3, Request::Admin(AdminCommand::SetVersion(2)), None);
         let (id, at) = loop {
             let actions = core.poll();
             if let Some(MachineRequest::Apply(batch)) = actions.machine.first() {
@@ -164,7 +164,7 @@ fn s22_who_asked_for_a_version_hears_what_the_machine_made_of_it() {
         let error = core.poll().completions.remove(0).result.unwrap_err();
         assert_eq!((error.code, error.committed, error.index), (ErrorCode::ApplyFailed, Committed::Yes, Some(at)));
         assert!(core.status().versions.unwrap().refused);
-        core.submit(4, Request::SetVersion(2), None);
+        core.submit(4, Request::Admin(AdminCommand::SetVersion(2)), None);
         assert!(matches!(run(&mut core).1.as_slice(), [(4, Ok(_))]), "it may be tried again");
         assert!(!core.status().versions.unwrap().refused);
     }
@@ -175,8 +175,8 @@ fn s22_a_version_counts_as_set_where_nothing_is_left_to_be_done_and_members_are_
     for refused in [false, true] {
         let mut core = changed("1,2");
         core.begin_turn(60_000_000, 1);
-        core.machine_heard_version(refused);
-        core.submit(1, Request::SetVersion(2), None);
+        core.program.machine_heard_version(refused);
+        core.submit(1, Request::Admin(AdminCommand::SetVersion(2)), None);
         let ended = core.poll().completions.into_iter().find(|end| end.token == 1).map(|end| end.result);
         match refused {
             true => assert!(matches!(ended, Some(Err(error)) if error.message.contains("version is unknown"))),
@@ -197,18 +197,19 @@ fn s22_no_cluster_begins_in_a_version_that_a_founder_does_not_know() {
         ("2:a", "2:b", "2:a", None),
     ] {
         let mut core = with_program(fresh_founder(3, &[]), own);
-        let digest = core.digest();
+        let digest = core.local.digest();
         for (id, versions) in [(2, second), (3, third)] {
             let versions = parse("versions", versions).unwrap();
             core.receive_hello(&Hello { to: 1, digest, versions, ..stranger(id, None) });
         }
         let founders = [2, 3];
         assert_eq!(
-            core.founding_version(founders.iter()).map(|version| version.number),
+            crate::machine_versions::founding_version(&core.local, &core.peers, founders.iter())
+                .map(|version| version.number),
             begins,
             "{own} {second} {third}"
         );
-        let why = core.founders_without_version();
+        let why = crate::machine_versions::founders_without_version(&core.local, &core.peers);
         assert_eq!(why.is_some(), begins.is_none(), "{own} {second} {third}: {why:?}");
         assert!(
             why.is_none_or(|why| why.contains("node 2 supports version") && why.contains("run the same application"))
@@ -222,7 +223,7 @@ fn s22_where_nobody_uses_versions_nothing_is_said_of_them() {
     core.propose(vec![(1, "x".into())], None);
     assert_eq!(run(&mut core).0, [(0, 1)]);
     assert!(core.hello(2).versions.is_empty() && core.status().versions.is_none());
-    core.submit(2, Request::SetVersion(1), None);
+    core.submit(2, Request::Admin(AdminCommand::SetVersion(1)), None);
     let last = core.positions().last;
     assert!(run(&mut core).1.iter().all(|(_, result)| result.is_ok()));
     assert_eq!(core.positions().last, last, "the first version is in force without an entry");
@@ -269,7 +270,7 @@ fn s22_a_node_whose_program_lacks_the_version_says_why_and_takes_no_calls() {
         assert!(core.status().error.unwrap().contains(why));
         assert!(run(&mut core).0.is_empty(), "{own}");
     }
-    assert!(changed("1,2").held_back().is_none());
+    assert!(!changed("1,2").program.is_held_back());
 }
 
 #[test]
@@ -279,10 +280,10 @@ fn s22_a_leader_that_cannot_serve_hands_over_to_a_member_that_can() {
         greet(&mut core, 2, second);
         greet(&mut core, 3, third);
         for peer in [2, 3] {
-            core.raw.raft.mut_prs().get_mut(peer).unwrap().recent_active = true;
+            core.consensus.raft().mut_prs().get_mut(peer).unwrap().recent_active = true;
         }
         core.tick();
-        assert_eq!(core.raw.raft.lead_transferee, successor, "{second} {third}");
+        assert_eq!(core.consensus.transferee(), successor, "{second} {third}");
     }
 }
 
@@ -317,8 +318,8 @@ fn s22_a_node_that_tells_no_versions_is_refused_as_soon_as_the_log_names_one() {
     let mut core = lone_leader();
     assert_eq!(greet(&mut core, 2, ""), Verdict::Accepted);
     core.poll();
-    let index = core.core_applied + 1;
-    core.note_named_version(&change(index, 2));
+    let index = core.local.core_applied + 1;
+    core.program.note_named_version(&core.local, &core.peers, &mut core.out, &change(index, 2));
     assert!(core.poll().disconnect.contains(&2));
     assert_eq!(core.hello(2).versions, [MachineVersion::FIRST], "the others hear of it");
     assert_eq!(greet(&mut core, 2, ""), Verdict::Version);
@@ -380,7 +381,7 @@ fn replayed(first: u32, stored: u64, versions: &str) -> (Core, Vec<(u32, usize)>
 #[test]
 fn s22_a_replay_gives_each_command_in_the_version_of_its_time() {
     for stored in [10, 12, 13, 15, 16, 20] {
-        for (first, versions, batches, stands_at) in [
+        for (first, versions, batches, applied_index) in [
             (1, "1,2,3", &[(1, 2), (2, 0), (2, 2), (3, 0), (3, 4)][..], 20),
             (1, "1,2", &[(1, 2), (2, 0), (2, 2)], 15),
             (1, "1", &[(1, 2)], 12),
@@ -390,8 +391,8 @@ fn s22_a_replay_gives_each_command_in_the_version_of_its_time() {
             (2, "1", &[], 0),
         ] {
             let (core, given) = replayed(first, stored, versions);
-            assert_eq!((given.as_slice(), core.applied()), (batches, stands_at), "{first} {versions:?} {stored}");
-            assert_eq!(core.is_held_back(), stands_at < 20, "{first} {versions:?} {stored}");
+            assert_eq!((given.as_slice(), core.applied()), (batches, applied_index), "{first} {versions:?} {stored}");
+            assert_eq!(core.program.is_held_back(), applied_index < 20, "{first} {versions:?} {stored}");
         }
     }
 }

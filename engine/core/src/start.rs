@@ -4,38 +4,29 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
-use raft::RawNode;
 
 use super::divergence::restart;
-use super::election_timer::ElectionTimer;
 use super::known_bugs::{self, Bug};
 use super::log_cache::LogCache;
 use super::log_time::LogTime;
 use super::peers::bootstrap;
-use super::requests::Requests;
 use super::snapshot::Snapshots;
 use super::{Actions, Context, Core, EntryKind, Micros, Rng, FOUNDING_INDEX, FOUNDING_TERM};
-use crate::apply::delay::ApplyDelay;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::session_notes::SessionNotes;
 use crate::apply::sessions::Sessions;
+use crate::consensus::election_timer::ElectionTimer;
+use crate::consensus::Consensus;
 use crate::divergence::compare::Divergence;
 use crate::divergence::digest_notes::DigestNotes;
-use crate::divergence::result_digest::ResultDigest;
-use crate::log_cache::payloads::EntryPayloads;
+use crate::local::Local;
 use crate::machine_versions::Program;
 use crate::peers::handshake::was_removed;
 use crate::peers::older_copies::OlderCopies;
 use crate::peers::own_address::OwnAddress;
 use crate::peers::roll_calls::RollCalls;
 use crate::peers::table::PeerTable;
-use crate::repair::Repairs;
-use crate::replication::commit_coalescer::CommitCoalescer;
-use crate::replication::fetches::Fetches;
 use crate::replication::pending_writes::PendingWrites;
-use crate::requests::queries::Queries;
-use crate::requests::read_index::PendingReads;
-use crate::requests::watches::Watches;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::config::Config;
 use crate::types::entry::Entry;
@@ -144,31 +135,6 @@ fn committed(log: &LogState, entries: &[Entry], machine_applied: Option<u64>) ->
     Ok(hard_state)
 }
 
-fn raft_config(node_id: NodeId, config: &Config, applied: u64) -> raft::Config {
-    let (low, high) = config.election_range();
-    raft::Config {
-        id: node_id,
-        election_tick: config.election_tick as usize,
-        heartbeat_tick: config.heartbeat_tick as usize,
-        applied,
-        max_size_per_msg: config.max_size_per_msg,
-        max_inflight_msgs: config.max_inflight_msgs as usize,
-        check_quorum: config.check_quorum,
-        pre_vote: config.pre_vote,
-        min_election_tick: low as usize,
-        max_election_tick: high as usize,
-        // Raft's batching has a bug: it merges entries into an earlier empty append, regardless of that
-        // append's position in the log.
-        batch_append: known_bugs::on(Bug::MergesAppendsBlindly),
-        priority: config.priority,
-        // The core enforces this limit before raft sees the proposals, because raft would drop the whole
-        // batch.
-        max_uncommitted_size: raft::NO_LIMIT,
-        max_committed_size_per_ready: config.max_committed_size_per_ready,
-        ..raft::Config::default()
-    }
-}
-
 impl Core {
     /// Builds the core from the stored log. The first [`Core::poll`] may already request a restore.
     pub fn new(options: CoreOptions) -> Result<Self> {
@@ -211,106 +177,87 @@ impl Core {
         let mut log_cache = LogCache::new(&log, hard_state.clone(), cluster.conf_state(), entries);
         log_cache.quota_mut().set_limit(config.max_size_per_msg);
         log_cache.withhold_through(config.code_changed_at.min(log.last_index));
-        // Discard raft's own logging: everything important is reported as an event.
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&raft_config(node_id, &config, log.cluster.index), log_cache, &logger)
-            .map_err(|e| Error::not_done(ErrorCode::InvalidConfig, format!("raft rejected this configuration: {e}")))?;
+        let consensus = Consensus::new(node_id, &config, log_cache, log.cluster.index, timer)?;
         let snapshot_index = log.snapshot.as_ref().map_or(0, |s| s.index);
         let mut sessions = Sessions::decode(&sessions, config.max_sessions, snapshot_index)
             .map_err(|reason| corrupt(format!("the snapshot at index {snapshot_index} is damaged: {reason}")))?;
         if let Some(notes) = session_notes.filter(|_| !known_bugs::on(Bug::SkipsSessions)) {
-            sessions.follow(&notes, |index| raw.store().known_term(index));
+            sessions.follow(&notes, |index| consensus.log().known_term(index));
         }
         let snapshot = log.snapshot.as_ref();
-        let pipeline = ApplyPipeline::new(snapshot, log.first_index, machine_applied, &sessions, looks);
+        let (window, notes) = (config.outcomes_window.max(1), DigestNotes::decode(&digest_notes));
+        let mut pipeline =
+            ApplyPipeline::new(snapshot, log.first_index, machine_applied, sessions, looks, window, &notes);
         diverged_at.map_or(Ok(()), |index| {
             restart::may_restart(index, (pipeline.applied(), pipeline.is_durable()), snapshot_index)
         })?;
-        let outcomes_window = config.outcomes_window.max(1);
-        // A state machine at the snapshot's index takes its result digest from the snapshot. One that kept
-        // its state takes it from the notes. If neither has the digest, comparison starts with the next
-        // window (S17, divergence).
-        let sum = match &log.snapshot {
-            Some(snapshot) if snapshot.index == pipeline.applied() => snapshot.result_digest,
-            Some(_) => None,
-            None => (pipeline.applied() == 0).then_some(0),
-        };
-        let notes = DigestNotes::decode(&digest_notes);
-        let resumed =
-            pipeline.goes_on().then(|| ResultDigest::resumed(outcomes_window, pipeline.applied(), &notes)).flatten();
-        let result_digest = resumed.unwrap_or_else(|| ResultDigest::new(outcomes_window, pipeline.applied(), sum));
         // A snapshot that covers the suspect command clears the suspicion: it was either taken after the
         // outcome matched the other nodes', or received from another node.
-        let comparable = result_digest.sum_at(result_digest.applied()).is_some();
-        let suspect = diverged_at.or(suspect).filter(|index| snapshot_index < *index && comparable);
+        let comparable = pipeline.result_digest.sum_at(pipeline.result_digest.applied()).is_some();
+        pipeline.suspect = diverged_at.or(suspect).filter(|index| snapshot_index < *index && comparable);
         let replayed =
             log.snapshot.clone().filter(|s| known_bugs::on(Bug::SnapshotWithOldMembers) && s.index < log.cluster.index);
-        let mut core = Core {
+        let local = Local {
             id: node_id,
             addr,
             start,
-            raw,
+            config,
+            identity: log.identity,
             initial,
             given,
-            rng: Rng::new(seed),
             began: now,
             now,
             wall_us: 0,
-            versions: VecDeque::from([(log.cluster.index, Arc::clone(&cluster))]),
-            time_us: log.cluster.cluster.time_us,
-            log_time: LogTime::new(newest_time_us, now),
             core_applied: log.cluster.index,
-            timer,
+            cluster_history: VecDeque::from([(log.cluster.index, Arc::clone(&cluster))]),
+            time_us: log.cluster.cluster.time_us,
+            removed: cluster.is_removed(node_id).then(|| was_removed(node_id)),
+            failed: None,
+            cluster,
+        };
+        let mut core = Core {
+            local,
+            consensus,
+            rng: Rng::new(seed),
+            log_time: LogTime::new(newest_time_us, now),
+            last_role: Role::Waiting,
+            last_leader: (0, 0),
             failover: Default::default(),
-            payloads: EntryPayloads::default(),
-            unsent: Vec::new(),
             writes: PendingWrites::new(term, hard_state, log.cluster.index),
-            requests: Requests::default(),
-            reads: PendingReads::default(),
-            queries: Queries::default(),
-            watches: Watches::default(),
+            fetches: Default::default(),
+            commit_coalescer: Default::default(),
+            requests: Default::default(),
+            forwards: Default::default(),
+            transfers: Default::default(),
+            reads: Default::default(),
+            queries: Default::default(),
+            prepare: Default::default(),
             pipeline,
-            sessions,
-            result_digest,
-            outcomes_window,
-            notes_upto: 0,
-            divergence: Divergence::new(start, suspect),
+            program,
+            format_proposal: Default::default(),
+            divergence: Divergence::new(start),
             checks: Checks::new(commit_index),
-            repairs: Repairs::default(),
-            certificate_expires: None,
-            certificate_renewal_due: None,
+            repairs: Default::default(),
             snapshots: Snapshots::new(now, log.bytes),
-            fetches: Fetches::default(),
             peers: PeerTable::new(founding),
             roll_calls,
             older_copies,
             own_address,
-            program,
-            proposed_format: (0, 0),
-            prepare: Default::default(),
-            state_size: None,
-            commit_coalescer: CommitCoalescer::default(),
-            apply_delay: ApplyDelay::default(),
-            last_role: Role::Waiting,
-            last_leader: (0, 0),
-            removed: cluster.is_removed(node_id).then(|| was_removed(node_id)),
-            failed: None,
+            certificate_expires: None,
+            certificate_renewal_due: None,
             storage_error: None,
-            prune: None,
-            identity: log.identity,
-            cluster,
-            config,
             out: Actions::default(),
         };
-        core.check_own_format(&core.cluster)?;
-        core.snapshot().map_or(Ok(()), |snapshot| core.check_own_format(&snapshot.cluster))?;
+        crate::library_format::check_own_format(&core.local, &core.local.cluster)?;
+        core.snapshot()
+            .map_or(Ok(()), |snapshot| crate::library_format::check_own_format(&core.local, &snapshot.cluster))?;
         if let Some(snapshot) = replayed {
-            core.versions.push_front((snapshot.index, Arc::new(snapshot.cluster)));
+            core.local.cluster_history.push_front((snapshot.index, Arc::new(snapshot.cluster)));
         }
-        core.update_dialled_peers();
-        core.weigh_versions();
-        core.announce_checks(&ClusterState::default(), log.cluster.index);
-        core.announce_repair();
+        core.peers.update_dialled_peers(&core.local, &mut core.out);
+        core.program.check_support(&core.local, &core.pipeline, &mut core.requests, &mut core.out);
+        core.checks.announce(&core.local, &mut core.out, &ClusterState::default(), log.cluster.index);
+        core.repairs.announce(&core.local, &core.consensus, &mut core.out);
         Ok(core)
     }
 }

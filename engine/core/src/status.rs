@@ -5,6 +5,13 @@ use std::collections::BTreeMap;
 use raft::StateRole;
 
 use super::Core;
+use crate::consensus::Consensus;
+use crate::library_format::format_status;
+use crate::local::Local;
+use crate::machine_versions::founders_without_version;
+use crate::peers::code::other_code;
+use crate::peers::languages::languages;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
 use crate::types::status::{PeerStatus, Role, Status};
 
@@ -30,18 +37,32 @@ pub struct Positions {
     pub last: u64,
 }
 
+pub(super) fn role(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Role {
+    if local.removed.is_some() {
+        return Role::Removed;
+    }
+    match consensus.role() {
+        StateRole::Leader => Role::Leader,
+        StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
+        StateRole::Follower if local.cluster.is_learner(local.id) => Role::Learner,
+        StateRole::Follower if !peers.may_take_part(local, consensus) || !local.cluster.is_voter(local.id) => {
+            Role::Waiting
+        }
+        StateRole::Follower => Role::Follower,
+    }
+}
+
 impl Core {
     /// Returns the cheap part of [`Core::status`].
     pub fn positions(&self) -> Positions {
-        let raft = &self.raw.raft;
         Positions {
-            term: raft.term,
-            leader: raft.leader_id,
-            snapshot: self.snapshot_index(),
+            term: self.consensus.term(),
+            leader: self.consensus.leader_id(),
+            snapshot: self.consensus.snapshot_index(),
             applied: self.applied(),
-            core_applied: self.core_applied,
-            commit: raft.raft_log.committed,
-            last: raft.raft_log.last_index(),
+            core_applied: self.local.core_applied,
+            commit: self.consensus.commit_index(),
+            last: self.consensus.last_index(),
         }
     }
 
@@ -50,30 +71,17 @@ impl Core {
         self.storage_error = error;
     }
 
-    pub(super) fn role(&self) -> Role {
-        if self.removed.is_some() {
-            return Role::Removed;
-        }
-        match self.raw.raft.state {
-            StateRole::Leader => Role::Leader,
-            StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
-            StateRole::Follower if self.cluster.is_learner(self.id) => Role::Learner,
-            StateRole::Follower if !self.may_take_part() || !self.cluster.is_voter(self.id) => Role::Waiting,
-            StateRole::Follower => Role::Follower,
-        }
-    }
-
     pub fn status(&self) -> Status {
-        let raft = &self.raw.raft;
-        let leads = self.is_leader();
-        let last = raft.raft_log.last_index();
+        let leads = self.consensus.is_leader();
+        let last = self.consensus.last_index();
         let peers: BTreeMap<u64, PeerStatus> = self
+            .local
             .cluster
             .members()
             .iter()
-            .filter(|m| m.id != self.id)
+            .filter(|m| m.id != self.local.id)
             .map(|m| {
-                let matched = leads.then(|| raft.prs().get(m.id).map(|p| p.matched)).flatten();
+                let matched = leads.then(|| self.consensus.progress(m.id).map(|p| p.matched)).flatten();
                 let info = self.peers.info(m.id);
                 let connected = info.is_some_and(|s| s.connected);
                 let status = PeerStatus {
@@ -81,7 +89,7 @@ impl Core {
                     match_index: matched,
                     lag: matched.map(|i| last.saturating_sub(i)),
                     connected,
-                    last_seen: info.map(|s| self.now.saturating_sub(s.at) as f64 / 1e6),
+                    last_seen: info.map(|s| self.local.now.saturating_sub(s.at) as f64 / 1e6),
                     refused: self.peers.refusal(m.id).filter(|_| !connected).cloned(),
                     release: info.map(|info| info.release.clone()).filter(|release| !release.is_empty()),
                 };
@@ -89,39 +97,40 @@ impl Core {
             })
             .collect();
         Status {
-            node_id: self.id,
-            addr: self.addr.clone(),
-            role: self.role(),
-            term: raft.term,
-            leader_id: (raft.leader_id != 0).then_some(raft.leader_id),
+            node_id: self.local.id,
+            addr: self.local.addr.clone(),
+            role: role(&self.local, &self.consensus, &self.peers),
+            term: self.consensus.term(),
+            leader_id: (self.consensus.leader_id() != 0).then_some(self.consensus.leader_id()),
             last_index: last,
-            commit_index: raft.raft_log.committed,
+            commit_index: self.consensus.commit_index(),
             applied_index: self.applied(),
-            snapshot_index: self.snapshot_index(),
-            voters: self.cluster.voters.clone(),
-            learners: self.cluster.learners.clone(),
+            snapshot_index: self.consensus.snapshot_index(),
+            voters: self.local.cluster.voters.clone(),
+            learners: self.local.cluster.learners.clone(),
             peers,
             error: self
+                .local
                 .failed
                 .as_ref()
                 .map(ToString::to_string)
-                .or_else(|| self.held_back_because())
-                .or_else(|| self.jump_error())
-                .or_else(|| self.repair_error())
-                .or_else(|| self.snapshots.catch_up.error(self.core_applied))
+                .or_else(|| self.program.held_back_because())
+                .or_else(|| self.snapshots.jump_error(&self.local, &self.consensus))
+                .or_else(|| self.repairs.repair_error(&self.local, &self.consensus, &self.peers, &self.pipeline))
+                .or_else(|| self.snapshots.catch_up.error(self.local.core_applied))
                 .or_else(|| self.storage_error.clone())
-                .or_else(|| self.rivals())
-                .or_else(|| self.founders_without_version())
-                .or_else(|| self.config.code_error.clone()),
-            uptime: Some(self.now as f64 / 1e6),
-            versions: self.version_status(),
-            format: self.format_status(),
-            languages: self.languages(),
+                .or_else(|| self.peers.rivals(&self.local, &self.consensus))
+                .or_else(|| founders_without_version(&self.local, &self.peers))
+                .or_else(|| self.local.config.code_error.clone()),
+            uptime: Some(self.local.now as f64 / 1e6),
+            versions: self.program.version_status(&self.local, &self.peers),
+            format: format_status(&self.local, &self.peers),
+            languages: languages(&self.local, &self.peers),
             quota: self.quota_status(),
-            code_notice: self.config.code_notice.clone(),
-            other_code: self.other_code(),
-            verification: self.verification_status(),
-            repair: self.repair_status(),
+            code_notice: self.local.config.code_notice.clone(),
+            other_code: other_code(&self.local, &self.peers),
+            verification: self.checks.verification_status(&self.local, &self.consensus, &self.peers, &self.snapshots),
+            repair: self.repairs.repair_status(&self.local, &self.consensus, &self.peers, &self.pipeline),
             release: Some(RELEASE.to_owned()),
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,

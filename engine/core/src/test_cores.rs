@@ -198,22 +198,22 @@ pub fn append_of(entries: Vec<Entry>, head: Message) -> Append {
 
 /// Returns the numbers of pending requests and of forwards without an answer.
 pub fn pending(core: &Core) -> (usize, usize) {
-    (core.requests.pending.len(), core.requests.forwards.len())
+    (core.requests.pending.len(), core.forwards.sent.len())
 }
 
 /// Whether raft pipelines appends to this peer without waiting for responses.
 pub fn streams_to(core: &Core, peer: NodeId) -> bool {
-    core.raw.raft.prs().get(peer).is_some_and(|progress| progress.state == raft::ProgressState::Replicate)
+    core.consensus.progress(peer).is_some_and(|progress| progress.state == raft::ProgressState::Replicate)
 }
 
 /// Lets raft believe that a snapshot at this index is on its way to the peer.
 pub fn sends_snapshot(core: &mut Core, peer: NodeId, index: u64) {
-    core.raw.raft.mut_prs().get_mut(peer).unwrap().become_snapshot(index);
+    core.consensus.raft().mut_prs().get_mut(peer).unwrap().become_snapshot(index);
 }
 
 /// Returns the index of the first entry that raft would send this peer.
 pub fn next_for(core: &Core, peer: NodeId) -> u64 {
-    core.raw.raft.prs().get(peer).unwrap().next_idx
+    core.consensus.progress(peer).unwrap().next_idx
 }
 
 /// Returns node 1 with start number 7. It started in term 2 and follows node 2 in term 3.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftify_engine::cluster::ClusterState;
 use raftify_engine::core::Core;
 use raftify_engine::prepare::PrepareMode;
-use raftify_engine::request::{Completion, MemberChange, Reply, Request, Timeout, Token};
+use raftify_engine::request::{AdminCommand, Completion, MemberChange, Reply, Request, Timeout, Token};
 use raftify_engine::{Committed, Error, ErrorCode};
 
 use super::act::{Act, Alter};
@@ -412,9 +412,11 @@ impl World {
                 self.ask(node, Op::Move(moves, addr), Request::ChangeMembers(changes), timeout);
             }
             Act::SetVersion { node, version, timeout } => {
-                self.ask(node, Op::Version, Request::SetVersion(version), timeout);
+                self.ask(node, Op::Version, Request::Admin(AdminCommand::SetVersion(version)), timeout);
             }
-            Act::Verify { node } => drop(self.ask(node, Op::Verify, Request::Verify, Some(2_000_000))),
+            Act::Verify { node } => {
+                self.ask(node, Op::Verify, Request::Admin(AdminCommand::Verify), Some(2_000_000));
+            }
             Act::Repair { node, source } => drop(self.ask_repair(node, source)),
             Act::Corrupt { node } => {
                 if let Some(life) = self.hosts.get_mut(&node).and_then(|host| host.life.as_mut()) {
@@ -426,7 +428,7 @@ impl World {
     }
 
     pub fn ask_repair(&mut self, node: u64, source: u64) -> Option<Token> {
-        self.ask(node, Op::Repair, Request::Repair(source), Some(2_000_000))
+        self.ask(node, Op::Repair, Request::Admin(AdminCommand::Repair(source)), Some(2_000_000))
     }
 
     pub fn join(&mut self, via: u64, joiner: u64, learner: bool, timeout: Option<u64>) -> Option<Token> {

@@ -159,24 +159,7 @@ fn entry_json(entry: &Entry) -> Json {
         .and_then(|_| in_session(entry));
     let kind = match (entry_type, ours.map(|context| context.kind)) {
         (Some(EntryType::EntryConfChange | EntryType::EntryConfChangeV2), _) => "membership",
-        (_, Some(EntryKind::Command | EntryKind::CommandInSession)) => "command",
-        (_, Some(EntryKind::Founding)) => "founding",
-        (_, Some(EntryKind::RecordDirectory)) => "record_directory",
-        (_, Some(EntryKind::ReserveId)) => "reserve_id",
-        (_, Some(EntryKind::OpenSession)) => "open_session",
-        (_, Some(EntryKind::CloseSession)) => "close_session",
-        (_, Some(EntryKind::SetVersion)) => "set_version",
-        (_, Some(EntryKind::SetFormat)) => "set_format",
-        (_, Some(EntryKind::Rejection)) => "rejection",
-        (_, Some(EntryKind::SetQuota)) => "set_quota",
-        (_, Some(EntryKind::RollCall)) => "roll_call",
-        (_, Some(EntryKind::Repair)) => "repair",
-        (_, Some(EntryKind::Slice)) => "check_slice",
-        (_, Some(EntryKind::CheckReport)) => "check_report",
-        (_, Some(EntryKind::Verify)) => "verify",
-        // These two kinds are only sent to the leader and never reach a log.
-        (_, Some(EntryKind::ChangeMembers)) => "change_members",
-        (_, Some(EntryKind::TransferLeader)) => "transfer_leader",
+        (_, Some(kind)) => kind.name(),
         (Some(EntryType::EntryNormal), None) if entry.data.is_empty() && entry.context.is_empty() => "empty",
         (_, None) => "unknown",
     };

@@ -176,9 +176,7 @@ fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
         );
         return Err(Error::not_done(ErrorCode::FormatTooNew, what).with_index(entry.index));
     }
-    let counts = Context::of(&entry).is_some_and(|c| {
-        c.kind.is_of_machine() || matches!(c.kind, EntryKind::SetVersion | EntryKind::SetFormat | EntryKind::SetQuota)
-    });
+    let counts = Context::of(&entry).is_some_and(|context| context.kind.survives_recovery());
     Ok(match counts && left_out != Some(entry.index) {
         true => entry,
         false => Entry { index: entry.index, term: entry.term, ..Entry::default() },

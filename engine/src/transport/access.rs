@@ -46,10 +46,7 @@ impl Action<'_> {
                 (Role::Admin, "change the members")
             }
             Request::TransferLeader(_) | Request::StepDown => (Role::Admin, "change the leader"),
-            Request::SetVersion(_) => (Role::Admin, "set the version"),
-            Request::SetQuota(_) => (Role::Admin, "set the quota"),
-            Request::Verify => (Role::Admin, "verify the state"),
-            Request::Repair(_) => (Role::Admin, "repair the state"),
+            Request::Admin(command) => (Role::Admin, command.describe().0),
             Request::AcknowledgeReplacedStates => (Role::Admin, "acknowledge replaced states"),
             Request::Snapshot => (Role::Admin, "take a snapshot"),
             Request::Message(_) => Action::Replicate.needs(),
@@ -64,9 +61,7 @@ impl Action<'_> {
             Request::ChangeMembers(changes) => changes.iter().map(describe).collect::<Vec<_>>().join(", "),
             Request::Leave => "remove this node".into(),
             Request::TransferLeader(Some(id)) => format!("to node {id}"),
-            Request::SetVersion(version) => format!("to {version}"),
-            Request::SetQuota(bytes) => format!("to {bytes} bytes"),
-            Request::Repair(id) => format!("from node {id}"),
+            Request::Admin(command) => command.describe().1?,
             _ => return None,
         })
     }

@@ -195,8 +195,8 @@ mod tests {
             (&[1, 99, 1, 100, 101, 1], &[2, 1, 1, 1, 1]),
         ] {
             let mut core = lone_leader();
-            (core.config.machine_batch_entries, core.config.machine_batch_bytes) = (3, 100);
-            core.config.machine_batches = 10;
+            (core.local.config.machine_batch_entries, core.local.config.machine_batch_bytes) = (3, 100);
+            core.local.config.machine_batches = 10;
             let proposals = (1..).zip(sizes).map(|(token, size)| (token, vec![0; *size].into())).collect();
             core.propose(proposals, None);
             let mut made = Vec::new();

@@ -10,8 +10,7 @@ use crate::types::entry::Entry;
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest, Outcome};
 use crate::types::request::{InSession, Reply, Request, Token};
-use crate::Config;
-use crate::{Context, Core, CoreOptions, EntryKind, Origin, SnapshotFile};
+use crate::{Config, Context, Core, CoreOptions, EntryKind, Origin, SnapshotFile};
 use raft::eraftpb::{Message, MessageType};
 
 fn place(session: u64, sequence: u64, first_open: u64) -> InSession {
@@ -128,7 +127,7 @@ fn what_is_not_applied_says_why_and_whether_asking_again_helps() {
 fn a_committed_command_counts_as_done_only_once_its_session_has_let_it_pass() {
     for (in_session, committed) in [(true, Committed::Unknown), (false, Committed::Yes)] {
         let mut core = lone_leader();
-        core.config.machine_batches = 1;
+        core.local.config.machine_batches = 1;
         core.submit(1, Request::Propose("held up".into()), None);
         Said::of(&mut core);
         // The machine is busy, so the table of sessions has not come to this command yet.
@@ -299,9 +298,9 @@ fn s7_a_machine_that_kept_its_state_gets_the_commands_that_every_other_gets() {
                 (machine.is_none(), expected),
                 "snapshot at {snapshot_at}, machine at {machine:?}"
             );
-            let (ours, theirs) = (core.sessions.encode(), table(30).encode());
+            let (ours, theirs) = (core.pipeline.sessions.encode(), table(30).encode());
             assert!(ours.len() >= theirs.len(), "results are kept beside what is done");
-            let mut ours = core.sessions;
+            let mut ours = core.pipeline.sessions;
             for sequence in 3..=7 {
                 let verdict = ours.decide(31 + sequence, 2, place(opened(), sequence, 1));
                 let index = 4 * sequence;

@@ -4,84 +4,54 @@
 
 use prost::Message as _;
 
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::library_format::{self, format_of};
+use crate::local::Local;
 use crate::log_cache::entry_context::{is_conf_change, is_too_new, Context, EntryKind, Founding};
-use crate::membership::change::{self, AwaitedGoals};
-use crate::requests::operation::Operation;
+use crate::membership::change::{self};
+use crate::peers::table::PeerTable;
 use crate::requests::pending::RequestState;
-use crate::types::cluster::{ClusterState, Member, Uid};
+use crate::requests::tickets::ticket;
+use crate::requests::Requests;
+use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::Reply;
 use crate::{conf_change_of, Core};
 
-impl Core {
-    pub(crate) fn apply_committed(&mut self, upto: u64) {
-        let from = self.core_applied.saturating_add(1);
-        let mut ours: Vec<Entry> = Vec::new();
-        let mut bytes = 0u64;
-        let mut newest_time = self.time_us;
-        let mut too_new = None;
-        let mut unsupported = None;
-        self.raw.store().for_each(from, upto, |entry| {
-            bytes = bytes.saturating_add(entry.data.len() as u64);
-            if is_conf_change(entry) {
-                if !known_bugs::on(Bug::MembersAtAppend) {
-                    ours.push(entry.clone());
-                }
-            } else if let Some(context) = Context::of(entry) {
-                newest_time = newest_time.max(context.time_us);
-                if context.kind == EntryKind::SetFormat && !known_bugs::on(Bug::AppliesUnknownFormats) {
-                    unsupported = Some((entry.index, format_of(entry))).filter(|(_, new)| *new > self.config.format);
-                }
-                if !context.kind.is_of_machine() || (context.kind == EntryKind::OpenSession && !self.cluster.sessions) {
-                    ours.push(entry.clone());
-                }
-            } else if is_too_new(entry) {
-                too_new = Some(entry.index);
-            }
-            too_new.is_none() && unsupported.is_none()
-        });
-        if let Some((index, format)) = unsupported {
-            return self.fail(library_format::too_new(self.id, self.config.format, format).with_index(index));
-        }
-        if let Some(index) = too_new {
-            return self.stop_at_newer(index);
-        }
-        self.time_us = newest_time;
-        self.requests.uncommitted_bytes = self.requests.uncommitted_bytes.saturating_sub(bytes);
-        self.snapshots.grew(bytes);
-        self.writes.note_applied(bytes);
-        self.settle_appended(upto);
-        self.checks.note_committed(from, upto, &ours);
-        for entry in ours {
-            self.core_applied = entry.index;
-            self.apply_own_entry(&entry);
-        }
-        self.core_applied = upto;
-        self.raw.advance_apply_to(upto);
-        self.check_goals();
-    }
+/// The error that stops this node at an entry that only a newer release can apply. Nothing from that entry on counts
+/// as applied, so the node resumes there after an upgrade.
+pub(super) fn entry_too_new(index: u64) -> Error {
+    let message = format!(
+        "the entry at index {index} was written by a newer version of raftify, and this version cannot \
+         apply it; upgrade this node and restart it"
+    );
+    Error::unknown(ErrorCode::FormatTooNew, message).with_index(index)
+}
 
-    /// Stops this node at an entry that only a newer release can apply. Nothing from that entry on counts as
-    /// applied, so the node resumes there after an upgrade.
-    pub(crate) fn stop_at_newer(&mut self, index: u64) {
-        let message = format!(
-            "the entry at index {index} was written by a newer version of raftify, and this version cannot \
-             apply it; upgrade this node and restart it"
-        );
-        self.fail(Error::unknown(ErrorCode::FormatTooNew, message).with_index(index));
+/// Returns the id of the member at this address, or else uses up the next one (S12, ids are never reused).
+fn reserve_id_in(cluster: &mut ClusterState, addr: &str) -> NodeId {
+    if let Some(member) = cluster.member_at(addr) {
+        return member.id;
     }
+    let mut id = cluster.next_id;
+    if known_bugs::on(Bug::ReusesIds) {
+        id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
+    }
+    cluster.next_id = cluster.next_id.max(id.saturating_add(1));
+    id
+}
 
+impl Requests {
     /// Resolves the requests whose entries were appended at or below `upto`. At each index, either the
     /// request's entry or another leader's is now committed.
-    fn settle_appended(&mut self, upto: u64) {
-        while let Some(first) = self.requests.appended.first_entry().filter(|first| *first.key() <= upto) {
+    fn settle_appended(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, upto: u64) {
+        while let Some(first) = self.appended.first_entry().filter(|first| *first.key() <= upto) {
             let (index, request) = first.remove_entry();
-            let here = self.raw.store().known_term(index);
-            let Some(pending) = self.requests.pending.get_mut(request) else { continue };
+            let here = consensus.log().known_term(index);
+            let Some(pending) = self.pending.get_mut(request) else { continue };
             if let RequestState::Appended { index: at, term, committed } = &mut pending.state {
                 if *at != index {
                     // The request has since been retried, and has a different entry.
@@ -103,89 +73,134 @@ impl Core {
                     "leadership was lost and the entry was overwritten, so it was not committed; retry the \
                      request",
                 );
-                self.complete(request, Err(error.with_index(index).with_leader(self.leader_hint())));
+                self.complete(request, Err(error.with_index(index).with_leader(peers.leader_hint(local, consensus))));
             }
         }
+    }
+}
+
+impl Core {
+    pub(crate) fn apply_committed(&mut self, upto: u64) {
+        let from = self.local.core_applied.saturating_add(1);
+        let mut ours: Vec<Entry> = Vec::new();
+        let mut bytes = 0u64;
+        let mut newest_time = self.local.time_us;
+        let mut too_new = None;
+        let mut unsupported = None;
+        self.consensus.log().for_each(from, upto, |entry| {
+            bytes = bytes.saturating_add(entry.data.len() as u64);
+            if is_conf_change(entry) {
+                if !known_bugs::on(Bug::MembersAtAppend) {
+                    ours.push(entry.clone());
+                }
+            } else if let Some(context) = Context::of(entry) {
+                newest_time = newest_time.max(context.time_us);
+                if context.kind == EntryKind::SetFormat && !known_bugs::on(Bug::AppliesUnknownFormats) {
+                    unsupported =
+                        Some((entry.index, format_of(entry))).filter(|(_, new)| *new > self.local.config.format);
+                }
+                if !context.kind.is_of_machine()
+                    || (context.kind == EntryKind::OpenSession && !self.local.cluster.sessions)
+                {
+                    ours.push(entry.clone());
+                }
+            } else if is_too_new(entry) {
+                too_new = Some(entry.index);
+            }
+            too_new.is_none() && unsupported.is_none()
+        });
+        if let Some((index, format)) = unsupported {
+            return self
+                .fail(library_format::too_new(self.local.id, self.local.config.format, format).with_index(index));
+        }
+        if let Some(index) = too_new {
+            return self.fail(entry_too_new(index));
+        }
+        self.local.time_us = newest_time;
+        self.requests.uncommitted_bytes = self.requests.uncommitted_bytes.saturating_sub(bytes);
+        self.snapshots.grew(bytes);
+        self.writes.note_applied(bytes);
+        self.requests.settle_appended(&self.local, &self.consensus, &self.peers, upto);
+        self.checks.note_committed(from, upto, &ours);
+        for entry in ours {
+            self.local.core_applied = entry.index;
+            self.apply_own_entry(&entry);
+        }
+        self.local.core_applied = upto;
+        self.consensus.advance_applied(upto);
+        self.requests.check_goals(&self.local);
     }
 
     pub(crate) fn apply_own_entry(&mut self, entry: &Entry) {
         let context = Context::of(entry);
         let request = context
-            .filter(|c| c.origin.node == self.id && c.origin.start == self.start && c.origin.sequence != u64::MAX)
+            .filter(|c| {
+                c.origin.node == self.local.id && c.origin.start == self.local.start && c.origin.sequence != u64::MAX
+            })
             .map(|c| c.origin.sequence);
         if is_conf_change(entry) {
             self.apply_membership(entry, request);
             return;
         }
-        match context.map(|c| c.kind) {
-            Some(EntryKind::Founding) => self.apply_founding(entry),
-            Some(EntryKind::RecordDirectory) => {
-                if let Ok(record) = Member::decode(entry.data.as_ref()) {
-                    let mut cluster = (*self.cluster).clone();
-                    if let Some(member) = cluster.member_mut(record.id).filter(|m| m.directory.is_empty()) {
-                        member.directory = record.directory;
-                        self.set_cluster(entry.index, cluster);
-                    }
+        let (Some(Context { kind, .. }), index) = (context, entry.index) else { return };
+        match kind {
+            EntryKind::Founding => self.apply_founding(entry),
+            EntryKind::RecordDirectory => {
+                let Ok(Member { id, directory, .. }) = Member::decode(entry.data.as_ref()) else { return };
+                let mut cluster = ClusterState::clone(&self.local.cluster);
+                if let Some(member) = cluster.member_mut(id).filter(|member| member.directory.is_empty()) {
+                    member.directory = directory;
+                    self.set_cluster(index, cluster);
                 }
             }
-            Some(EntryKind::RollCall) => self.apply_roll_call(entry),
-            Some(EntryKind::SetVersion) => self.apply_version(entry, request),
-            Some(EntryKind::SetFormat) => self.apply_format(entry),
-            Some(EntryKind::SetQuota) => self.apply_quota(entry, request),
-            Some(EntryKind::Slice) => self.apply_slice(entry),
-            Some(EntryKind::CheckReport) => self.apply_check_report(entry),
-            Some(EntryKind::Verify) => self.apply_verify(entry, request),
-            Some(EntryKind::Repair) => self.apply_repair(entry, request),
-            Some(EntryKind::OpenSession) if !self.cluster.sessions => {
-                let mut cluster = (*self.cluster).clone();
-                cluster.sessions = true;
-                self.set_cluster(entry.index, cluster);
+            EntryKind::RollCall => self.apply_roll_call(entry),
+            EntryKind::SetFormat => {
+                // An earlier entry may have reached this format already.
+                let number = format_of(entry);
+                if number > self.local.cluster.format().number {
+                    self.change_cluster(index, |it| it.set_format(MachineVersion { number, hash: 0, since: index }));
+                }
             }
-            Some(EntryKind::ReserveId) => {
+            EntryKind::Slice => self.checks.apply_slice(&self.local, &self.consensus, entry),
+            EntryKind::CheckReport => {
+                if let Some(record) = self.checks.apply_check_report(&self.local, entry) {
+                    self.change_cluster(index, |cluster| cluster.checks = Some(Box::new(record)));
+                }
+            }
+            EntryKind::OpenSession if !self.local.cluster.sessions => {
+                self.change_cluster(index, |cluster| cluster.sessions = true);
+            }
+            EntryKind::ReserveId => {
                 let addr = String::from_utf8_lossy(&entry.data).into_owned();
-                let mut cluster = (*self.cluster).clone();
-                let id = match cluster.member_at(&addr) {
-                    Some(member) => member.id,
-                    None => {
-                        let mut id = cluster.next_id;
-                        if known_bugs::on(Bug::ReusesIds) {
-                            id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
-                        }
-                        cluster.next_id = cluster.next_id.max(id.saturating_add(1));
-                        id
-                    }
-                };
-                self.set_cluster(entry.index, cluster);
+                let mut cluster = ClusterState::clone(&self.local.cluster);
+                let id = reserve_id_in(&mut cluster, &addr);
+                self.set_cluster(index, cluster);
                 if let Some(request) = request {
-                    let ticket = self.ticket(id, addr);
-                    self.complete(request, Ok(Reply::Ticket(ticket)));
+                    let ticket = ticket(&self.local, &self.consensus, &self.peers, id, addr);
+                    self.requests.complete(request, Ok(Reply::Ticket(ticket)));
                 }
             }
-            _ => {}
+            _ => {
+                if let Some((result, request)) = self.apply_admin(kind, entry).zip(request) {
+                    self.requests.complete(request, result);
+                }
+            }
         }
     }
 
     fn apply_membership(&mut self, entry: &Entry, request: Option<u64>) {
         // Changes are validated before they enter the log. A malformed one is ignored by every node.
         let Some(change) = conf_change_of(entry) else { return };
-        match self.raw.apply_conf_change(&change) {
+        match self.consensus.apply_conf_change(&change) {
             Ok(conf) => {
-                self.conf_state_applied(&conf);
-                let mut cluster: ClusterState = (*self.cluster).clone();
-                change::apply(&mut cluster, &change, &conf);
-                self.set_cluster(entry.index, cluster);
+                self.change_cluster(entry.index, |cluster| change::apply(cluster, &change, &conf));
                 if let Some(request) = request {
-                    if let Some(pending) = self.requests.pending.get_mut(request) {
-                        pending.state = RequestState::AwaitingEffect;
-                        if let Operation::Change(change) = &pending.operation {
-                            let goals = change.goals().collect();
-                            self.requests.goals.insert(request, AwaitedGoals { since: entry.index, goals });
-                        }
-                    }
+                    self.requests.await_goals(request, entry.index, Some(RequestState::AwaitingEffect));
                 }
-                let votes = self.cluster.is_voter(self.id) || self.cluster.voters_outgoing.contains(&self.id);
-                if self.is_leader() && (!votes || self.must_step_down_for_disk()) {
-                    self.step_down();
+                let votes = self.local.cluster.is_voter(self.local.id)
+                    || self.local.cluster.voters_outgoing.contains(&self.local.id);
+                if self.consensus.is_leader() && (!votes || self.writes.must_step_down_for_disk(&self.consensus)) {
+                    self.consensus.step_down();
                 }
             }
             Err(refused) => {
@@ -195,7 +210,7 @@ impl Core {
                         Committed::Yes,
                         format!("raft rejected the change: {refused}; the membership is unchanged"),
                     );
-                    self.complete(request, Err(error));
+                    self.requests.complete(request, Err(error));
                 }
             }
         }
@@ -204,10 +219,10 @@ impl Core {
     fn apply_founding(&mut self, entry: &Entry) {
         let Ok(founding) = Founding::decode(entry.data.as_ref()) else { return };
         let Some(incarnation) = Uid::from_bytes(&founding.incarnation) else { return };
-        if !self.cluster.incarnation.is_empty() {
+        if !self.local.cluster.incarnation.is_empty() {
             return;
         }
-        let mut cluster = (*self.cluster).clone();
+        let mut cluster = (*self.local.cluster).clone();
         cluster.incarnation = founding.incarnation;
         cluster.founding_digest = founding.digest;
         cluster.cluster_id = founding.cluster_id;
@@ -254,7 +269,7 @@ mod tests {
         let mut core = lone_leader();
         core.propose(vec![(1, "waits".into())], None);
         core.poll();
-        core.begin_turn(core.now + 60_000_000, 0);
+        core.begin_turn(core.local.now + 60_000_000, 0);
         core.tick();
         assert!(core.is_leader());
         core.submit(2, Request::Read, None);
@@ -264,7 +279,7 @@ mod tests {
             ..ConfChangeV2::default()
         };
         let entry_type = EntryType::EntryConfChangeV2 as i32;
-        let entry = Entry { entry_type, data: change.encode_to_vec().into(), ..command(core.core_applied + 1) };
+        let entry = Entry { entry_type, data: change.encode_to_vec().into(), ..command(core.local.core_applied + 1) };
         core.apply_membership(&entry, None);
         assert!(!core.is_leader());
     }
@@ -278,7 +293,7 @@ mod tests {
         let write = core.poll().writes.last().map(|write| write.number);
         core.written(write.unwrap());
         let stop = core.poll().stop.unwrap().unwrap_err();
-        assert_eq!((stop.code, stop.index, core.core_applied), (ErrorCode::FormatTooNew, Some(11), 9));
+        assert_eq!((stop.code, stop.index, core.local.core_applied), (ErrorCode::FormatTooNew, Some(11), 9));
     }
 
     /// The membership is stored as of an index after the newer release's entry, and the state machine starts

@@ -13,8 +13,11 @@
 //!
 //! Safety does not depend on this delay: it is indistinguishable from a slow state machine.
 
+use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
-use crate::Core;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::requests::Requests;
 
 /// The maximum delay of the first waiting entry. It spans several sequential writes, which can then share one
 /// SQLite transaction. Stale reads are older by this much, on top of the message latency.
@@ -42,16 +45,22 @@ impl ApplyDelay {
     }
 }
 
-impl Core {
+impl ApplyPipeline {
     /// Whether to keep delaying the committed entries from `low` on.
-    pub(crate) fn may_delay_apply(&mut self, low: u64) -> bool {
-        let leader = self.leader_id();
+    pub(crate) fn may_delay_apply(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        requests: &Requests,
+        low: u64,
+    ) -> bool {
+        let leader = consensus.leader_id();
         leader != raft::INVALID_ID
-            && leader != self.id
-            && self.requests.pending.is_empty()
-            && self.core_applied.saturating_sub(low) < ENTRIES
-            && self.raw.store().index_before_bytes(BYTES) < low
-            && self.now < *self.apply_delay.due.get_or_insert(self.now.saturating_add(MAX_DELAY_US))
+            && leader != local.id
+            && requests.pending.is_empty()
+            && local.core_applied.saturating_sub(low) < ENTRIES
+            && consensus.log().index_before_bytes(BYTES) < low
+            && local.now < *self.delay.due.get_or_insert(local.now.saturating_add(MAX_DELAY_US))
     }
 }
 
@@ -65,7 +74,7 @@ mod tests {
     use crate::test_cores::{chosen, command, follow, message};
     use crate::types::machine::{MachineAnswer, MachineRequest};
     use crate::types::request::Request;
-    use crate::Fetch;
+    use crate::{Core, Fetch};
 
     const NONE: [Vec<u64>; 0] = [];
 
@@ -157,7 +166,7 @@ mod tests {
         commits(&mut core, 10);
         assert_eq!(heard(&mut core), NONE);
         let term = core.term();
-        core.raw.raft.become_follower(term, raft::INVALID_ID);
+        core.consensus.raft().become_follower(term, raft::INVALID_ID);
         assert_eq!(heard(&mut core), [[10]]);
     }
 }

@@ -6,8 +6,7 @@ use crate::types::cluster::ClusterState;
 use crate::types::error::{ErrorCode, Result};
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::request::Request;
-use crate::Config;
-use crate::{Core, CoreOptions, Fetch};
+use crate::{Config, Core, CoreOptions, Fetch};
 
 /// Starts a node whose log has entries 6 to 20. The snapshot at 10 has a file. The members are
 /// stored as of 12, and the log is known to be committed up to there.

@@ -8,17 +8,25 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::batch::{verified_after, BatchBuilder, BatchResult, DecidedRequest, SessionDecision};
+use super::committed::entry_too_new;
+use super::delay::ApplyDelay;
 use super::sessions::{CommandName, EarlierApply, SessionVerdict, Sessions};
-use crate::divergence::result_digest;
+use crate::consensus::Consensus;
+use crate::divergence::digest_notes::DigestNotes;
+use crate::divergence::result_digest::{self, ResultDigest};
 use crate::known_bugs::{self, Bug};
+use crate::local::Local;
+use crate::machine_versions::can_restore;
 use crate::requests::pending::RequestState;
 use crate::requests::watches::Changed;
+use crate::requests::Requests;
+use crate::snapshot::Snapshots;
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest, Outcome};
 use crate::types::request::Reply;
-use crate::{Core, Fetch};
+use crate::{Actions, Core, Fetch};
 
 enum Outstanding {
     Apply {
@@ -70,6 +78,15 @@ pub(crate) struct ApplyPipeline {
     /// Requests that retried a session command while its first entry is still being applied. The key is the
     /// index of that first entry, whose outcome answers them all.
     duplicates: BTreeMap<u64, Vec<u64>>,
+    pub delay: ApplyDelay,
+    /// The client sessions, as of the last entry that was put into a batch for the state machine.
+    pub sessions: Sessions,
+    pub result_digest: ResultDigest,
+    /// The command at which this node diverged when it ran before. It is set until the command's
+    /// new outcome has been compared (S17, divergence).
+    pub suspect: Option<u64>,
+    /// The size of the state in bytes, if the state machine reports it (S28, state quota).
+    pub state_size: Option<u64>,
 }
 
 impl ApplyPipeline {
@@ -86,8 +103,10 @@ impl ApplyPipeline {
         snapshot: Option<&SnapshotMeta>,
         first_index: u64,
         machine_applied: Option<u64>,
-        sessions: &Sessions,
+        sessions: Sessions,
         looks: bool,
+        outcomes_window: u64,
+        notes: &DigestNotes,
     ) -> Self {
         let reaches =
             |index: &u64| index.saturating_add(1) >= first_index && sessions.remembers(index.saturating_add(1));
@@ -97,7 +116,22 @@ impl ApplyPipeline {
         let durable = machine_applied.filter(reaches).filter(|index| *index >= repaired);
         let applied = durable.unwrap_or(snapshot.map_or(0, |s| s.index));
         let from = if looks && !known_bugs::on(Bug::SkipsSessions) { applied.min(sessions.at()) } else { applied };
+        let has_state = durable.is_some() || !snapshot.is_some_and(|s| s.has_file);
+        // A state machine at the snapshot's index takes its result digest from the snapshot. One that kept
+        // its state takes it from the notes. If neither has the digest, comparison starts with the next
+        // window (S17, divergence).
+        let sum = match snapshot {
+            Some(snapshot) => snapshot.result_digest.filter(|_| snapshot.index == applied),
+            None => (applied == 0).then_some(0),
+        };
+        let keeps_state = machine_applied.is_some() && has_state;
+        let resumed = keeps_state.then(|| ResultDigest::resumed(outcomes_window, applied, notes)).flatten();
         ApplyPipeline {
+            delay: ApplyDelay::default(),
+            sessions,
+            result_digest: resumed.unwrap_or_else(|| ResultDigest::new(outcomes_window, applied, sum)),
+            suspect: None,
+            state_size: None,
             next_id: 0,
             next_fetch: 0,
             outstanding: VecDeque::new(),
@@ -108,7 +142,7 @@ impl ApplyPipeline {
             start_from: snapshot
                 .filter(|s| s.has_file && durable.is_none() && !known_bugs::on(Bug::DoesNotRestoreAtStart))
                 .map(|s| Arc::new(s.clone())),
-            has_state: durable.is_some() || !snapshot.is_some_and(|s| s.has_file),
+            has_state,
             durable: machine_applied.is_some(),
             told_restored: false,
             replaced: false,
@@ -137,13 +171,8 @@ impl ApplyPipeline {
         self.durable
     }
 
-    /// Whether the state machine resumes from its own state.
-    pub fn goes_on(&self) -> bool {
-        self.durable && self.has_state
-    }
-
     /// The applied index to report externally. It is 0 until the state machine has its state.
-    pub fn stands_at(&self) -> u64 {
+    pub fn applied_index(&self) -> u64 {
         if self.has_state {
             self.applied
         } else {
@@ -218,6 +247,18 @@ impl ApplyPipeline {
         applied.chain(self.duplicates.values().flatten().copied()).collect()
     }
 
+    /// Takes the oldest outstanding request, if it has this id.
+    fn take_answered(&mut self, answered: u64) -> Option<Outstanding> {
+        match self.outstanding.front()? {
+            Outstanding::Apply { id, .. } | Outstanding::Restore { id, .. } | Outstanding::Digest { id, .. }
+                if *id == answered =>
+            {
+                self.outstanding.pop_front()
+            }
+            _ => None,
+        }
+    }
+
     fn restores_below(&self, limit: u64) -> bool {
         self.outstanding.iter().any(|o| matches!(o, Outstanding::Restore { meta, .. } if meta.index < limit))
     }
@@ -227,72 +268,35 @@ impl ApplyPipeline {
     }
 }
 
-impl Core {
-    pub(crate) fn feed_machine(&mut self) {
-        if let Some(meta) = self.restorable_start() {
-            self.restore_machine(meta);
-        }
-        self.request_digest();
-        let mut delays = false;
-        while !self.pipeline.restoring()
-            && (self.pipeline.outstanding.len() as u64) < self.config.machine_batches
-            && self.pipeline.next_index <= self.applicable()
-            && !self.prepare.is_partly_committed(self.core_applied)
-        {
-            delays = self.may_delay_apply(self.pipeline.next_index);
-            if delays || !self.queue_batch() {
-                break;
-            }
-            self.request_digest();
-        }
-        if !delays {
-            self.apply_delay.none();
-        }
-        self.pass_skips();
-        if !self.pipeline.told_restored && !self.pipeline.restoring() {
-            self.pipeline.told_restored = true;
-            self.out.restored = true;
-        }
-        // Older snapshot files are deleted only once no restore needs them (S6 snapshot before log).
-        if let Some(meta) = self.prune.take_if(|meta| !self.pipeline.restores_below(meta.index)) {
-            self.out.prune = Some(meta);
-        }
-        let applied = self.pipeline.applied;
-        while self.versions.get(1).is_some_and(|(index, _)| *index <= applied) {
-            self.versions.pop_front();
-        }
-        // Keep in memory the entries that raft still needs, plus a bounded tail for slightly lagging
-        // followers and the state machine. A slow or hung state machine gets the rest from disk (S14 two
-        // applied cursors).
-        let free = self.raw.raft.raft_log.persisted.min(self.core_applied);
-        self.raw.mut_store().evict(free, self.config.tail_bytes);
-    }
+fn is_with_machine(requests: &Requests, request: u64) -> bool {
+    let pending = requests.pending.get(request);
+    pending.is_some_and(|pending| matches!(pending.state, RequestState::Appended { committed: true, .. }))
+}
 
+impl ApplyPipeline {
     /// Takes the snapshot to start the state machine from, unless the application does not support its
     /// version (S22 versions).
-    fn restorable_start(&mut self) -> Option<Arc<SnapshotMeta>> {
-        let known = self.pipeline.start_from.as_ref().is_some_and(|meta| self.can_restore(meta));
-        self.pipeline.start_from.take_if(|_| known)
+    fn restorable_start(&mut self, local: &Local) -> Option<Arc<SnapshotMeta>> {
+        let known = self.start_from.as_ref().is_some_and(|meta| can_restore(local, meta));
+        self.start_from.take_if(|_| known)
     }
 
     /// Lets the machine restore a received snapshot, if it can.
-    pub(crate) fn restore_received(&mut self, meta: &Arc<SnapshotMeta>) {
-        match self.can_restore(meta) {
-            true => self.restore_machine(Arc::clone(meta)),
-            false => self.pipeline.pass_over(Arc::clone(meta)),
+    pub(crate) fn restore_received(&mut self, local: &Local, out: &mut Actions, meta: &Arc<SnapshotMeta>) {
+        match can_restore(local, meta) {
+            true => self.restore_machine(out, Arc::clone(meta)),
+            false => self.pass_over(Arc::clone(meta)),
         }
     }
 
-    pub(crate) fn restore_machine(&mut self, meta: Arc<SnapshotMeta>) {
+    pub(crate) fn restore_machine(&mut self, out: &mut Actions, meta: Arc<SnapshotMeta>) {
         let (index, term, size) = (meta.index, meta.term, meta.state_size());
-        let id = self.pipeline.restore(meta);
-        self.out.machine.push(MachineRequest::Restore { id, index, term, path: Default::default(), size });
+        let id = self.restore(meta);
+        out.machine.push(MachineRequest::Restore { id, index, term, path: Default::default(), size });
     }
 
-    /// Returns the snapshot for this restore request, while the request is outstanding. Its file is kept
-    /// until then (S6 snapshot before log).
-    pub fn snapshot_to_restore(&self, request: u64) -> Option<Arc<SnapshotMeta>> {
-        self.pipeline.outstanding.iter().find_map(|o| match o {
+    pub(crate) fn snapshot_to_restore(&self, request: u64) -> Option<Arc<SnapshotMeta>> {
+        self.outstanding.iter().find_map(|o| match o {
             Outstanding::Restore { id, meta } if *id == request => Some(Arc::clone(meta)),
             _ => None,
         })
@@ -300,186 +304,130 @@ impl Core {
 
     /// Makes one batch from memory, or asks the log reader for entries. Returns false when the next
     /// batch has to wait.
-    fn queue_batch(&mut self) -> bool {
-        let low = self.pipeline.next_index;
-        let high = self.applicable().min(self.checks.due_index().unwrap_or(u64::MAX));
+    fn queue_batch(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        requests: &mut Requests,
+        out: &mut Actions,
+        high: u64,
+        is_unlimited: bool,
+    ) -> Result<bool, Error> {
+        let low = self.next_index;
         let mut batch = BatchBuilder {
-            proposer: (self.id, self.start),
-            max_entries: self.config.machine_batch_entries,
-            // Rewriting may have made a prepared batch larger, and it should still arrive in one piece.
-            max_bytes: if self.prepare.has_accepted_from(low) { u64::MAX } else { self.config.machine_batch_bytes },
-            verify_results_after: self.cluster.verify_results_after,
+            proposer: (local.id, local.start),
+            max_entries: local.config.machine_batch_entries,
+            max_bytes: if is_unlimited { u64::MAX } else { local.config.machine_batch_bytes },
+            verify_results_after: local.cluster.verify_results_after,
             sessions: &mut self.sessions,
-            own_session: self.requests.own.session,
-            applied_before: self.pipeline.applied_before,
-            cluster: &self.cluster,
-            result: BatchResult {
-                batch: ApplyBatch::with_capacity(self.pipeline.last_batch),
-                ..BatchResult::default()
-            },
+            own_session: requests.own.session,
+            applied_before: self.applied_before,
+            cluster: &local.cluster,
+            result: BatchResult { batch: ApplyBatch::with_capacity(self.last_batch), ..BatchResult::default() },
         };
-        if self.raw.store().first_cached() <= low {
-            let requests = &self.requests.pending;
-            let token_of = |request: u64| requests.get(request).map(|p| p.token);
-            self.raw.store().for_each_in_chunk(low, high, |chunk, at| batch.add(chunk, at, token_of));
+        if consensus.log().first_cached() <= low {
+            let token_of = |request: u64| requests.pending.get(request).map(|p| p.token);
+            consensus.log().for_each_in_chunk(low, high, |chunk, at| batch.add(chunk, at, token_of));
         } else {
-            let fetched = Arc::clone(&self.pipeline.fetched);
+            let fetched = Arc::clone(&self.fetched);
             let Ok(from) = fetched.binary_search_by_key(&low, |e| e.index) else {
-                self.pipeline.fetched = Arc::default();
-                if self.pipeline.fetching.is_none() {
-                    let id = self.pipeline.next_fetch();
-                    self.pipeline.fetching = Some(id);
-                    let high = high.saturating_add(1).min(self.raw.store().first_cached().max(low.saturating_add(1)));
-                    self.out.fetches.push(Fetch { id, low, high, max_bytes: self.config.machine_batch_bytes });
+                self.fetched = Arc::default();
+                if self.fetching.is_none() {
+                    let id = self.next_fetch();
+                    self.fetching = Some(id);
+                    let high = high.saturating_add(1).min(consensus.log().first_cached().max(low.saturating_add(1)));
+                    out.fetches.push(Fetch { id, low, high, max_bytes: local.config.machine_batch_bytes });
                 }
-                return false;
+                return Ok(false);
             };
-            let requests = &self.requests.pending;
-            let token_of = |request: u64| requests.get(request).map(|p| p.token);
+            let token_of = |request: u64| requests.pending.get(request).map(|p| p.token);
             let upto = fetched.partition_point(|e| e.index <= high);
             let _ = (from..upto).all(|at| batch.add(&fetched, at, token_of));
         }
         let BatchResult { mut batch, wanted, named, decided, last, too_new, sets_version } = batch.result;
         if let Some(index) = too_new {
             // A newer release applied this entry, and the node has since been downgraded.
-            self.stop_at_newer(index);
-            return false;
+            return Err(entry_too_new(index));
         }
-        let Some((last_index, last_term)) = last else { return false };
+        let Some((last_index, last_term)) = last else { return Ok(false) };
         self.sessions.advance(last_index);
-        self.pipeline.next_index = last_index.saturating_add(1);
-        if self.pipeline.fetched.last().is_some_and(|e| e.index <= last_index) {
-            self.pipeline.fetched = Arc::default();
+        self.next_index = last_index.saturating_add(1);
+        if self.fetched.last().is_some_and(|e| e.index <= last_index) {
+            self.fetched = Arc::default();
         }
         for (index, term, request) in &wanted {
-            if let Some(pending) = self.requests.pending.get_mut(*request) {
+            if let Some(pending) = requests.pending.get_mut(*request) {
                 pending.state = RequestState::Appended { index: *index, term: *term, committed: true };
             }
         }
-        self.complete_decided(decided);
+        self.complete_decided(requests, decided);
         if batch.entries.is_empty() && !sets_version {
-            self.pipeline.outstanding.push_back(Outstanding::Skip { last_index });
-            return true;
+            self.outstanding.push_back(Outstanding::Skip { last_index });
+            return Ok(true);
         }
-        let id = self.pipeline.next_id();
-        self.pipeline.last_batch = batch.entries.len();
+        let id = self.next_id();
+        self.last_batch = batch.entries.len();
         batch.id = id;
         batch.last_index = last_index;
         batch.last_term = last_term;
         let index = batch.entries.first().map_or(last_index.saturating_add(1), |entry| entry.index);
-        if !self.config.versions.is_empty() {
-            batch.version = self.cluster.machine_version_at(index).number;
+        if !local.config.versions.is_empty() {
+            batch.version = local.cluster.machine_version_at(index).number;
         }
-        batch.format = (self.config.format > 1).then(|| self.cluster.format_at(index).number);
-        self.pipeline.outstanding.push_back(Outstanding::Apply { id, last_index, wanted, named, sets_version });
-        self.out.machine.push(MachineRequest::Apply(batch));
-        true
+        batch.format = (local.config.format > 1).then(|| local.cluster.format_at(index).number);
+        self.outstanding.push_back(Outstanding::Apply { id, last_index, wanted, named, sets_version });
+        out.machine.push(MachineRequest::Apply(batch));
+        Ok(true)
     }
 
-    pub(crate) fn machine_fetched(&mut self, id: u64, entries: Vec<Entry>) -> bool {
-        if self.pipeline.fetching != Some(id) {
-            return false;
-        }
-        self.pipeline.fetching = None;
-        if entries.first().map(|e| e.index) == Some(self.pipeline.next_index) {
-            self.pipeline.fetched = Arc::new(entries);
-        }
-        true
-    }
-
-    fn pass_skips(&mut self) {
-        while let Some(Outstanding::Skip { last_index }) = self.pipeline.outstanding.front() {
-            // A durable state machine may be ahead of the entries that are scanned for the session table.
-            self.pipeline.applied = self.pipeline.applied.max(*last_index);
-            self.result_digest.advance(*last_index);
-            self.pipeline.outstanding.pop_front();
-            self.watches.applied(Changed::Answers(&[]));
-            self.complete_applied_reads();
+    pub(crate) fn machine_fetched(&mut self, id: u64, entries: Vec<Entry>) {
+        let is_awaited = self.fetching.take_if(|fetching| *fetching == id).is_some();
+        if is_awaited && entries.first().map(|e| e.index) == Some(self.next_index) {
+            self.fetched = Arc::new(entries);
         }
     }
 
-    /// Handles a response from the state machine. An unsolicited or out-of-order response is a bug in the
-    /// state machine, and stops the node.
-    pub fn machine_answer(&mut self, answer: MachineAnswer) {
-        if self.failed.is_some() {
-            return;
-        }
-        match answer {
-            MachineAnswer::Applied { id, outcomes } => self.batch_applied(id, outcomes, false),
-            MachineAnswer::AppliedAndTold { id, outcomes } => self.batch_applied(id, outcomes, true),
-            MachineAnswer::Restored { id } => match self.pipeline.outstanding.front() {
-                Some(Outstanding::Restore { id: expected, meta }) if *expected == id => {
-                    let index = meta.index;
-                    self.pipeline.applied = index;
-                    self.pipeline.has_state = true;
-                    self.watches.applied(Changed::All);
-                    self.result_digest.restored(index, meta.result_digest);
-                    self.divergence.restored();
-                    self.pipeline.outstanding.pop_front();
-                    if self.divergence.suspect.is_some_and(|suspect| suspect <= index) {
-                        // This state came from the other nodes, which have applied the suspect command.
-                        self.clear_suspect();
-                    }
-                    self.complete_applied_reads();
-                }
-                _ => self.machine_out_of_turn(id),
-            },
-            MachineAnswer::Prepared { id, verdicts } => self.prepared(id, verdicts),
-            MachineAnswer::Wake => self.prepare.wake(),
-            MachineAnswer::StateSize(bytes) => self.state_size_reported(bytes),
-            MachineAnswer::Digested { id, digest } => match self.pipeline.outstanding.front() {
-                Some(&Outstanding::Digest { id: expected, index }) if expected == id => {
-                    self.pipeline.outstanding.pop_front();
-                    self.slice_hashed(index, digest);
-                }
-                _ => self.machine_out_of_turn(id),
-            },
-            MachineAnswer::Snapshot { id, result } => {
-                if let Err(reason) = result {
-                    self.snapshot_failed(id, reason);
-                }
-            }
-            MachineAnswer::Failed { error, index, .. } => {
-                // The failed command counts as not applied on this node, although it remains in the cluster's
-                // log.
-                self.fail(Error { committed: Committed::Unknown, ..error }.with_index(index));
-            }
-        }
-        self.pass_skips();
-        self.note_snapshot_digest();
+    /// Records that the state machine has restored a snapshot, and returns its index.
+    fn finish_restore(&mut self, id: u64) -> Result<u64, Error> {
+        let Some(Outstanding::Restore { meta, .. }) = self.take_answered(id) else {
+            return Err(out_of_turn(id));
+        };
+        (self.applied, self.has_state) = (meta.index, true);
+        self.result_digest.restored(meta.index, meta.result_digest);
+        Ok(meta.index)
     }
 
-    fn batch_applied(&mut self, id: u64, outcomes: Vec<(u64, Outcome)>, told: bool) {
-        match self.pipeline.outstanding.front() {
-            Some(Outstanding::Apply { id: expected, .. }) if *expected == id => self.machine_applied(outcomes, told),
-            _ => self.machine_out_of_turn(id),
+    /// Records that the state machine has hashed a slice, and returns its index.
+    fn finish_digest(&mut self, id: u64) -> Result<u64, Error> {
+        match self.take_answered(id) {
+            Some(Outstanding::Digest { index, .. }) => Ok(index),
+            _ => Err(out_of_turn(id)),
         }
     }
 
-    fn machine_out_of_turn(&mut self, id: u64) {
-        self.fail(Error::unknown(
-            ErrorCode::MachineFailed,
-            format!("the state machine replied to request {id} out of order; reply to each request once, in order"),
-        ));
-    }
-
-    fn machine_applied(&mut self, mut outcomes: Vec<(u64, Outcome)>, told: bool) {
-        let Some(Outstanding::Apply { last_index, wanted, named, sets_version, .. }) =
-            self.pipeline.outstanding.pop_front()
-        else {
-            return;
+    /// Records the outcomes of a batch, and completes its requests. `told` means that the state machine's side has
+    /// answered the callers itself. If the batch activates a version, returns whether the state machine rejected it.
+    fn finish_batch(
+        &mut self,
+        local: &Local,
+        snapshots: &mut Snapshots,
+        requests: &mut Requests,
+        id: u64,
+        mut outcomes: Vec<(u64, Outcome)>,
+        told: bool,
+    ) -> Result<Option<bool>, Error> {
+        let Some(Outstanding::Apply { last_index, wanted, named, sets_version, .. }) = self.take_answered(id) else {
+            return Err(out_of_turn(id));
         };
         let told = told && !sets_version;
-        self.pipeline.applied = last_index;
+        self.applied = last_index;
         // Watches differ from node to node, so they must be excluded from the comparison of outcomes.
         let changed = changed_answers(&mut outcomes);
-        self.watches.applied(changed.as_deref().map_or(Changed::All, Changed::Answers));
-        self.add_to_digest(&outcomes, last_index);
-        if sets_version {
-            self.machine_heard_version(outcomes.iter().any(|(_, outcome)| outcome.is_err()));
-        }
+        requests.watches.applied(changed.as_deref().map_or(Changed::All, Changed::Answers));
+        self.add_to_digest(local, &outcomes, last_index);
+        let rejected_version = sets_version.then(|| outcomes.iter().any(|(_, outcome)| outcome.is_err()));
         for (index, term, name) in named {
-            self.keep_outcome(index, term, name, &outcomes);
+            self.keep_outcome(snapshots, requests, index, term, name, &outcomes);
         }
         let mut outcomes = outcomes.into_iter().peekable();
         for (index, term, request) in wanted {
@@ -489,63 +437,66 @@ impl Core {
             let outcome = match outcomes.next_if(|(at, _)| *at == index) {
                 Some((_, outcome)) => outcome,
                 None if told && !known_bugs::on(Bug::AnswersTwice) => {
-                    self.forget(request);
+                    requests.forget(request);
                     continue;
                 }
                 None => Ok(Vec::new()),
             };
-            self.complete(request, applied_reply(index, term, outcome));
+            requests.complete(request, applied_reply(index, term, outcome));
         }
-        self.complete_applied_reads();
+        Ok(rejected_version)
     }
 
     /// Caches the outcome of a session command for future retries, and answers the retries that are already
     /// waiting.
-    fn keep_outcome(&mut self, index: u64, term: u64, name: CommandName, outcomes: &[(u64, Outcome)]) {
+    fn keep_outcome(
+        &mut self,
+        snapshots: &mut Snapshots,
+        requests: &mut Requests,
+        index: u64,
+        term: u64,
+        name: CommandName,
+        outcomes: &[(u64, Outcome)],
+    ) {
         // The outcome of every such command was requested, so a missing one means an empty result.
         let found = outcomes.binary_search_by_key(&index, |(at, _)| *at).ok().and_then(|at| outcomes.get(at));
         let outcome = found.map_or_else(|| Ok(Vec::new()), |(_, outcome)| outcome.clone());
         self.sessions.record_result(index, name, Some(&outcome));
-        self.snapshots.record_result(index, name, &outcome);
-        for request in self.pipeline.duplicates.remove(&index).unwrap_or_default() {
-            self.complete(request, applied_reply(index, term, outcome.clone()));
+        snapshots.record_result(index, name, &outcome);
+        for request in self.duplicates.remove(&index).unwrap_or_default() {
+            requests.complete(request, applied_reply(index, term, outcome.clone()));
         }
     }
 
-    fn is_with_machine(&self, request: u64) -> bool {
-        let pending = self.requests.pending.get(request);
-        pending.is_some_and(|pending| matches!(pending.state, RequestState::Appended { committed: true, .. }))
-    }
-
     /// Answers the requests that the table of sessions has decided.
-    fn complete_decided(&mut self, decided: Vec<DecidedRequest>) {
+    fn complete_decided(&mut self, requests: &mut Requests, decided: Vec<DecidedRequest>) {
         for DecidedRequest { request, index, term, how } in decided {
             let result = match how {
-                SessionDecision::Opened(session) if self.own_session_opened(request, session) => continue,
+                SessionDecision::Opened(session) if requests.own_session_opened(request, session) => continue,
                 SessionDecision::Opened(session) => Ok(Reply::Session(session)),
                 SessionDecision::Closed => Ok(Reply::Done),
                 // This node retried its command, but an earlier entry has already passed it to the state
                 // machine, which will respond.
-                SessionDecision::Passed(SessionVerdict::Again(_)) if self.is_with_machine(request) => continue,
+                SessionDecision::Passed(SessionVerdict::Again(_)) if is_with_machine(requests, request) => continue,
                 SessionDecision::Passed(SessionVerdict::Again(EarlierApply::Pending { index: before })) => {
                     // The command is on its way to the state machine, so it counts as committed, as it does
                     // for the original request.
-                    if let Some(pending) = self.requests.pending.get_mut(request) {
+                    if let Some(pending) = requests.pending.get_mut(request) {
                         pending.state = RequestState::Appended { index, term, committed: true };
                     }
-                    self.pipeline.duplicates.entry(before).or_default().push(request);
+                    self.duplicates.entry(before).or_default().push(request);
                     continue;
                 }
                 SessionDecision::Passed(verdict) => not_applied_reply(index, verdict),
             };
-            self.complete(request, result);
+            requests.complete(request, result);
         }
     }
 
     /// Adds the outcomes to the digest that nodes compare (S17 divergence). A raised exception always counts;
     /// returned bytes count only if the cluster verifies results.
-    fn add_to_digest(&mut self, outcomes: &[(u64, Outcome)], last_index: u64) {
-        let verified = verified_after(self.cluster.verify_results_after);
+    fn add_to_digest(&mut self, local: &Local, outcomes: &[(u64, Outcome)], last_index: u64) {
+        let verified = verified_after(local.cluster.verify_results_after);
         for (index, outcome) in outcomes.iter().filter(|(index, _)| *index <= last_index) {
             match outcome {
                 Err(_) => self.result_digest.add(*index, result_digest::digest(Err(()))),
@@ -555,6 +506,136 @@ impl Core {
         }
         self.result_digest.advance(last_index);
     }
+}
+
+impl Core {
+    pub(crate) fn feed_machine(&mut self) {
+        if let Some(meta) = self.pipeline.restorable_start(&self.local) {
+            self.pipeline.restore_machine(&mut self.out, meta);
+        }
+        self.request_digest();
+        let mut delays = false;
+        while !self.pipeline.restoring()
+            && (self.pipeline.outstanding.len() as u64) < self.local.config.machine_batches
+            && self.pipeline.next_index <= self.applicable()
+            && !self.prepare.is_partly_committed(self.local.core_applied)
+        {
+            delays =
+                self.pipeline.may_delay_apply(&self.local, &self.consensus, &self.requests, self.pipeline.next_index);
+            if delays {
+                break;
+            }
+            let high = self.applicable().min(self.checks.due_index().unwrap_or(u64::MAX));
+            // Rewriting may have made a prepared batch larger, and it should still arrive in one piece.
+            let is_unlimited = self.prepare.has_accepted_from(self.pipeline.next_index);
+            let Core { local, consensus, pipeline, requests, out, .. } = self;
+            let queued = pipeline.queue_batch(local, consensus, requests, out, high, is_unlimited);
+            if !matches!(queued, Ok(true)) {
+                self.stop_on_error(queued.map(drop));
+                break;
+            }
+            self.request_digest();
+        }
+        if !delays {
+            self.pipeline.delay.none();
+        }
+        self.pass_skips();
+        if !self.pipeline.told_restored && !self.pipeline.restoring() {
+            self.pipeline.told_restored = true;
+            self.out.restored = true;
+        }
+        // Older snapshot files are deleted only once no restore needs them (S6 snapshot before log).
+        if let Some(meta) = self.snapshots.prune.take_if(|meta| !self.pipeline.restores_below(meta.index)) {
+            self.out.prune = Some(meta);
+        }
+        let applied = self.pipeline.applied;
+        while self.local.cluster_history.get(1).is_some_and(|(index, _)| *index <= applied) {
+            self.local.cluster_history.pop_front();
+        }
+        // Keep in memory the entries that raft still needs, plus a bounded tail for slightly lagging
+        // followers and the state machine. A slow or hung state machine gets the rest from disk (S14 two
+        // applied cursors).
+        let free = self.consensus.persisted_index().min(self.local.core_applied);
+        self.consensus.log_mut().evict(free, self.local.config.tail_bytes);
+    }
+
+    /// Returns the snapshot for this restore request, while the request is outstanding. Its file is kept
+    /// until then (S6 snapshot before log).
+    pub fn snapshot_to_restore(&self, request: u64) -> Option<Arc<SnapshotMeta>> {
+        self.pipeline.snapshot_to_restore(request)
+    }
+
+    fn pass_skips(&mut self) {
+        while let Some(Outstanding::Skip { last_index }) = self.pipeline.outstanding.front() {
+            // A durable state machine may be ahead of the entries that are scanned for the session table.
+            self.pipeline.applied = self.pipeline.applied.max(*last_index);
+            self.pipeline.result_digest.advance(*last_index);
+            self.pipeline.outstanding.pop_front();
+            self.requests.watches.applied(Changed::Answers(&[]));
+            self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
+        }
+    }
+
+    /// Handles a response from the state machine. An unsolicited or out-of-order response is a bug in the
+    /// state machine, and stops the node.
+    pub fn machine_answer(&mut self, answer: MachineAnswer) {
+        if self.local.failed.is_some() {
+            return;
+        }
+        let is_told = matches!(answer, MachineAnswer::AppliedAndTold { .. });
+        let result = match answer {
+            MachineAnswer::Applied { id, outcomes } | MachineAnswer::AppliedAndTold { id, outcomes } => {
+                let Core { local, pipeline, snapshots, requests, .. } = self;
+                let finished = pipeline.finish_batch(local, snapshots, requests, id, outcomes, is_told);
+                finished.map(|rejected_version| {
+                    if let Some(rejected) = rejected_version {
+                        self.program.machine_heard_version(rejected);
+                    }
+                    self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
+                })
+            }
+            MachineAnswer::Restored { id } => self.pipeline.finish_restore(id).map(|index| {
+                self.requests.watches.applied(Changed::All);
+                self.divergence.restored();
+                if self.pipeline.suspect.is_some_and(|suspect| suspect <= index) {
+                    // This state came from the other nodes, which have applied the suspect command.
+                    self.clear_suspect();
+                }
+                self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
+            }),
+            MachineAnswer::Digested { id, digest } => {
+                self.pipeline.finish_digest(id).map(|at| self.slice_hashed(at, digest))
+            }
+            MachineAnswer::Prepared { id, verdicts } => self.prepare.prepared(id, verdicts),
+            MachineAnswer::Wake => {
+                self.prepare.wake();
+                Ok(())
+            }
+            MachineAnswer::StateSize(bytes) => {
+                let before = self.pipeline.state_size.replace(bytes).unwrap_or(bytes);
+                self.prepare.state_grew(bytes.saturating_sub(before));
+                Ok(())
+            }
+            MachineAnswer::Snapshot { id, result } => {
+                if let Err(reason) = result {
+                    self.snapshot_failed(id, reason);
+                }
+                Ok(())
+            }
+            // The failed command counts as not applied on this node, although it remains in the cluster's log.
+            MachineAnswer::Failed { error, index, .. } => {
+                Err(Error { committed: Committed::Unknown, ..error }.with_index(index))
+            }
+        };
+        self.stop_on_error(result);
+        self.pass_skips();
+        self.snapshots.note_snapshot_digest(&self.pipeline);
+    }
+}
+
+fn out_of_turn(id: u64) -> Error {
+    let text = format!("the state machine replied to request {id} out of order; reply to each request once, in order");
+    Error::unknown(ErrorCode::MachineFailed, text)
 }
 
 /// Removes the outcome at index 0, and returns the query numbers that it lists. `None` means that every query

@@ -21,11 +21,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::digest_notes::DigestPoint;
 use super::restart::{majority, remedy};
 use super::result_digest::ResultDigest;
+use crate::apply::pipeline::ApplyPipeline;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::peers::languages::languages;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::status::Event;
 use crate::types::wire::{DigestAnswer, DigestMark, DigestReport};
-use crate::{Core, Micros, Outbound, PeerMessage};
+use crate::{Actions, Core, Micros, Outbound, PeerMessage};
 
 /// The maximum number of sums, and of listed outcomes, in one report.
 const MARKS: usize = 256;
@@ -98,15 +103,14 @@ pub(crate) struct Divergence {
     leader_gap_after: Option<u64>,
     /// Identifies the state whose outcomes are reported. It changes on each start and each restore.
     state: u64,
-    /// The command at which this node diverged when it ran before. It is set until the command's
-    /// new outcome has been compared.
-    pub(crate) suspect: Option<u64>,
+    /// The applied index at which result digest notes were last written.
+    pub(super) notes_upto: u64,
 }
 
 impl Divergence {
     /// `start` is a random number, chosen at each start.
-    pub fn new(start: u64, suspect: Option<u64>) -> Self {
-        Divergence { state: start.max(1), suspect, ..Divergence::default() }
+    pub fn new(start: u64) -> Self {
+        Divergence { state: start.max(1), ..Divergence::default() }
     }
 
     /// Records that the state machine's state was replaced.
@@ -152,66 +156,88 @@ impl Divergence {
     }
 }
 
+/// A conclusion about this node's own state.
+pub(crate) enum Judgement {
+    /// Its outcome for the command at this index differs from the majority's.
+    Diverged { index: u64, reason: &'static str },
+    /// Its outcome for the suspect command is the majority's this time.
+    Cleared,
+}
+
 fn to_wire(mark: &DigestPoint) -> DigestMark {
     DigestMark { index: mark.index, sum: mark.sum }
 }
 
-impl Core {
-    /// As a follower: reports what was applied here since the leader last compared.
-    pub(crate) fn tick_divergence(&mut self) {
-        if self.is_leader() {
-            return self.judge_divergence();
-        }
-        let (term, leader) = (self.raw.raft.term, self.leader_id());
-        if leader == 0 || !self.listens_to(leader) {
-            return;
-        }
-        if self.divergence.leader_term != term {
-            self.divergence.leader_term = term;
-            (self.divergence.listed_upto, self.divergence.leader_gap_after) = (0, None);
-            let again = self.outcomes_window.saturating_mul(WINDOWS_AGAIN);
-            let from =
-                self.result_digest.applied().saturating_sub(again).min(self.divergence.suspect.unwrap_or(u64::MAX));
-            self.divergence.upto = self.result_digest.window_start(from).saturating_sub(1);
-        }
-        if let Some(report) = self.divergence.next_report(&self.result_digest) {
-            self.send_digest_report(leader, report);
-        }
-    }
+fn send_digest_report(out: &mut Actions, to: NodeId, report: DigestReport) {
+    out.messages.push(Outbound { to, body: PeerMessage::DigestReport(report) });
+}
 
-    fn send_digest_report(&mut self, to: NodeId, report: DigestReport) {
-        self.out.messages.push(Outbound { to, body: PeerMessage::DigestReport(report) });
+impl Divergence {
+    /// As a follower: reports what was applied here since the leader last compared.
+    pub(crate) fn report_outcomes(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        out: &mut Actions,
+    ) -> Option<Judgement> {
+        if consensus.is_leader() {
+            return self.judge_divergence(local, consensus, out);
+        }
+        let (term, leader) = (consensus.term(), consensus.leader_id());
+        if leader == 0 || !peers.listens_to(local, consensus, leader) {
+            return None;
+        }
+        if self.leader_term != term {
+            self.leader_term = term;
+            (self.listed_upto, self.leader_gap_after) = (0, None);
+            let again = local.config.outcomes_window.max(1).saturating_mul(WINDOWS_AGAIN);
+            let from = pipeline.result_digest.applied().saturating_sub(again).min(pipeline.suspect.unwrap_or(u64::MAX));
+            self.upto = pipeline.result_digest.window_start(from).saturating_sub(1);
+        }
+        if let Some(report) = self.next_report(&pipeline.result_digest) {
+            send_digest_report(out, leader, report);
+        }
+        None
     }
 
     /// As a leader: compares a peer's sums with this node's own. Reports from another term are ignored. Sums
     /// for entries that are not applied here yet are skipped, and will be resent.
-    pub fn receive_digest_report(&mut self, from: NodeId, report: &DigestReport) {
-        self.note_heard_from(from);
-        let term = self.raw.raft.term;
-        if self.failed.is_some() || !self.listens_to(from) || !self.is_leader() || report.term != term {
-            return;
+    fn compare_report(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        out: &mut Actions,
+        from: NodeId,
+        report: &DigestReport,
+    ) -> Option<Judgement> {
+        let term = consensus.term();
+        if !consensus.is_leader() || report.term != term {
+            return None;
         }
-        if self.divergence.term != term {
-            self.divergence.term = term;
-            self.divergence.peers.clear();
+        if self.term != term {
+            self.term = term;
+            self.peers.clear();
         }
-        let known = self.divergence.peers.get(&from).copied().filter(|known| known.state == report.state);
+        let known = self.peers.get(&from).copied().filter(|known| known.state == report.state);
         let mut compared = known.unwrap_or(Compared { state: report.state, ..Compared::default() });
         let mut answer = DigestAnswer {
             term,
             state: report.state,
-            listed_upto: Some(report.outcomes_upto.min(self.result_digest.applied())),
-            gap_after: self.result_digest.gap_after(),
+            listed_upto: Some(report.outcomes_upto.min(pipeline.result_digest.applied())),
+            gap_after: pipeline.result_digest.gap_after(),
             ..Default::default()
         };
-        compared.compare_listed(report, &self.result_digest, self.cluster.repair_index(), self.now);
+        compared.compare_listed(report, &pipeline.result_digest, local.cluster.repair_index(), local.now);
         for mark in report.sums.iter().take(MARKS) {
-            if mark.index > self.result_digest.applied() || mark.index < compared.upto {
+            if mark.index > pipeline.result_digest.applied() || mark.index < compared.upto {
                 continue;
             }
-            match self.result_digest.sum_at(mark.index).filter(|_| mark.index >= self.cluster.repair_index()) {
+            match pipeline.result_digest.sum_at(mark.index).filter(|_| mark.index >= local.cluster.repair_index()) {
                 Some(ours) if ours == mark.sum => {
-                    let start = self.result_digest.window_start(mark.index);
+                    let start = pipeline.result_digest.window_start(mark.index);
                     if compared.differs.is_some_and(|d| start <= d.index && d.index <= mark.index) {
                         // The peer has started again, and its command had the same outcome this
                         // time.
@@ -223,16 +249,16 @@ impl Core {
                     compared.upto = mark.index;
                 }
                 Some(_) if report.details_for == mark.index => {
-                    let limit = usize::try_from(self.outcomes_window).unwrap_or(usize::MAX);
+                    let limit = usize::try_from(local.config.outcomes_window.max(1)).unwrap_or(usize::MAX);
                     let mut details: Vec<DigestPoint> =
                         report.details.iter().take(limit).map(|m| DigestPoint { index: m.index, sum: m.sum }).collect();
                     details.sort_unstable_by_key(|mark| mark.index);
                     let (known_from, index) =
-                        self.result_digest.first_difference(mark.index, report.details_from, &details);
+                        pipeline.result_digest.first_difference(mark.index, report.details_from, &details);
                     if compared.upto == 0 {
                         compared.from = known_from;
                     }
-                    let found = Difference { index, since: self.now, told: false, settled: false };
+                    let found = Difference { index, since: local.now, told: false, settled: false };
                     compared.differs.get_or_insert(found);
                     break;
                 }
@@ -249,30 +275,30 @@ impl Core {
             }
         }
         answer.upto = compared.upto;
-        self.divergence.peers.insert(from, compared);
-        self.judge_divergence();
-        if self.failed.is_some() {
-            return;
+        self.peers.insert(from, compared);
+        if let Some(judgement) = self.judge_divergence(local, consensus, out) {
+            return Some(judgement);
         }
-        let differs = self.divergence.peers.get(&from).and_then(|peer| peer.differs);
+        let differs = self.peers.get(&from).and_then(|peer| peer.differs);
         answer.diverged_at = differs.filter(|differs| differs.told).map_or(0, |differs| differs.index);
-        self.out.messages.push(Outbound { to: from, body: PeerMessage::DigestAnswer(answer) });
+        out.messages.push(Outbound { to: from, body: PeerMessage::DigestAnswer(answer) });
+        None
     }
 
     /// As a leader: decides whether this node or its peers diverged. The majority of the voters decides,
     /// separately for each command, so members that diverged at different commands do not outvote the leader.
-    fn judge_divergence(&mut self) {
-        if self.divergence.term != self.raw.raft.term || self.divergence.peers.values().all(|p| p.differs.is_none()) {
-            return;
+    fn judge_divergence(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions) -> Option<Judgement> {
+        if self.term != consensus.term() || self.peers.values().all(|p| p.differs.is_none()) {
+            return None;
         }
-        let cluster = std::sync::Arc::clone(&self.cluster);
-        self.divergence.peers.retain(|id, _| cluster.member(*id).is_some());
+        let cluster = std::sync::Arc::clone(&local.cluster);
+        self.peers.retain(|id, _| cluster.member(*id).is_some());
         let halves = [&cluster.voters, &cluster.voters_outgoing];
-        let patience = u64::try_from(self.config.election_timeout().as_micros()).unwrap_or(u64::MAX).saturating_mul(2);
-        let found = self.divergence.peers.values().filter_map(|peer| peer.differs);
+        let patience = u64::try_from(local.config.election_timeout().as_micros()).unwrap_or(u64::MAX).saturating_mul(2);
+        let found = self.peers.values().filter_map(|peer| peer.differs);
         let indexes: BTreeSet<u64> = found.filter(|differs| !differs.settled).map(|differs| differs.index).collect();
         for index in indexes {
-            let peers = &self.divergence.peers;
+            let peers = &self.peers;
             // If it is unknown whether a voter agreed at this index, judge it by its later state, which
             // differs from the leader's.
             let objects = |voter: &NodeId| {
@@ -280,46 +306,53 @@ impl Core {
                 peer.and_then(|peer| peer.differs).is_some_and(|differs| !differs.settled)
             };
             if halves.iter().any(|half| majority(half, objects)) {
-                self.step_down();
-                return self.diverged(
-                    index,
-                    "this node was the leader, and a majority of the voters computed a different outcome",
-                );
+                let reason = "this node was the leader, and a majority of the voters computed a different outcome";
+                return Some(Judgement::Diverged { index, reason });
             }
-            let agrees = |voter: &NodeId| *voter == self.id || peers.get(voter).is_some_and(|p| p.agrees_at(index));
+            let agrees = |voter: &NodeId| *voter == local.id || peers.get(voter).is_some_and(|p| p.agrees_at(index));
             let settled = halves.iter().all(|half| half.is_empty() || majority(half, agrees));
-            for (node_id, peer) in &mut self.divergence.peers {
+            for (node_id, peer) in &mut self.peers {
                 let Some(differs) = peer.differs.as_mut().filter(|differs| differs.index == index) else { continue };
                 differs.settled |= settled;
-                if !differs.told && (settled || self.now.saturating_sub(differs.since) > patience) {
+                if !differs.told && (settled || local.now.saturating_sub(differs.since) > patience) {
                     differs.told = true;
-                    self.out.events.push(Event::StateDiverged { node_id: *node_id, index });
+                    out.events.push(Event::StateDiverged { node_id: *node_id, index });
                 }
             }
         }
+        None
     }
 
     /// As a follower: handles the leader's response, which says how far it has compared, which details it
     /// needs, and whether this node is in the minority.
-    pub fn receive_digest_answer(&mut self, from: NodeId, answer: &DigestAnswer) {
-        self.note_heard_from(from);
-        let term = self.raw.raft.term;
-        let ours = answer.term == term && from == self.leader_id() && !self.is_leader();
+    fn follow_answer(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        out: &mut Actions,
+        from: NodeId,
+        answer: &DigestAnswer,
+    ) -> Option<Judgement> {
+        let term = consensus.term();
+        let ours = answer.term == term && from == consensus.leader_id() && !consensus.is_leader();
         // Trust a response from a release that does not identify the state.
-        let state = self.divergence.state;
-        if self.failed.is_some() || !self.listens_to(from) || !ours || ![0, state].contains(&answer.state) {
-            return;
+        let state = self.state;
+        if !ours || ![0, state].contains(&answer.state) {
+            return None;
         }
-        self.divergence.upto = self.divergence.upto.max(answer.upto.min(self.result_digest.applied()));
+        self.upto = self.upto.max(answer.upto.min(pipeline.result_digest.applied()));
         // A leader on an older release compares no listed outcomes, so it is sent no more of them.
-        self.divergence.listed_upto = self.divergence.listed_upto.max(answer.listed_upto.unwrap_or(u64::MAX));
-        self.divergence.leader_gap_after = answer.gap_after;
-        let unlisted = self.divergence.unlisted(&self.result_digest);
-        let compared_upto = unlisted.map_or(self.divergence.upto, |(after, _)| after.min(self.divergence.upto));
-        if answer.diverged_at > self.cluster.repair_index() {
-            self.diverged(answer.diverged_at, "a majority of the voters computed a different outcome");
-        } else if let Some(sum) = self.result_digest.sum_at(answer.details_for).filter(|_| answer.details_for != 0) {
-            let (details_from, details) = self.result_digest.details(answer.details_for);
+        self.listed_upto = self.listed_upto.max(answer.listed_upto.unwrap_or(u64::MAX));
+        self.leader_gap_after = answer.gap_after;
+        let unlisted = self.unlisted(&pipeline.result_digest);
+        let compared_upto = unlisted.map_or(self.upto, |(after, _)| after.min(self.upto));
+        if answer.diverged_at > local.cluster.repair_index() {
+            let reason = "a majority of the voters computed a different outcome";
+            return Some(Judgement::Diverged { index: answer.diverged_at, reason });
+        }
+        if let Some(sum) = pipeline.result_digest.sum_at(answer.details_for).filter(|_| answer.details_for != 0) {
+            let (details_from, details) = pipeline.result_digest.details(answer.details_for);
             let report = DigestReport {
                 term,
                 sums: vec![DigestMark { index: answer.details_for, sum }],
@@ -329,21 +362,45 @@ impl Core {
                 state,
                 ..Default::default()
             };
-            self.send_digest_report(from, report);
-        } else if self.divergence.suspect.is_some_and(|index| index <= compared_upto) {
-            self.clear_suspect();
+            send_digest_report(out, from, report);
+            return None;
+        }
+        pipeline.suspect.filter(|index| *index <= compared_upto).map(|_| Judgement::Cleared)
+    }
+}
+
+impl Core {
+    pub fn receive_digest_report(&mut self, from: NodeId, report: &DigestReport) {
+        if self.hears(from) {
+            let Core { local, consensus, pipeline, divergence, out, .. } = self;
+            let judgement = divergence.compare_report(local, consensus, pipeline, out, from, report);
+            self.follow_judgement(judgement);
         }
     }
 
-    fn diverged(&mut self, index: u64, what: &str) {
-        self.out.events.push(Event::StateDiverged { node_id: self.id, index });
-        let languages = self.languages().map_or_else(String::new, |them| {
+    pub fn receive_digest_answer(&mut self, from: NodeId, answer: &DigestAnswer) {
+        if self.hears(from) {
+            let Core { local, consensus, pipeline, divergence, out, .. } = self;
+            let judgement = divergence.follow_answer(local, consensus, pipeline, out, from, answer);
+            self.follow_judgement(judgement);
+        }
+    }
+
+    pub(crate) fn follow_judgement(&mut self, judgement: Option<Judgement>) {
+        let (index, reason) = match judgement {
+            Some(Judgement::Diverged { index, reason }) => (index, reason),
+            Some(Judgement::Cleared) => return self.clear_suspect(),
+            None => return,
+        };
+        self.consensus.step_down();
+        self.out.events.push(Event::StateDiverged { node_id: self.local.id, index });
+        let languages = languages(&self.local, &self.peers).map_or_else(String::new, |them| {
             format!(". A possible cause is that {them}: start all members with the same version")
         });
         let text = format!(
-            "{what} for the command at index {index}, so this node's state has diverged. Find out why `apply` \
+            "{reason} for the command at index {index}, so this node's state has diverged. Find out why `apply` \
              is not deterministic (time, randomness, a file, a version), then {}{languages}",
-            remedy(index, self.snapshot_index(), self.pipeline.is_durable())
+            remedy(index, self.consensus.snapshot_index(), self.pipeline.is_durable())
         );
         self.fail(Error::new(ErrorCode::StateDiverged, Committed::Unknown, text).with_index(index));
     }

@@ -119,7 +119,7 @@ fn s17_who_does_not_answer_in_time_is_not_waited_for() {
     let report = DigestReport { term: 3, sums: sums.clone(), ..DigestReport::default() };
     assert_eq!(answered(&mut core, &report).unwrap().details_for, 10);
     let details = DigestReport { details_for: 10, details_from: 0, details: sums, ..report };
-    let patience = u64::try_from(core.config.election_timeout().as_micros()).unwrap() * 2;
+    let patience = u64::try_from(core.local.config.election_timeout().as_micros()).unwrap() * 2;
     for (now, diverged_at) in [(1000, 0), (1000 + patience, 0), (1001 + patience, 10)] {
         core.begin_turn(now, 1);
         assert_eq!(answered(&mut core, &details).unwrap().diverged_at, diverged_at, "{now}");
@@ -150,7 +150,7 @@ fn s17_members_that_went_wrong_at_different_commands_make_no_minority_of_their_l
     let mut core = leading();
     assert_eq!(differs_at(&mut core, 2, 8, 1).unwrap().diverged_at, 0, "nobody else has spoken");
     assert_eq!(differs_at(&mut core, 3, 10, 1).unwrap().diverged_at, 0, "one against one");
-    assert!(core.failed.is_none());
+    assert!(core.local.failed.is_none());
     core.tick();
     assert_eq!(differs_at(&mut core, 2, 8, 1).unwrap().diverged_at, 8, "the leader and node 3 came to the same there");
     // Members that went wrong at the same command are the majority.
@@ -158,7 +158,10 @@ fn s17_members_that_went_wrong_at_different_commands_make_no_minority_of_their_l
     differs_at(&mut core, 2, 8, 1);
     core.receive_digest_report(3, &DigestReport { term: 3, ..DigestReport::default() });
     assert!(differs_at(&mut core, 3, 8, 1).is_none());
-    assert_eq!(core.failed.as_ref().map(|error| (error.code, error.index)), Some((ErrorCode::StateDiverged, Some(8))));
+    assert_eq!(
+        core.local.failed.as_ref().map(|error| (error.code, error.index)),
+        Some((ErrorCode::StateDiverged, Some(8)))
+    );
 }
 
 #[test]
@@ -178,6 +181,6 @@ fn s17_what_a_member_came_to_before_a_start_or_a_restore_says_nothing_of_what_it
     let ours = core.divergence.state;
     for (state, stops) in [(ours ^ 1, false), (ours, true)] {
         core.receive_digest_answer(2, &DigestAnswer { term: 3, diverged_at: 5, state, ..DigestAnswer::default() });
-        assert_eq!(core.failed.is_some(), stops);
+        assert_eq!(core.local.failed.is_some(), stops);
     }
 }

@@ -6,7 +6,9 @@
 //! machine's current state: they make no claim about entries after their end, and at startup they are durably
 //! truncated to the state machine's starting index before it receives anything.
 
-use crate::Core;
+use crate::apply::pipeline::ApplyPipeline;
+use crate::divergence::compare::Divergence;
+use crate::{Actions, Core};
 
 /// The number of bytes that a node's directory has for the notes.
 pub const MAX_NOTES: usize = 4088;
@@ -46,18 +48,26 @@ pub fn noted_applied(notes: &[u8]) -> u64 {
     DigestNotes::decode(notes).applied
 }
 
+impl ApplyPipeline {
+    pub(crate) fn digest_notes(&self) -> Option<Vec<u8>> {
+        self.is_durable().then(|| self.result_digest.notes().encode())
+    }
+}
+
+impl Divergence {
+    pub(crate) fn write_notes(&mut self, pipeline: &ApplyPipeline, out: &mut Actions) {
+        let applied = pipeline.result_digest.applied();
+        if self.notes_upto != applied {
+            self.notes_upto = applied;
+            out.digest_notes = pipeline.digest_notes();
+        }
+    }
+}
+
 impl Core {
     /// Returns the notes to be kept for the next start, or `None` for a machine that starts empty.
     pub fn digest_notes(&self) -> Option<Vec<u8>> {
-        self.pipeline.is_durable().then(|| self.result_digest.notes().encode())
-    }
-
-    pub(crate) fn tick_digest_notes(&mut self) {
-        let applied = self.result_digest.applied();
-        if self.notes_upto != applied {
-            self.notes_upto = applied;
-            self.out.digest_notes = self.digest_notes();
-        }
+        self.pipeline.digest_notes()
     }
 }
 

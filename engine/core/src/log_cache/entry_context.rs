@@ -116,6 +116,53 @@ impl EntryKind {
         })
     }
 
+    /// The name under which `raftify_cli debug entries` shows it.
+    pub fn name(self) -> &'static str {
+        match self {
+            EntryKind::Command | EntryKind::CommandInSession => "command",
+            EntryKind::Founding => "founding",
+            EntryKind::RecordDirectory => "record_directory",
+            EntryKind::ReserveId => "reserve_id",
+            EntryKind::ChangeMembers => "change_members",
+            EntryKind::TransferLeader => "transfer_leader",
+            EntryKind::OpenSession => "open_session",
+            EntryKind::CloseSession => "close_session",
+            EntryKind::SetVersion => "set_version",
+            EntryKind::SetFormat => "set_format",
+            EntryKind::Rejection => "rejection",
+            EntryKind::SetQuota => "set_quota",
+            EntryKind::Repair => "repair",
+            EntryKind::RollCall => "roll_call",
+            EntryKind::Slice => "check_slice",
+            EntryKind::CheckReport => "check_report",
+            EntryKind::Verify => "verify",
+        }
+    }
+
+    /// Whether a leader appends proposals of this kind as they come, many at a time.
+    pub fn is_batched(self) -> bool {
+        (self.is_of_machine() && self != EntryKind::Rejection) || self == EntryKind::ReserveId
+    }
+
+    /// Whether it may be appended while a batch is being prepared (S27, prepare step).
+    pub fn keeps_state(self) -> bool {
+        matches!(
+            self,
+            EntryKind::RollCall
+                | EntryKind::RecordDirectory
+                | EntryKind::ReserveId
+                | EntryKind::SetQuota
+                | EntryKind::Slice
+                | EntryKind::CheckReport
+                | EntryKind::Verify
+        )
+    }
+
+    /// Whether a recovered cluster keeps it (S23, rebuilt clusters). The other kinds describe the lost members.
+    pub fn survives_recovery(self) -> bool {
+        self.is_of_machine() || matches!(self, EntryKind::SetVersion | EntryKind::SetFormat | EntryKind::SetQuota)
+    }
+
     /// Whether the entry takes effect in order with the state machine's commands, rather than earlier in the
     /// core like a membership change.
     pub fn is_of_machine(self) -> bool {

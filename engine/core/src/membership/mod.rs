@@ -2,10 +2,13 @@
 //! they are complete (S12, ids are never reused; S13, members at their index).
 //!
 //! `plan` rejects changes that are invalid for the current member list. The leader checks everything that
-//! depends on the members' progress in `Core::propose_change` (`requests/propose.rs`): whether a learner has
+//! depends on the members' progress in `propose`: whether a learner has
 //! caught up, and whether the remaining voters are reachable.
 
 pub(super) mod change;
 #[cfg(test)]
 mod leave_tests;
 pub(super) mod plan;
+mod propose;
+#[cfg(test)]
+mod propose_tests;

@@ -7,12 +7,18 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::HardState;
 
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
+use crate::local::Local;
 use crate::log_cache::entry_context::{Context, EntryKind, Founding};
+use crate::machine_versions::founding_version;
+use crate::own_entries::OwnEntries;
+use crate::peers::table::PeerTable;
+use crate::rng::Rng;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::wire::Hello;
-use crate::{Core, FOUNDING_INDEX, FOUNDING_TERM};
+use crate::{FOUNDING_INDEX, FOUNDING_TERM};
 
 /// The directories listed in a bootstrap entry.
 pub(crate) fn founding_of(entry: &Entry) -> Option<BTreeMap<NodeId, Uid>> {
@@ -51,7 +57,30 @@ pub fn founder_is_fresh(hard_state: &HardState, last_index: u64) -> bool {
     hard_state.term <= FOUNDING_TERM && hard_state.vote == 0 && last_index <= FOUNDING_INDEX
 }
 
-impl Core {
+/// Whether nothing was ever written here: no term, no vote, no entry.
+pub(crate) fn is_fresh(local: &Local, consensus: &Consensus) -> bool {
+    let hard_state = consensus.hard_state();
+    if local.initial.is_empty() {
+        return hard_state.term == 0 && consensus.last_index() == 0;
+    }
+    founder_is_fresh(&hard_state, consensus.last_index())
+}
+
+/// Returns the peer's cluster if this node bootstrapped it earlier from a different directory. A sole
+/// initial member can bootstrap again without any other node, so all it can do is stop when it learns of
+/// the earlier cluster (seed 6027491). Once other nodes have joined the new cluster, it is evidently in
+/// use, and the node keeps running.
+pub(crate) fn founded_before(local: &Local, hello: &Hello) -> Option<Uid> {
+    let theirs = Uid::from_bytes(&hello.incarnation).filter(|theirs| Some(*theirs) != local.identity.incarnation)?;
+    let recorded = Uid::from_bytes(&hello.recorded)?;
+    // Members without a recorded directory do not count: an initial learner is a member even if it has
+    // never connected.
+    let alone = local.cluster.members().iter().all(|member| member.id == local.id || member.directory.is_empty());
+    let born_alike = local.identity.digest != 0 && local.identity.digest == hello.digest;
+    (alone && born_alike && hello.to == local.id && recorded != local.identity.directory).then_some(theirs)
+}
+
+impl Local {
     /// Whether the peer belongs to this node's cluster. An initial member that was wiped, or removed before
     /// it ever participated, recognises its cluster by the bootstrap digest alone.
     pub(crate) fn is_of_our_cluster(&self, hello: &Hello) -> bool {
@@ -60,16 +89,6 @@ impl Core {
             Some(ours) => ours == theirs,
             None => self.identity.digest != 0 && hello.digest == self.identity.digest,
         }
-    }
-
-    /// Whether nothing was ever written here: no term, no vote, no entry.
-    pub(crate) fn is_fresh(&self) -> bool {
-        let hard_state = self.raw.raft.hard_state();
-        let log = &self.raw.raft.raft_log;
-        if self.initial.is_empty() {
-            return hard_state.term == 0 && log.last_index() == 0;
-        }
-        founder_is_fresh(&hard_state, log.last_index())
     }
 
     /// The bootstrap digest of the cluster that this node was started to create, or has joined; 0 if unknown.
@@ -93,31 +112,20 @@ impl Core {
     pub(crate) fn is_named_otherwise(&self, hello: &Hello) -> bool {
         ![self.cluster_id(), hello.cluster_id.as_str()].contains(&"") && hello.cluster_id != self.cluster_id()
     }
+}
 
-    /// Returns the peer's cluster if this node bootstrapped it earlier from a different directory. A sole
-    /// initial member can bootstrap again without any other node, so all it can do is stop when it learns of
-    /// the earlier cluster (seed 6027491). Once other nodes have joined the new cluster, it is evidently in
-    /// use, and the node keeps running.
-    pub(crate) fn founded_before(&self, hello: &Hello) -> Option<Uid> {
-        let theirs = Uid::from_bytes(&hello.incarnation).filter(|theirs| Some(*theirs) != self.identity.incarnation)?;
-        let recorded = Uid::from_bytes(&hello.recorded)?;
-        // Members without a recorded directory do not count: an initial learner is a member even if it has
-        // never connected.
-        let alone = self.cluster.members().iter().all(|member| member.id == self.id || member.directory.is_empty());
-        let born_alike = self.identity.digest != 0 && self.identity.digest == hello.digest;
-        (alone && born_alike && hello.to == self.id && recorded != self.identity.directory).then_some(theirs)
-    }
-
+impl PeerTable {
     /// The initial members that this fresh node has not heard from. They may hold any data.
-    fn silent_founders(&self) -> impl Iterator<Item = (&NodeId, &String)> {
-        self.initial.iter().filter(|(id, _)| **id != self.id && !self.peers.spoken.contains(id))
+    fn silent_founders<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = (&'a NodeId, &'a String)> {
+        local.initial.iter().filter(|(id, _)| **id != local.id && !self.spoken.contains(id))
     }
 
     /// Describes the initial members that a fresh majority is still waiting for; `None` if it is not waiting.
-    pub(crate) fn awaited_founders(&self) -> Option<String> {
-        self.peers.majority_since.filter(|_| !self.peers.founding_open && self.is_fresh())?;
-        let awaited: Vec<String> = self.silent_founders().map(|(id, addr)| format!("node {id} at {addr}")).collect();
-        let patience = self.config.founding_wait.as_secs_f64();
+    pub(crate) fn awaited_founders(&self, local: &Local, consensus: &Consensus) -> Option<String> {
+        self.majority_since.filter(|_| !self.founding_open && is_fresh(local, consensus))?;
+        let awaited: Vec<String> =
+            self.silent_founders(local).map(|(id, addr)| format!("node {id} at {addr}")).collect();
+        let patience = local.config.founding_wait.as_secs_f64();
         (!awaited.is_empty()).then(|| {
             format!(
                 "a majority of the initial members is present; waiting up to {patience} s for {}, which may \
@@ -133,35 +141,35 @@ impl Core {
     ///
     /// An initial member that was removed before it ever participated does not count: a node that sees it may
     /// have lost a directory from the cluster that removed it (found by seed 7004465).
-    pub(crate) fn open_founding(&mut self) {
-        let founded = self.initial.is_empty() || self.identity.incarnation.is_some();
-        if founded || self.peers.founding_open || self.is_barred() {
+    pub(crate) fn allow_bootstrap(&mut self, local: &Local, consensus: &Consensus) {
+        let founded = local.initial.is_empty() || local.identity.incarnation.is_some();
+        if founded || self.founding_open || self.is_barred(local, consensus) {
             return;
         }
-        let mut others = self.initial.keys().filter(|id| **id != self.id).filter_map(|id| self.peers.infos.get(id));
+        let mut others = local.initial.keys().filter(|id| **id != local.id).filter_map(|id| self.infos.get(id));
         if others.any(|info| info.incarnation.is_some()) {
             return;
         }
         // No entry has been applied yet, so these are the initial voters.
-        let voters = &self.cluster.voters;
-        let founders = |id: &&NodeId| **id == self.id || self.peers.infos.get(id).is_some_and(|info| info.founder);
+        let voters = &local.cluster.voters;
+        let founders = |id: &&NodeId| **id == local.id || self.infos.get(id).is_some_and(|info| info.founder);
         let fresh = voters.iter().filter(founders).count();
         if fresh <= voters.len() / 2 && !known_bugs::on(Bug::FreshDirectoriesVote) {
-            self.peers.majority_since = None;
+            self.majority_since = None;
             return;
         }
-        let since = *self.peers.majority_since.get_or_insert(self.now);
-        let patience = u64::try_from(self.config.founding_wait.as_micros()).unwrap_or(u64::MAX);
-        if self.silent_founders().next().is_none() || self.now >= since.saturating_add(patience) {
-            self.peers.founding_open = true;
+        let since = *self.majority_since.get_or_insert(local.now);
+        let patience = u64::try_from(local.config.founding_wait.as_micros()).unwrap_or(u64::MAX);
+        if self.silent_founders(local).next().is_none() || local.now >= since.saturating_add(patience) {
+            self.founding_open = true;
         }
     }
 
     /// The other initial members that have sent a handshake and belong to no cluster yet, with their
     /// directories.
-    pub(crate) fn founders_heard(&self) -> impl Iterator<Item = (&NodeId, Uid)> + Clone {
-        self.peers.infos.iter().filter_map(|(id, info)| {
-            let fresh = info.incarnation.is_none() && info.founder && self.initial.contains_key(id);
+    pub(crate) fn founders_heard<'a>(&'a self, local: &'a Local) -> impl Iterator<Item = (&'a NodeId, Uid)> + Clone {
+        self.infos.iter().filter_map(|(id, info)| {
+            let fresh = info.incarnation.is_none() && info.founder && local.initial.contains_key(id);
             Some((id, info.directory.filter(|_| fresh)?))
         })
     }
@@ -169,34 +177,35 @@ impl Core {
     /// Appends the bootstrap entry, if this node leads and there is none yet. The entry fixes the cluster's
     /// incarnation and the directories seen so far (S11, cluster bootstrap). It is not appended while the initial
     /// members have no state machine version in common (S22, versions).
-    pub(crate) fn found_cluster(&mut self) {
-        self.open_founding();
-        if !self.is_leader() || !self.cluster.incarnation.is_empty() || self.peers.founding_directories.is_some() {
+    pub(crate) fn bootstrap(&mut self, local: &Local, consensus: &Consensus, rng: &mut Rng, entries: &mut OwnEntries) {
+        if !consensus.is_leader() || !local.cluster.incarnation.is_empty() || self.founding_directories.is_some() {
             return;
         }
-        let mut heard: BTreeMap<NodeId, Uid> = self.founders_heard().map(|(id, directory)| (*id, directory)).collect();
-        let Some(version) = self.founding_version(heard.keys()) else { return };
-        heard.insert(self.id, self.identity.directory);
-        let incarnation = Uid((u128::from(self.rng.next()) << 64) | u128::from(self.rng.next()));
+        let mut heard: BTreeMap<NodeId, Uid> =
+            self.founders_heard(local).map(|(id, directory)| (*id, directory)).collect();
+        let Some(version) = founding_version(local, self, heard.keys()) else { return };
+        heard.insert(local.id, local.identity.directory);
+        let incarnation = Uid((u128::from(rng.next()) << 64) | u128::from(rng.next()));
         let founding = Founding {
             incarnation: incarnation.to_bytes(),
             heard: heard
                 .iter()
                 .map(|(id, directory)| Member { id: *id, directory: directory.to_bytes(), ..Default::default() })
                 .collect(),
-            verify_results: self.config.verify_results,
-            digest: self.identity.digest,
-            cluster_id: self.cluster_id().to_owned(),
+            verify_results: local.config.verify_results,
+            digest: local.identity.digest,
+            cluster_id: local.cluster_id().to_owned(),
             version: (version.number > 1).then_some(version),
         };
-        if self.append_own_entry(EntryKind::Founding, founding.encode_to_vec()) {
-            self.peers.note_founding(self.raw.raft.raft_log.last_index(), heard);
+        let index = entries.next_index();
+        if entries.push(EntryKind::Founding, founding.encode_to_vec()) {
+            self.note_founding(index, heard);
         }
     }
 
     /// Whether a bootstrap entry that is in the log but not yet applied lists this directory for the peer.
-    pub(crate) fn is_named_by_founding(&self, peer: NodeId, directory: Option<Uid>) -> bool {
-        let heard = self.peers.founding_directories.as_ref().filter(|_| self.cluster.incarnation.is_empty());
+    pub(crate) fn is_named_by_founding(&self, local: &Local, peer: NodeId, directory: Option<Uid>) -> bool {
+        let heard = self.founding_directories.as_ref().filter(|_| local.cluster.incarnation.is_empty());
         directory.is_some() && heard.and_then(|heard| heard.get(&peer).copied()) == directory
     }
 }

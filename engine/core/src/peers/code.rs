@@ -3,16 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use crate::local::Local;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
-use crate::Core;
 
-impl Core {
-    /// The fingerprints of the connected members that announced another one than this node's.
-    pub(crate) fn other_code(&self) -> BTreeMap<NodeId, String> {
-        let differing = |id: NodeId| {
-            let info = self.peers.info(id).filter(|info| info.connected && info.code != self.config.code)?;
-            (!info.code.is_empty()).then(|| (id, info.code.clone()))
-        };
-        self.cluster.members().iter().filter_map(|member| differing(member.id)).collect()
-    }
+/// The fingerprints of the connected members that announced another one than this node's.
+pub(crate) fn other_code(local: &Local, peers: &PeerTable) -> BTreeMap<NodeId, String> {
+    let differing = |id: NodeId| {
+        let info = peers.info(id).filter(|info| info.connected && info.code != local.config.code)?;
+        (!info.code.is_empty()).then(|| (id, info.code.clone()))
+    };
+    local.cluster.members().iter().filter_map(|member| differing(member.id)).collect()
 }

@@ -93,11 +93,11 @@ fn s11_a_fresh_founder_counts_founders_alone_and_none_that_was_removed() {
         log.hard_state = raft::eraftpb::HardState { term: 1, vote: 0, commit: 1 };
         log.terms = vec![(1, 1)];
         let mut core = Core::new(options(log)).unwrap();
-        assert!(!core.may_take_part(), "it has seen nobody");
+        assert!(!core.peers.may_take_part(&core.local, &core.consensus), "it has seen nobody");
         let incarnation = incarnation.map(Uid::to_bytes).unwrap_or_default();
         let hello = Hello { to: 1, removed, incarnation, ..late_founder(digest) };
         core.receive_hello(&hello);
-        assert_eq!(core.may_take_part(), takes_part, "{story}");
+        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), takes_part, "{story}");
     }
 }
 
@@ -134,8 +134,12 @@ fn s11_a_majority_of_the_initial_voters_founds_and_learners_do_not_count() {
             let digest = core.hello(*id).digest;
             core.receive_hello(&Hello { to: 1, digest, ..stranger(*id, None) });
         }
-        core.found_cluster();
-        assert_eq!(core.may_take_part(), takes_part, "{members} {learners:?} {greet:?}");
+        core.set_up_cluster();
+        assert_eq!(
+            core.peers.may_take_part(&core.local, &core.consensus),
+            takes_part,
+            "{members} {learners:?} {greet:?}"
+        );
     }
 }
 
@@ -365,7 +369,7 @@ fn s11_of_an_even_number_of_founders_half_are_no_majority() {
     assert_eq!(other.verdict, Verdict::ClusterMismatch as i32, "{}", other.reason);
     for (id, takes_part) in [(2, false), (3, true)] {
         core.receive_hello(&Hello { to: 1, digest: 1, ..stranger(id, None) });
-        assert_eq!(core.may_take_part(), takes_part, "it has seen {id}");
+        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), takes_part, "it has seen {id}");
     }
 }
 
@@ -374,11 +378,11 @@ fn s11_of_an_even_number_of_founders_half_are_no_majority() {
 fn moved_by_a_candidate(core: &mut Core) -> bool {
     let id = core.id();
     core.poll();
-    let before = core.hard_state();
+    let before = core.consensus.hard_state();
     for kind in [MessageType::MsgRequestPreVote, MessageType::MsgRequestVote] {
         core.receive(2, Message { to: id, index: 90, log_term: 4, ..message(kind, 2, 5) });
     }
-    !core.poll().messages.is_empty() || core.hard_state() != before
+    !core.poll().messages.is_empty() || core.consensus.hard_state() != before
 }
 
 #[test]
@@ -457,7 +461,7 @@ fn s23_a_member_of_the_lost_cluster_hears_that_it_was_removed() {
     let mut cluster = recovered.cluster().clone();
     cluster.incarnation = Uid(78).to_bytes();
     cluster.note_lost_cluster(INCARNATION);
-    recovered.identity.incarnation = Some(Uid(78));
+    recovered.local.identity.incarnation = Some(Uid(78));
     recovered.set_cluster(10, cluster);
     let other = recovered.receive_hello(&Hello { to: 4, ..stranger(2, Some(Uid(79))) });
     assert_eq!(other.verdict, Verdict::ClusterMismatch as i32, "{}", other.reason);
@@ -491,22 +495,22 @@ fn s11_the_directory_that_was_recorded_first_stays() {
 fn s11_a_member_is_listened_to_with_the_directory_that_is_recorded() {
     // Node 3 has never come, according to the members that node 4 knows.
     let mut core = joined(1);
-    let admitted = |core: &Core| [1, 3, 4, 5].map(|id| core.listens_to(id));
+    let admitted = |core: &Core| [1, 3, 4, 5].map(|id| core.peers.listens_to(&core.local, &core.consensus, id));
     assert_eq!(admitted(&core), [true, false, false, true], "it may lag behind the entry that adds 5");
     core.receive_hello(&Hello { incarnation: vec![], ..member(3, 3) });
-    assert!(!core.listens_to(3), "it knows of no cluster");
+    assert!(!core.peers.listens_to(&core.local, &core.consensus, 3), "it knows of no cluster");
     core.receive_hello(&member(3, 3));
-    assert!(core.listens_to(3), "it may lag behind the entry that records it");
+    assert!(core.peers.listens_to(&core.local, &core.consensus, 3), "it may lag behind the entry that records it");
     for (directory, admitted) in [(3, true), (33, false)] {
         let mut cluster = core.cluster().clone();
         cluster.member_mut(3).unwrap().directory = Uid(directory).to_bytes();
         core.set_cluster(10, cluster);
-        assert_eq!(core.listens_to(3), admitted, "{directory} was recorded");
+        assert_eq!(core.peers.listens_to(&core.local, &core.consensus, 3), admitted, "{directory} was recorded");
     }
     let mut cluster = core.cluster().clone();
     cluster.drop_member(1);
     core.set_cluster(11, cluster);
-    assert!(!core.listens_to(1), "it was removed");
+    assert!(!core.peers.listens_to(&core.local, &core.consensus, 1), "it was removed");
 }
 
 #[test]
@@ -514,11 +518,11 @@ fn s11_until_the_entry_that_founds_is_applied_those_that_it_names_are_listened_t
     let (_, cluster, _) = new_log(&ClusterState::founding(&founders()));
     let mut core = Core::new(options(log(None, (9, cluster.cluster), 9))).unwrap();
     core.peers.note_founding(10, BTreeMap::from([(1, Uid(1)), (2, Uid(2))]));
-    assert_eq!([2, 3].map(|id| core.listens_to(id)), [true, false], "it names 2");
+    assert_eq!([2, 3].map(|id| core.peers.listens_to(&core.local, &core.consensus, id)), [true, false], "it names 2");
     core.receive_hello(&Hello { to: 1, digest: 1, ..stranger(3, None) });
-    assert!(!core.listens_to(3));
+    assert!(!core.peers.listens_to(&core.local, &core.consensus, 3));
     core.receive_hello(&Hello { to: 1, digest: 1, directory: Uid(22).to_bytes(), ..stranger(2, None) });
-    assert!(!core.listens_to(2), "with a different directory");
+    assert!(!core.peers.listens_to(&core.local, &core.consensus, 2), "with a different directory");
 }
 
 /// Node 1 leads, and no entry records the directory of node 3.
@@ -536,7 +540,7 @@ fn s11_a_leader_neither_hears_nor_tells_a_member_that_is_not_recorded() {
     core.receive(3, message(MessageType::MsgHeartbeatResponse, 3, 9));
     core.receive_forward(3, Forward { term: 3, start: 5, number: 1, proposals: vec![], to_start: 7 });
     core.receive_digest_report(3, &DigestReport { term: 3, ..DigestReport::default() });
-    assert!(core.accepts_snapshot(3, 100).is_err());
+    assert!(core.accepts_transfer(3, 100, None, None).is_err());
     assert_eq!((core.is_leader(), core.term()), (true, 3), "a later term of its own moves nobody");
     core.submit(1, Request::Propose("x".into()), None);
     for turn in 1..30 {
@@ -562,7 +566,12 @@ fn s11_who_greeted_before_it_was_a_member_is_recorded_if_it_said_that_it_is_of_t
         ("it was of another one", Some(Uid(10)), false),
     ] {
         let mut core = leader(3, true);
-        core.remember_peer(&Hello { to: 1, ..stranger(4, incarnation) });
+        core.peers.remember_peer(
+            &core.local,
+            &core.consensus,
+            &mut core.out,
+            &Hello { to: 1, ..stranger(4, incarnation) },
+        );
         let mut cluster = core.cluster().clone();
         cluster.put_member(Member { id: 4, addr: "h:4".into(), ..Member::default() });
         core.set_cluster(10, cluster);
@@ -599,9 +608,9 @@ fn s11_the_entry_that_founds_names_founders_alone() {
         let mut core = fresh_founder(3, &[]);
         core.receive_hello(&Hello { to: 1, digest: ours, ..stranger(2, None) });
         core.receive_hello(&hello);
-        core.raw.raft.become_candidate();
-        core.raw.raft.become_leader();
-        core.found_cluster();
+        core.consensus.raft().become_candidate();
+        core.consensus.raft().become_leader();
+        core.set_up_cluster();
         let heard: Vec<u64> = core.peers.founding_directories.iter().flatten().map(|(id, _)| *id).collect();
         assert_eq!(heard, if named { vec![1, 2, 3] } else { vec![1, 2] }, "{story}");
     }
@@ -615,8 +624,8 @@ fn s11_a_founder_whose_entry_that_founds_was_overwritten_founds_again() {
     let ours = core.hello(2).digest;
     core.receive_hello(&Hello { to: 1, digest: ours, ..stranger(2, None) });
     let led = |core: &mut Core| {
-        core.raw.raft.become_candidate();
-        core.raw.raft.become_leader();
+        core.consensus.raft().become_candidate();
+        core.consensus.raft().become_leader();
         let writes = std::iter::from_fn(|| {
             let writes = core.poll().writes;
             writes.last().into_iter().for_each(|write| core.written(write.number));
@@ -627,13 +636,13 @@ fn s11_a_founder_whose_entry_that_founds_was_overwritten_founds_again() {
         entries.iter().any(|entry| super::bootstrap::founding_of(entry).is_some())
     };
     assert!(led(&mut core));
-    let (term, last) = (core.term() + 1, core.raw.raft.raft_log.last_index());
+    let (term, last) = (core.term() + 1, core.consensus.last_index());
     let before = last - 2;
-    let log_term = core.raw.raft.raft_log.term(before).unwrap();
+    let log_term = core.consensus.raft().raft_log.term(before).unwrap();
     let entries = vec![raft::eraftpb::Entry { term, index: before + 1, ..Default::default() }];
     core.receive(2, Message { index: before, log_term, entries, ..message(MessageType::MsgAppend, 2, term) });
     core.poll().writes.last().into_iter().for_each(|write| core.written(write.number));
-    assert_eq!(core.raw.raft.raft_log.last_index(), before + 1);
+    assert_eq!(core.consensus.last_index(), before + 1);
     assert!(led(&mut core));
 }
 
@@ -644,8 +653,8 @@ fn s11_who_names_no_directory_is_not_taken_for_one_that_the_entry_that_founds_na
     state.identity.incarnation = Some(INCARNATION);
     for (directory, verdict) in [(Uid(2).to_bytes(), Verdict::Accepted), (vec![], Verdict::Later)] {
         let mut core = Core::new(options(state.clone())).unwrap();
-        core.raw.raft.become_candidate();
-        core.raw.raft.become_leader();
+        core.consensus.raft().become_candidate();
+        core.consensus.raft().become_leader();
         core.peers.note_founding(10, BTreeMap::from([(1, Uid(1)), (2, Uid(2))]));
         for id in [2, 3] {
             let hello = Hello { to: 1, digest: 1, directory: directory.clone(), ..stranger(id, None) };
@@ -808,7 +817,7 @@ fn s11_a_founder_whose_directory_was_wiped_stops_where_it_is_told_so() {
 fn a_peer_is_rejected_only_if_both_nodes_announce_a_store_kind_and_they_differ() {
     for (ours, theirs, accepted) in [("a", "a", true), ("a", "", true), ("", "b", true), ("a", "b\n", false)] {
         let mut core = crate::test_cores::leader(3, true);
-        core.config.store_kind = ours.into();
+        core.local.config.store_kind = ours.into();
         let (directory, store_kind) = (Uid(2).to_bytes(), theirs.into());
         let welcome = core.receive_hello(&Hello { to: 1, directory, store_kind, ..stranger(2, Some(Uid(9))) });
         assert_eq!(welcome.verdict == Verdict::Accepted as i32, accepted, "{}", welcome.reason);

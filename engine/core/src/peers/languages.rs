@@ -4,33 +4,33 @@
 
 use std::collections::BTreeMap;
 
+use crate::local::Local;
 use crate::machine_versions::nodes;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
-use crate::Core;
 
-impl Core {
-    /// Describes which members run which language, if they differ. Members that announce none are omitted.
-    pub(crate) fn languages(&self) -> Option<String> {
-        let mut spoken: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-        for id in self.cluster.members().iter().map(|member| member.id) {
-            let language = if id == self.id { Some(&self.config.language) } else { self.told_language(id) };
-            if let Some(language) = language.filter(|language| !language.is_empty()) {
-                spoken.entry(language).or_default().push(id);
-            }
+/// Describes which members run which language, if they differ. Members that announce none are omitted.
+pub(crate) fn languages(local: &Local, peers: &PeerTable) -> Option<String> {
+    let mut spoken: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for id in local.cluster.members().iter().map(|member| member.id) {
+        let language = if id == local.id { Some(&local.config.language) } else { told_language(peers, id) };
+        if let Some(language) = language.filter(|language| !language.is_empty()) {
+            spoken.entry(language).or_default().push(id);
         }
-        let run = |ids: &[NodeId]| if ids.len() == 1 { "runs" } else { "run" };
-        let parts: Vec<String> =
-            spoken.iter().map(|(language, ids)| format!("{} {} {language}", nodes(ids), run(ids))).collect();
-        (parts.len() > 1).then(|| parts.join(" and "))
     }
+    let run = |ids: &[NodeId]| if ids.len() == 1 { "runs" } else { "run" };
+    let parts: Vec<String> =
+        spoken.iter().map(|(language, ids)| format!("{} {} {language}", nodes(ids), run(ids))).collect();
+    (parts.len() > 1).then(|| parts.join(" and "))
+}
 
-    fn told_language(&self, id: NodeId) -> Option<&String> {
-        self.peers.info(id).map(|info| &info.language)
-    }
+fn told_language(peers: &PeerTable, id: NodeId) -> Option<&String> {
+    peers.info(id).map(|info| &info.language)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::languages;
     use crate::peers::handshake_tests::stranger;
     use crate::test_cores::leader;
     use crate::types::cluster::Uid;
@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn members_whose_languages_differ_are_named_and_those_that_say_none_are_not() {
         let mut core = leader(3, true);
-        core.config.language = "Python 3.11".into();
+        core.local.config.language = "Python 3.11".into();
         for (second, third, says) in [
             ("", "", None),
             ("Python 3.11", "", None),
@@ -54,6 +54,6 @@ mod tests {
             assert_eq!(core.hello(2).language, "Python 3.11");
         }
         core.receive_hello(&Hello { to: 1, language: "Go".into(), ..stranger(9, Some(Uid(9))) });
-        assert!(!core.languages().unwrap().contains("Go"), "only members count");
+        assert!(!languages(&core.local, &core.peers).unwrap().contains("Go"), "only members count");
     }
 }

@@ -1,14 +1,14 @@
 //! Peers: their identities, their handshakes, and which of them this node listens to (S11, cluster bootstrap).
 
 pub(super) mod bootstrap;
-mod code;
+pub(super) mod code;
 pub(crate) mod handshake;
 #[cfg(test)]
 pub(crate) mod handshake_tests;
-mod languages;
+pub(super) mod languages;
 pub(super) mod older_copies;
 pub(super) mod own_address;
-mod rivals;
+pub(super) mod rivals;
 #[cfg(test)]
 mod rivals_tests;
 pub(super) mod roll_calls;

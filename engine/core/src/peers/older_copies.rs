@@ -10,8 +10,9 @@
 //! in the third's copy were committed, and a majority of the copies does not know that.
 
 use crate::clock::Micros;
+use crate::local::Local;
+use crate::peers::table::PeerTable;
 use crate::types::roll_call::Position;
-use crate::Core;
 
 /// How long to wait for a missing member, whose copy may be the newest.
 const PATIENCE: Micros = 60_000_000;
@@ -34,15 +35,15 @@ impl OlderCopies {
     }
 }
 
-impl Core {
+impl OlderCopies {
     /// Whether a node whose log ends at `end` may lead, as far as this node knows.
-    pub(crate) fn may_lead_copies(&self, end: Position) -> bool {
+    pub(crate) fn may_lead_copies(&self, local: &Local, peers: &PeerTable, end: Position) -> bool {
         let not_ahead = |id: &u64| {
-            *id == self.id
-                || self.peers.info(*id).is_some_and(|seen| seen.past.as_ref().is_none_or(|past| past.end() <= end))
+            *id == local.id
+                || peers.info(*id).is_some_and(|seen| seen.past.as_ref().is_none_or(|past| past.end() <= end))
         };
-        self.now >= self.older_copies.settled_at
-            || self.cluster.incarnation.is_empty()
-            || self.cluster.voters.iter().chain(&self.cluster.voters_outgoing).all(not_ahead)
+        local.now >= self.settled_at
+            || local.cluster.incarnation.is_empty()
+            || local.cluster.voters.iter().chain(&local.cluster.voters_outgoing).all(not_ahead)
     }
 }

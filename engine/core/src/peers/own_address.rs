@@ -3,12 +3,13 @@
 //! meantime, the operator's change wins.
 
 use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
 use crate::membership::change::Change;
 use crate::requests::operation::Operation;
-use crate::requests::NOBODY;
+use crate::requests::{Requests, NOBODY};
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::request::MemberChange;
-use crate::Core;
 
 #[derive(Default)]
 pub(crate) struct OwnAddress {
@@ -37,22 +38,22 @@ impl OwnAddress {
     }
 }
 
-impl Core {
-    pub(crate) fn correct_own_address(&mut self) {
-        if self.own_address.outdated.is_none() {
+impl OwnAddress {
+    pub(crate) fn correct(&mut self, local: &Local, consensus: &Consensus, requests: &mut Requests) {
+        if self.outdated.is_none() {
             return;
         }
-        if self.cluster.member(self.id).map(|member| &member.addr) != self.own_address.outdated.as_ref() {
-            self.own_address.outdated = None;
+        if local.cluster.member(local.id).map(|member| &member.addr) != self.outdated.as_ref() {
+            self.outdated = None;
             return;
         }
-        if self.leader_id() == 0 || self.now < self.own_address.again_at {
+        if consensus.leader_id() == 0 || local.now < self.again_at {
             return;
         }
-        let patience = self.grace();
-        self.own_address.again_at = self.now.saturating_add(patience);
-        let change = MemberChange::UpdateAddress { id: self.id, addr: self.addr.clone() };
-        self.accept(NOBODY, Operation::Change(Change::of(&[change])), Some(patience));
+        let patience = local.grace();
+        self.again_at = local.now.saturating_add(patience);
+        let change = MemberChange::UpdateAddress { id: local.id, addr: local.addr.clone() };
+        requests.accept(local, NOBODY, Operation::Change(Change::of(&[change])), Some(patience));
     }
 }
 
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
     use crate::test_cores::{founders, log, options, sent};
     use crate::types::cluster::Uid;
-    use crate::CoreOptions;
+    use crate::{Core, CoreOptions};
 
     /// Starts node 1 at this address, while the log has "h:1". All writes are synced, and the node
     /// leads alone. Returns the address that the log has in the end.

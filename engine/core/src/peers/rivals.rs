@@ -12,12 +12,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use raft::eraftpb::{Message, MessageType};
-
 use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::peers::bootstrap::is_fresh;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::wire::Hello;
-use crate::{founding_digest, Core, FOUNDING_INDEX};
+use crate::{founding_digest, Actions, Core, FOUNDING_INDEX};
 
 /// How long after its last handshake a node is still reported as present. Running nodes dial each other once
 /// a second.
@@ -44,155 +46,167 @@ enum Elder {
     Theirs,
 }
 
-impl Core {
-    /// The address at which this node expects another one: from the log, or else from the `peers`
-    /// of this start.
-    fn expected_at(&self, id: NodeId) -> Option<&String> {
-        let given = self.given.get(&id).filter(|_| !self.cluster.is_removed(id));
-        self.cluster.member(id).map(|member| &member.addr).or(given).filter(|_| id != self.id)
-    }
+/// The address at which this node expects another one: from the log, or else from the `peers`
+/// of this start.
+fn expected_at(local: &Local, id: NodeId) -> Option<&String> {
+    let given = local.given.get(&id).filter(|_| !local.cluster.is_removed(id));
+    local.cluster.member(id).map(|member| &member.addr).or(given).filter(|_| id != local.id)
+}
 
-    /// The peer whose address the sender claims to have. The sender's id is not enough: every cluster has a
-    /// node 1.
-    pub(crate) fn place_of(&self, hello: &Hello) -> Option<NodeId> {
-        let ids = self.cluster.members().iter().map(|member| member.id).chain(self.given.keys().copied());
-        ids.into_iter().find(|id| self.expected_at(*id) == Some(&hello.addr))
-    }
+/// The peer whose address the sender claims to have. The sender's id is not enough: every cluster has a
+/// node 1.
+pub(crate) fn place_of(local: &Local, hello: &Hello) -> Option<NodeId> {
+    let ids = local.cluster.members().iter().map(|member| member.id).chain(local.given.keys().copied());
+    ids.into_iter().find(|id| expected_at(local, *id) == Some(&hello.addr))
+}
 
+/// Whether the sender's cluster has this initial member's `cluster_id`. Earlier releases do not send it.
+/// In that case the cluster was most likely bootstrapped by one of the `peers` alone, which the bootstrap
+/// digest reveals.
+fn is_kin(local: &Local, hello: &Hello) -> bool {
+    let ours = &local.identity.cluster_id;
+    let hearsay = hello.incarnation.is_empty();
+    let alone = |(id, addr): (&NodeId, &String)| {
+        let founder = BTreeMap::from([(*id, addr.clone())]);
+        founding_digest(ours, &ClusterState::founding(&founder)) == hello.digest
+    };
+    match hello.cluster_id.as_str() {
+        _ if hearsay => hello.digest == 0,
+        "" => local.initial.iter().any(alone),
+        theirs => theirs == ours,
+    }
+}
+
+/// Finds out which cluster was there first: the one whose log records the other node with a
+/// directory that the other node no longer has.
+fn elder(local: &Local, place: NodeId, hello: &Hello) -> Option<Elder> {
+    if hello.node_id != place || local.digest() == 0 || hello.digest != local.digest() {
+        return None;
+    }
+    let lost = |recorded: Option<Uid>, directory: Option<Uid>| recorded.is_some() && recorded != directory;
+    let we = lost(Uid::from_bytes(&hello.recorded), Some(local.identity.directory));
+    let they = lost(local.cluster.recorded_directory(place), Uid::from_bytes(&hello.directory));
+    match (we, they) {
+        (true, false) => Some(Elder::Theirs),
+        (false, true) => Some(Elder::Ours),
+        _ => None,
+    }
+}
+
+/// Whether the log starts with the wrong membership, because this node abandoned its bootstrap. It then
+/// needs a snapshot to learn the cluster's members.
+pub(crate) fn lacks_membership(local: &Local, consensus: &Consensus) -> bool {
+    local.cluster.members().is_empty() && consensus.last_index() == FOUNDING_INDEX
+}
+
+impl PeerTable {
     /// Handles a `Hello` from a peer's address, and records whether the sender belongs to another cluster.
-    pub(crate) fn meet(&mut self, place: NodeId, hello: &Hello) {
-        let Some(addr) = self.expected_at(place).cloned() else { return };
-        let (ours, theirs) = (self.identity.incarnation, Uid::from_bytes(&hello.incarnation));
-        if ours.is_none() && self.identity.digest == 0 {
+    pub(crate) fn meet(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        out: &mut Actions,
+        place: NodeId,
+        hello: &Hello,
+    ) {
+        let Some(addr) = expected_at(local, place).cloned() else { return };
+        let (ours, theirs) = (local.identity.incarnation, Uid::from_bytes(&hello.incarnation));
+        if ours.is_none() && local.identity.digest == 0 {
             // This node is waiting to join anyway, and any cluster may add it.
             return;
         }
         if hello.node_id == place {
-            self.peers.spoken.insert(place);
+            self.spoken.insert(place);
         }
         // A late initial member is recorded by the cluster that it was started to bootstrap. A cluster that
         // does not know its own bootstrap digest records it too.
-        let lost = theirs.is_some_and(|theirs| self.cluster.was_recovered_from(theirs));
-        let own = lost || theirs == ours || (ours.is_none() && [0, self.identity.digest].contains(&hello.digest));
+        let lost = theirs.is_some_and(|theirs| local.cluster.was_recovered_from(theirs));
+        let own = lost || theirs == ours || (ours.is_none() && [0, local.identity.digest].contains(&hello.digest));
         let found = Uid::from_bytes(&hello.found).filter(|_| ours.is_none() && theirs.is_none());
         // A node with a different `cluster_id` is intentionally in another cluster. Its rejection quotes both
         // ids.
-        let rival = theirs.filter(|_| !own).or(found).filter(|_| !self.is_named_otherwise(hello));
-        let before = self.stance();
-        let (kin, elder) = (self.is_kin(hello), self.elder(place, hello));
+        let rival = theirs.filter(|_| !own).or(found).filter(|_| !local.is_named_otherwise(hello));
+        let before = self.stance(local, consensus);
+        let (kin, elder) = (is_kin(local, hello), elder(local, place, hello));
         match rival {
             Some(cluster) => {
-                let rivals = &mut self.peers.rivals;
+                let rivals = &mut self.rivals;
                 let news = !rivals.values().any(|rival| rival.cluster == cluster && !rival.hearsay);
-                let since = rivals.get(&place).map_or(self.now, |rival| rival.since);
+                let since = rivals.get(&place).map_or(local.now, |rival| rival.since);
                 let hearsay = theirs.is_none();
-                rivals.insert(place, Rival { cluster, addr, hearsay, kin, elder, since, heard_at: self.now });
+                rivals.insert(place, Rival { cluster, addr, hearsay, kin, elder, since, heard_at: local.now });
                 if news && !hearsay {
-                    self.tell_of_rivals(place);
+                    self.report_rivals(local, consensus, out, place);
                 }
             }
             None => {
-                self.peers.rivals.remove(&place);
+                self.rivals.remove(&place);
             }
         }
-        if before != self.stance() {
+        if before != self.stance(local, consensus) {
             // This node may have been asking for votes.
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, raft::INVALID_ID);
+            consensus.become_follower();
             // Whether this node counts as an initial member may have changed, so peers need its new `Hello`.
-            self.out.hello_changed = true;
-            self.disconnect_all();
+            out.hello_changed = true;
+            self.disconnect_all(out);
         }
     }
 
-    fn tell_of_rivals(&mut self, place: NodeId) {
-        if let Some(trouble) = self.rivals() {
-            self.refuse_peer(place, trouble);
+    fn report_rivals(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, place: NodeId) {
+        if let Some(trouble) = self.rivals(local, consensus) {
+            self.refuse_peer(local, out, place, trouble);
         }
     }
 
     /// Reports a cluster that this node knows of only second-hand, once it has had time to confirm it
     /// directly. Called on every tick.
-    pub(crate) fn tell_hearsay(&mut self) {
-        if !self.is_barred() || self.found_itself().is_some() {
+    pub(crate) fn report_hearsay(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions) {
+        if !self.is_barred(local, consensus) || self.found_itself(local, consensus).is_some() {
             return;
         }
-        let patience = self.grace();
-        let known = self.peers.rivals.iter().find(|(_, rival)| rival.since.saturating_add(patience) < self.now);
+        let patience = local.grace();
+        let known = self.rivals.iter().find(|(_, rival)| rival.since.saturating_add(patience) < local.now);
         if let Some(place) = known.map(|(place, _)| *place) {
-            self.tell_of_rivals(place);
+            self.report_rivals(local, consensus, out, place);
         }
     }
 
     /// Whether this node is barred from bootstrapping: it is a fresh initial member that knows of an existing
     /// cluster among its `peers`.
-    pub(crate) fn is_barred(&self) -> bool {
-        let founder = self.identity.incarnation.is_none() && self.identity.digest != 0;
-        founder && !self.peers.rivals.is_empty() && self.is_fresh()
+    pub(crate) fn is_barred(&self, local: &Local, consensus: &Consensus) -> bool {
+        let founder = local.identity.incarnation.is_none() && local.identity.digest != 0;
+        founder && !self.rivals.is_empty() && is_fresh(local, consensus)
     }
 
     /// Whether this barred node may join the cluster that it discovered. If that cluster has a different
     /// `cluster_id`, this node keeps its bootstrap digest and is rejected because of the id.
-    pub(crate) fn is_barred_by_kin(&self) -> bool {
-        self.is_barred() && self.peers.rivals.values().any(|rival| rival.kin)
+    pub(crate) fn is_barred_by_kin(&self, local: &Local, consensus: &Consensus) -> bool {
+        self.is_barred(local, consensus) && self.rivals.values().any(|rival| rival.kin)
     }
 
     /// The parts of this node's `Hello` that depend on other clusters.
-    fn stance(&self) -> (bool, bool, Option<Uid>) {
-        (self.is_barred(), self.is_barred_by_kin(), self.found_itself())
-    }
-
-    /// Whether the sender's cluster has this initial member's `cluster_id`. Earlier releases do not send it.
-    /// In that case the cluster was most likely bootstrapped by one of the `peers` alone, which the bootstrap
-    /// digest reveals.
-    fn is_kin(&self, hello: &Hello) -> bool {
-        let ours = &self.identity.cluster_id;
-        let hearsay = hello.incarnation.is_empty();
-        let alone = |(id, addr): (&NodeId, &String)| {
-            let founder = BTreeMap::from([(*id, addr.clone())]);
-            founding_digest(ours, &ClusterState::founding(&founder)) == hello.digest
-        };
-        match hello.cluster_id.as_str() {
-            _ if hearsay => hello.digest == 0,
-            "" => self.initial.iter().any(alone),
-            theirs => theirs == ours,
-        }
-    }
-
-    /// Finds out which cluster was there first: the one whose log records the other node with a
-    /// directory that the other node no longer has.
-    fn elder(&self, place: NodeId, hello: &Hello) -> Option<Elder> {
-        if hello.node_id != place || self.digest() == 0 || hello.digest != self.digest() {
-            return None;
-        }
-        let lost = |recorded: Option<Uid>, directory: Option<Uid>| recorded.is_some() && recorded != directory;
-        let we = lost(Uid::from_bytes(&hello.recorded), Some(self.identity.directory));
-        let they = lost(self.cluster.recorded_directory(place), Uid::from_bytes(&hello.directory));
-        match (we, they) {
-            (true, false) => Some(Elder::Theirs),
-            (false, true) => Some(Elder::Ours),
-            _ => None,
-        }
+    fn stance(&self, local: &Local, consensus: &Consensus) -> (bool, bool, Option<Uid>) {
+        (self.is_barred(local, consensus), self.is_barred_by_kin(local, consensus), self.found_itself(local, consensus))
     }
 
     /// Whether this node has reported that the peer belongs to another cluster, and what to do
     /// about it.
-    pub(crate) fn is_known_rival(&self, peer: NodeId) -> bool {
-        self.identity.incarnation.is_some() && self.peers.rivals.get(&peer).is_some_and(|rival| !rival.hearsay)
+    pub(crate) fn is_known_rival(&self, local: &Local, peer: NodeId) -> bool {
+        local.identity.incarnation.is_some() && self.rivals.get(&peer).is_some_and(|rival| !rival.hearsay)
     }
 
     /// The cluster that bars this node, if the node discovered it directly. Second-hand reports are not
     /// passed on, or they would circulate forever.
-    pub(crate) fn found_itself(&self) -> Option<Uid> {
-        let rival = self.peers.rivals.values().find(|rival| !rival.hearsay);
-        rival.filter(|_| self.is_barred()).map(|rival| rival.cluster)
+    pub(crate) fn found_itself(&self, local: &Local, consensus: &Consensus) -> Option<Uid> {
+        let rival = self.rivals.values().find(|rival| !rival.hearsay);
+        rival.filter(|_| self.is_barred(local, consensus)).map(|rival| rival.cluster)
     }
 
     /// A message that reports the other cluster and says what to do about it.
-    pub(crate) fn rivals(&self) -> Option<String> {
-        let (id, own_addr) = (self.id, &self.addr);
-        if self.is_barred() {
-            let rivals = || self.peers.rivals.iter();
+    pub(crate) fn rivals(&self, local: &Local, consensus: &Consensus) -> Option<String> {
+        let (id, own_addr) = (local.id, &local.addr);
+        if self.is_barred(local, consensus) {
+            let rivals = || self.rivals.iter();
             let (peer, Rival { addr, hearsay, .. }) = rivals().find(|(_, r)| !r.hearsay).or(rivals().next())?;
             return Some(if *hearsay {
                 format!(
@@ -206,11 +220,11 @@ impl Core {
                 )
             });
         }
-        let ours = self.identity.incarnation?;
+        let ours = local.identity.incarnation?;
         let is_there = |(id, rival): &(&NodeId, &Rival)| {
-            self.expected_at(**id).is_some() && rival.heard_at.saturating_add(PATIENCE) > self.now
+            expected_at(local, **id).is_some() && rival.heard_at.saturating_add(PATIENCE) > local.now
         };
-        let (peer, Rival { cluster, addr, elder, .. }) = self.peers.rivals.iter().find(is_there)?;
+        let (peer, Rival { cluster, addr, elder, .. }) = self.rivals.iter().find(is_there)?;
         let back = "To get that data back, stop all members of the new cluster, and start them with their previous \
              directories";
         match elder {
@@ -239,44 +253,18 @@ impl Core {
              {peer} is permanently gone, remove it from this cluster"
         ))
     }
+}
 
+impl Core {
     /// Abandons this node's own bootstrap, because a cluster with different initial members has recorded it.
     /// This node has never voted, and the initial membership in its log is discarded.
-    pub(crate) fn give_up_founding(&mut self) {
-        self.identity.digest = 0;
-        self.initial.clear();
+    pub(crate) fn abandon_bootstrap(&mut self) {
+        self.local.identity.digest = 0;
+        self.local.initial.clear();
         self.peers.rivals.clear();
-        self.cluster = Arc::new(ClusterState::default());
-        self.versions = VecDeque::from([(self.core_applied, Arc::clone(&self.cluster))]);
+        self.local.cluster = Arc::new(ClusterState::default());
+        self.local.cluster_history = VecDeque::from([(self.local.core_applied, Arc::clone(&self.local.cluster))]);
         self.writes.cluster_changed();
-        self.update_dialled_peers();
-    }
-
-    /// Whether the log starts with the wrong membership, because this node abandoned its bootstrap. It then
-    /// needs a snapshot to learn the cluster's members.
-    pub(crate) fn begins_elsewhere(&self) -> bool {
-        self.cluster.members().is_empty() && self.raw.raft.raft_log.last_index() == FOUNDING_INDEX
-    }
-
-    /// Answers an append as if the log were empty, so that the leader sends a snapshot instead.
-    pub(crate) fn ask_for_snapshot(&mut self, append: &Message) {
-        let Message { from, to, term, index, .. } = *append;
-        // A heartbeat makes raft follow the leader and reset its election timer.
-        let kind = MessageType::MsgHeartbeat as i32;
-        let _ = self.raw.step(Message { msg_type: kind, from, to, term, ..Message::default() });
-        // The answer carries a term, so it waits until that term is on disk (S1,
-        // persist-before-send). The leader asks again.
-        if self.raw.raft.term == term && self.writes.durable_term() == term {
-            let kind = MessageType::MsgAppendResponse as i32;
-            self.send_now(Message {
-                msg_type: kind,
-                from: to,
-                to: from,
-                term,
-                index,
-                reject: true,
-                ..Message::default()
-            });
-        }
+        self.peers.update_dialled_peers(&self.local, &mut self.out);
     }
 }

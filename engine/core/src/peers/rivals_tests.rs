@@ -47,7 +47,7 @@ fn s11_a_founder_that_hears_of_a_cluster_where_its_peers_are_founds_none() {
         let mut core = fresh_founder(3, &[]);
         core.receive_hello(&hello);
         core.receive_hello(&Hello { to: 1, digest: ours, ..stranger(3, None) });
-        assert_eq!(core.may_take_part(), founds, "{story}");
+        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), founds, "{story}");
         let error = core.status().error;
         assert_eq!(error.is_some(), says.is_some(), "{story}: {error:?}");
         let Some(says) = says else { continue };
@@ -91,7 +91,7 @@ fn s11_a_founder_is_joined_to_no_cluster_of_another_cluster_id() {
         assert_eq!(welcome.verdict, verdict as i32, "{case}: {}", welcome.reason);
         assert_eq!(welcome.reason.contains("\"another\""), cluster_id == "another", "{case}: {}", welcome.reason);
         core.receive_hello(&Hello { to: 1, digest: ours, ..stranger(3, None) });
-        assert_eq!(core.may_take_part(), founds, "{case}");
+        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), founds, "{case}");
         assert_eq!((core.hello(2).digest == 0, core.hello(2).cluster_id.as_str()), (joins, "ours"), "{case}");
     }
 }
@@ -100,7 +100,7 @@ fn s11_a_founder_is_joined_to_no_cluster_of_another_cluster_id() {
 fn s11_members_record_no_founder_of_another_cluster_id() {
     for (theirs, verdict) in [("ours", Verdict::Later), ("another", Verdict::ClusterMismatch), ("", Verdict::Later)] {
         let mut core = lone_founder(Some(Uid(9)), &[]);
-        core.identity.cluster_id = "ours".into();
+        core.local.identity.cluster_id = "ours".into();
         let mut cluster = core.cluster().clone();
         cluster.put_member(Member { id: 3, addr: "h:3".into(), ..Member::default() });
         core.set_cluster(10, cluster);
@@ -119,17 +119,20 @@ fn s11_a_founder_founds_after_all_where_the_cluster_is_no_longer() {
     let welcome = |hello| Welcome { verdict: Verdict::Later as i32, hello: Some(hello), ..Welcome::default() };
     let mut core = fresh_founder(3, &[]);
     core.receive_hello(&founder(3));
-    assert!(core.may_take_part());
+    assert!(core.peers.may_take_part(&core.local, &core.consensus));
     core.receive_welcome(2, &welcome(member_of_another(2)));
-    assert!(!core.may_take_part(), "it has not voted yet");
+    assert!(!core.peers.may_take_part(&core.local, &core.consensus), "it has not voted yet");
     assert_eq!(core.hello(3).found, OTHER.to_bytes());
     assert_eq!(core.poll().disconnect, [3], "it took this node for a founder");
     core.receive_hello(&Hello { digest: 0, found: OTHER.to_bytes(), ..founder(3) });
     // The directory of node 2 was removed.
     core.receive_welcome(2, &welcome(founder(2)));
-    assert!(!core.may_take_part() && core.hello(3).found.is_empty(), "what was heard is not handed on");
+    assert!(
+        !core.peers.may_take_part(&core.local, &core.consensus) && core.hello(3).found.is_empty(),
+        "what was heard is not handed on"
+    );
     core.receive_hello(&founder(3));
-    assert!(core.may_take_part());
+    assert!(core.peers.may_take_part(&core.local, &core.consensus));
     assert_eq!((core.hello(3).digest, core.status().error), (ours, None));
 }
 
@@ -138,9 +141,9 @@ fn s11_who_has_voted_for_a_founding_is_not_kept_from_it_by_another_cluster() {
     let mut core = fresh_founder(3, &[]);
     let ours = core.hello(2).digest;
     core.receive_hello(&Hello { to: 1, digest: ours, ..stranger(3, None) });
-    core.raw.raft.become_candidate();
+    core.consensus.raft().become_candidate();
     core.receive_hello(&member_of_another(2));
-    assert!(core.may_take_part() && core.hello(3).digest == ours);
+    assert!(core.peers.may_take_part(&core.local, &core.consensus) && core.hello(3).digest == ours);
     let welcome = core.receive_hello(&Hello { recorded: Uid(1).to_bytes(), ..member_of_another(2) });
     assert_eq!(welcome.verdict, Verdict::ClusterMismatch as i32, "{}", welcome.reason);
     assert_eq!(core.hello(3).incarnation, Vec::<u8>::new(), "its vote is part of another log");
@@ -150,7 +153,7 @@ fn s11_who_has_voted_for_a_founding_is_not_kept_from_it_by_another_cluster() {
 fn s11_members_of_two_clusters_of_one_configuration_both_say_so_as_long_as_both_are_there() {
     let mut core = lone_founder(Some(Uid(9)), &[]);
     // Node 2 is not a member here.
-    core.given = (1..=3).map(|id| (id, format!("h:{id}"))).collect();
+    core.local.given = (1..=3).map(|id| (id, format!("h:{id}"))).collect();
     core.receive_hello(&member_of_another(2));
     let error = core.status().error.unwrap();
     for part in ["two clusters", "h:2", &OTHER.to_string(), &Uid(9).to_string()] {
@@ -179,19 +182,26 @@ fn s11_a_mere_majority_of_founders_gives_the_others_time_to_speak_and_a_complete
         ("one that is refused", vec![other(2)], false, false),
     ] {
         let mut core = fresh_founder(3, &[]);
-        core.config.founding_wait = Duration::from_secs(10);
+        core.local.config.founding_wait = Duration::from_secs(10);
         core.begin_turn(5_000_000, 1);
         heard.iter().for_each(|hello| drop(core.receive_hello(hello)));
         core.poll();
-        assert_eq!(core.may_take_part(), at_once, "{story}");
-        let waits = core.awaited_founders();
+        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), at_once, "{story}");
+        let waits = core.peers.awaited_founders(&core.local, &core.consensus);
         assert_eq!(waits.is_some_and(|waits| waits.contains("node 2 at h:2")), !at_once && later, "{story}");
         core.begin_turn(14_999_000, 1);
         core.poll();
-        assert_eq!(core.may_take_part(), at_once, "{story}: its time is not over");
+        assert_eq!(core.peers.may_take_part(&core.local, &core.consensus), at_once, "{story}: its time is not over");
         core.begin_turn(15_000_000, 1);
         core.poll();
-        assert_eq!((core.may_take_part(), core.awaited_founders()), (later, None), "{story}");
+        assert_eq!(
+            (
+                core.peers.may_take_part(&core.local, &core.consensus),
+                core.peers.awaited_founders(&core.local, &core.consensus)
+            ),
+            (later, None),
+            "{story}"
+        );
     }
 }
 
@@ -203,7 +213,7 @@ fn s11_of_two_clusters_members_say_which_has_the_data_of_before() {
         ("both were others once", Uid(11), Uid(22), "keep the one that has your data"),
     ] {
         let mut core = lone_founder(Some(Uid(9)), &[2]);
-        let digest = core.digest();
+        let digest = core.local.digest();
         let hello =
             Hello { digest, recorded: recorded.to_bytes(), directory: directory.to_bytes(), ..member_of_another(2) };
         let welcome = core.receive_hello(&hello);
@@ -223,12 +233,12 @@ fn s11_a_member_is_believed_where_the_peers_of_this_start_have_it_and_others_the
         ("a node of another cluster", 2, OTHER, false),
     ] {
         let mut core = lone_founder(Some(Uid(9)), &[2, 3]);
-        core.given = (1..=3).map(|id| (id, format!("new:{id}"))).collect();
+        core.local.given = (1..=3).map(|id| (id, format!("new:{id}"))).collect();
         let hello = Hello { to: 1, addr: "new:2".into(), ..stranger(id, Some(incarnation)) };
         let verdict = if goes_on { Verdict::Accepted } else { Verdict::ClusterMismatch } as i32;
         let welcome = Welcome { verdict, hello: Some(hello), ..Welcome::default() };
         assert_eq!(core.receive_welcome(2, &welcome), goes_on, "{story}");
         assert_eq!((told(&mut core), core.status().error), (vec![], None), "{story}");
-        assert_eq!(core.addr_of(2), if goes_on { "new:2" } else { "h:2" }, "{story}");
+        assert_eq!(core.peers.addr_of(&core.local, 2), if goes_on { "new:2" } else { "h:2" }, "{story}");
     }
 }

@@ -17,15 +17,20 @@ use std::collections::{BTreeSet, VecDeque};
 
 use prost::Message as _;
 
+use super::handshake::Finding;
 use crate::clock::Micros;
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
+use crate::local::Local;
 use crate::log_cache::entry_context::{Context, EntryKind};
+use crate::own_entries::OwnEntries;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::roll_call::{History, Present, RollCall, TermStart};
 use crate::types::wire::{Hello, Verdict};
-use crate::Core;
+use crate::{Actions, Core};
 
 /// Advice for the operator of a directory that is an older copy.
 const REJOIN: &str =
@@ -47,8 +52,6 @@ pub(crate) struct RollCalls {
     /// The last term in which this node has checked that as its leader.
     looked_in: u64,
     called_at: Micros,
-    /// The members whose committed entries conflict with ours.
-    parted: BTreeSet<NodeId>,
 }
 
 impl RollCalls {
@@ -86,10 +89,6 @@ impl RollCalls {
     pub fn look(&mut self) {
         self.due = true;
     }
-
-    pub fn has_parted(&self, peer: NodeId) -> bool {
-        self.parted.contains(&peer)
-    }
 }
 
 /// The members listed in this roll call, each with the entry's term and index. Empty if the entry is not a
@@ -102,62 +101,93 @@ fn calls_of(entry: &Entry) -> Vec<Present> {
     roll.present.iter().map(|present| Present { term: entry.term, index: entry.index, ..*present }).collect()
 }
 
-impl Core {
+/// Returns the newest terms up to a committed entry.
+fn terms_up_to(consensus: &Consensus, term: u64, index: u64) -> Vec<TermStart> {
+    let store = consensus.log();
+    if store.known_term(index) != Some(term) {
+        // A received snapshot is about to replace the stored entries, which may never have been committed.
+        return Vec::new();
+    }
+    let committed = store.terms().iter().rev().filter(|(start, _)| *start <= index).take(MAX_TERMS);
+    let mut terms: Vec<TermStart> = committed.map(|&(index, term)| TermStart { term, index }).collect();
+    terms.reverse();
+    terms
+}
+
+/// Whether this node makes roll calls: it leads other members, which will store them.
+fn calls_rolls(local: &Local, consensus: &Consensus) -> bool {
+    let founded = !local.cluster.incarnation.is_empty() && !local.identity.past.starts.is_empty();
+    consensus.is_leader() && founded && local.cluster.members().len() > 1
+}
+
+/// The members that are present now, each with the index up to which it is known to have the
+/// committed log on its disk.
+fn present(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Vec<Present> {
+    let patience = u64::try_from(local.config.election_timeout().as_micros()).unwrap_or(u64::MAX);
+    let present = |id: NodeId| {
+        if id == local.id {
+            let acknowledged = consensus.commit_index().min(consensus.persisted_index());
+            let accepted = local.config.accept_older_copy;
+            return Some(Present { id, start: local.start, acknowledged, accepted, ..Present::default() });
+        }
+        let info = peers.info(id).filter(|info| local.now.saturating_sub(info.at) <= patience)?;
+        let matched = consensus.match_index(id);
+        let past = info.past.as_ref()?;
+        let (start, accepted) = (*past.starts.last()?, past.accepted);
+        Some(Present { id, start, acknowledged: consensus.commit_index().min(matched), accepted, ..Present::default() })
+    };
+    local.cluster.members().iter().filter_map(|member| present(member.id)).collect()
+}
+
+impl RollCalls {
     /// This node's history, for its `Hello`; `None` if its directory keeps none.
-    pub(crate) fn history(&self) -> Option<History> {
-        let starts = self.identity.past.starts.clone();
-        let log = &self.raw.raft.raft_log;
+    pub(crate) fn history(&self, local: &Local, consensus: &Consensus) -> Option<History> {
+        let starts = local.identity.past.starts.clone();
         // Raft may know of a higher commit index, but the calls up to there have not been read yet.
-        let committed = self.core_applied.max(self.roll_calls.began_with);
-        let mut cluster = Cow::Borrowed(&*self.cluster);
-        for call in self.roll_calls.ahead.iter().filter(|call| call.index <= committed) {
+        let committed = local.core_applied.max(self.began_with);
+        let mut cluster = Cow::Borrowed(&*local.cluster);
+        for call in self.ahead.iter().filter(|call| call.index <= committed) {
             cluster.to_mut().call(&[*call]);
         }
-        let term = log.term(committed).unwrap_or(0);
+        let term = consensus.term_at(committed).unwrap_or(0);
         (!starts.is_empty()).then(|| History {
             starts,
             term,
-            terms: self.terms_up_to(term, committed),
+            terms: terms_up_to(consensus, term, committed),
             index: committed,
-            last_term: log.last_term(),
-            last: log.last_index(),
+            last_term: consensus.last_term(),
+            last: consensus.last_index(),
             aged: false,
             called: cluster.called().to_vec(),
-            ahead: self.roll_calls.newest(),
-            accepted: self.config.accept_older_copy,
+            ahead: self.newest(),
+            accepted: local.config.accept_older_copy,
         })
     }
 
-    /// Returns the newest terms up to a committed entry.
-    fn terms_up_to(&self, term: u64, index: u64) -> Vec<TermStart> {
-        let store = self.raw.store();
-        if store.known_term(index) != Some(term) {
-            // A received snapshot is about to replace the stored entries, which may never have been committed.
-            return Vec::new();
-        }
-        let committed = store.terms().iter().rev().filter(|(start, _)| *start <= index).take(MAX_TERMS);
-        let mut terms: Vec<TermStart> = committed.map(|&(index, term)| TermStart { term, index }).collect();
-        terms.reverse();
-        terms
-    }
-
     /// Checks whether the history of a peer that is otherwise accepted agrees with ours.
-    pub(crate) fn check_history(&mut self, hello: &Hello) -> (Verdict, String) {
-        let accepted = (Verdict::Accepted, String::new());
-        let (Some(ours), Some(theirs)) = (self.history(), hello.history.as_deref()) else { return accepted };
+    pub(crate) fn check_history(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &mut PeerTable,
+        hello: &Hello,
+    ) -> Finding {
+        let (Some(ours), Some(theirs)) = (self.history(local, consensus), hello.history.as_deref()) else {
+            return Finding::Accepted;
+        };
         let peer = hello.node_id;
         // The peer may have recorded an earlier, wiped directory for this node. Its roll calls then refer to
         // that directory, and the directory check reports the problem.
-        let means_us = Uid::from_bytes(&hello.recorded).is_none_or(|recorded| recorded == self.identity.directory);
+        let means_us = Uid::from_bytes(&hello.recorded).is_none_or(|recorded| recorded == local.identity.directory);
         if known_bugs::on(Bug::TrustsOldCopies) {
-            return accepted;
+            return Finding::Accepted;
         }
         if ours.has_parted_from(theirs) {
-            return (Verdict::Parted, self.part_from(peer, false));
+            return Finding::Parted;
         }
-        self.roll_calls.parted.remove(&peer);
-        if let Some(call) = theirs.newest_call(self.id).filter(|call| means_us && ours.has_lost(call)) {
-            let (id, last) = (self.id, ours.last);
+        peers.parted.remove(&peer);
+        if let Some(call) = theirs.newest_call(local.id).filter(|call| means_us && ours.has_lost(call)) {
+            let (id, last) = (local.id, ours.last);
             let lost = if call.acknowledged > last {
                 format!(
                     "acknowledged the log up to index {}, according to node {peer}, but its log ends at {last}",
@@ -166,19 +196,72 @@ impl Core {
             } else {
                 format!("had a later start, according to node {peer}, but this directory has no record of it")
             };
-            let text = self.stop_as_older_copy(&format!("node {id} {lost}"));
-            return (Verdict::Later, text);
+            return Finding::OlderCopy(format!("node {id} {lost}"));
         }
         if ours.newest_call(peer).is_some_and(|call| theirs.has_lost(call)) {
             let text = format!(
                 "node {peer} restarted with an older copy of its directory, or its disk lost synced data. It \
                  has forgotten votes and acknowledgements, so it can no longer participate; {REJOIN}"
             );
-            return (Verdict::WentBack, text);
+            return Finding::NotAccepted(Verdict::WentBack, text);
         }
-        accepted
+        Finding::Accepted
     }
 
+    /// Forces a new handshake with peers that turn out to be older copies, according to roll calls that
+    /// arrived after their last handshake.
+    pub(crate) fn disconnect_older_copies(&self, local: &Local, peers: &PeerTable, out: &mut Actions) {
+        let lost = |past: &History, id: NodeId| self.newest_call(local, id).is_some_and(|call| past.has_lost(call));
+        let older: Vec<NodeId> = peers
+            .infos
+            .iter()
+            .filter(|(id, info)| info.past.as_ref().is_some_and(|past| lost(past, **id)))
+            .map(|(id, _)| *id)
+            .collect();
+        out.disconnect.extend(older);
+    }
+
+    pub(crate) fn is_to_be_called(&self, local: &Local, consensus: &Consensus, hello: &Hello) -> bool {
+        let called = |call: &Present| call.start == hello.start && call.index <= consensus.persisted_index();
+        calls_rolls(local, consensus)
+            && hello.history.is_some()
+            && local.cluster.member(hello.node_id).is_some()
+            && !self.newest_call(local, hello.node_id).is_some_and(called)
+    }
+
+    fn newest_call<'a>(&'a self, local: &'a Local, id: NodeId) -> Option<&'a Present> {
+        self.ahead.iter().rev().chain(local.cluster.called()).find(|present| present.id == id)
+    }
+
+    /// Appends a roll call if one is due: when a member is present whose start is not in the log, and
+    /// periodically while there are new entries to acknowledge.
+    pub(crate) fn append_if_due(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        entries: &mut OwnEntries,
+    ) {
+        let term = consensus.term();
+        if !calls_rolls(local, consensus) || (!self.due && self.looked_in == term) {
+            return;
+        }
+        (self.due, self.looked_in) = (false, term);
+        let present = present(local, consensus, peers);
+        let unknown = |here: &Present| self.newest_call(local, here.id).is_none_or(|call| call.start != here.start);
+        let interval = u64::try_from(local.config.roll_call_interval.as_micros()).unwrap_or(u64::MAX);
+        let waited = local.now.saturating_sub(self.called_at) >= interval;
+        let grown = || self.newest_call(local, local.id).is_none_or(|call| call.index < consensus.commit_index());
+        if !(present.iter().any(unknown) || (waited && grown())) {
+            return;
+        }
+        if entries.push(EntryKind::RollCall, RollCall { present }.encode_to_vec()) {
+            self.called_at = local.now;
+        }
+    }
+}
+
+impl Core {
     /// Stops this node permanently, because its directory is an older copy (S21, older copies). There is no
     /// way to know what it has forgotten, such as a vote, so it must never participate again, even after a
     /// restart (S10, stop after a failed write).
@@ -189,13 +272,13 @@ impl Core {
              is possible without such members, start all members once with accept_older_copy, within a minute \
              of each other. Anything missing from the newest of their directories is lost.)"
         );
-        if self.failed.is_none() {
-            self.identity.past.went_back.clone_from(&text);
-            let identity = self.identity.clone();
+        if self.local.failed.is_none() {
+            self.local.identity.past.went_back.clone_from(&text);
+            let identity = self.local.identity.clone();
             self.writes.extra().identity = Some(identity);
-            self.write_extra();
+            self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
         }
-        let next = self.raw.raft.raft_log.last_index().saturating_add(1);
+        let next = self.consensus.last_index().saturating_add(1);
         self.fail(Error::unknown(ErrorCode::CorruptData, text.clone()).with_index(next));
         text
     }
@@ -207,12 +290,12 @@ impl Core {
     /// A node that is left without a majority reports what happened and stops, without overwriting anything.
     /// So does a node that hears from a leader of the other side (`leads`).
     pub(crate) fn part_from(&mut self, peer: NodeId, leads: bool) -> String {
-        self.roll_calls.parted.insert(peer);
-        let parted = &self.roll_calls.parted;
-        let halves = [&self.cluster.voters, &self.cluster.voters_outgoing];
+        self.peers.parted.insert(peer);
+        let parted = &self.peers.parted;
+        let halves = [&self.local.cluster.voters, &self.local.cluster.voters_outgoing];
         let left = |half: &&Vec<NodeId>| half.iter().filter(|id| !parted.contains(id)).count();
         if leads || halves.iter().any(|half| !half.is_empty() && left(half) <= half.len() / 2) {
-            let (id, last) = (self.id, self.raw.raft.raft_log.committed);
+            let (id, last) = (self.local.id, self.consensus.commit_index());
             let others: Vec<String> = parted.iter().map(NodeId::to_string).collect();
             let text = format!(
                 "history was lost: node {id} holds committed entries up to index {last}, but a majority (node \
@@ -227,22 +310,8 @@ impl Core {
         format!(
             "the committed entries of node {peer} and node {} conflict: a member restarted with an older copy \
              of its directory, and history was lost. The two nodes now ignore each other",
-            self.id
+            self.local.id
         )
-    }
-
-    /// Forces a new handshake with peers that turn out to be older copies, according to roll calls that
-    /// arrived after their last handshake.
-    pub(crate) fn look_at_pasts(&mut self) {
-        let lost = |past: &History, id: NodeId| self.newest_call(id).is_some_and(|call| past.has_lost(call));
-        let older: Vec<NodeId> = self
-            .peers
-            .infos
-            .iter()
-            .filter(|(id, info)| info.past.as_ref().is_some_and(|past| lost(past, **id)))
-            .map(|(id, _)| *id)
-            .collect();
-        self.out.disconnect.extend(older);
     }
 
     /// Whether this node is a leader that must record the peer's start in the log before accepting it. A
@@ -252,75 +321,18 @@ impl Core {
     /// Votes are cast before there is a leader, so a new leader's first roll call accompanies its first
     /// entry.
     pub fn is_to_be_called(&self, hello: &Hello) -> bool {
-        let called = |call: &Present| call.start == hello.start && call.index <= self.raw.raft.raft_log.persisted;
-        self.calls_rolls()
-            && hello.history.is_some()
-            && self.cluster.member(hello.node_id).is_some()
-            && !self.newest_call(hello.node_id).is_some_and(called)
-    }
-
-    fn newest_call(&self, id: NodeId) -> Option<&Present> {
-        self.roll_calls.ahead.iter().rev().chain(self.cluster.called()).find(|present| present.id == id)
-    }
-
-    /// Whether this node makes roll calls: it leads other members, which will store them.
-    fn calls_rolls(&self) -> bool {
-        let founded = !self.cluster.incarnation.is_empty() && !self.identity.past.starts.is_empty();
-        self.is_leader() && founded && self.cluster.members().len() > 1
-    }
-
-    /// The members that are present now, each with the index up to which it is known to have the
-    /// committed log on its disk.
-    fn present(&self) -> Vec<Present> {
-        let log = &self.raw.raft.raft_log;
-        let patience = u64::try_from(self.config.election_timeout().as_micros()).unwrap_or(u64::MAX);
-        let present = |id: NodeId| {
-            if id == self.id {
-                let acknowledged = log.committed.min(log.persisted);
-                let accepted = self.config.accept_older_copy;
-                return Some(Present { id, start: self.start, acknowledged, accepted, ..Present::default() });
-            }
-            let info = self.peers.info(id).filter(|info| self.now.saturating_sub(info.at) <= patience)?;
-            let matched = self.raw.raft.prs().get(id).map_or(0, |progress| progress.matched);
-            let past = info.past.as_ref()?;
-            let (start, accepted) = (*past.starts.last()?, past.accepted);
-            Some(Present { id, start, acknowledged: log.committed.min(matched), accepted, ..Present::default() })
-        };
-        self.cluster.members().iter().filter_map(|member| present(member.id)).collect()
-    }
-
-    /// Appends a roll call if one is due: when a member is present whose start is not in the log, and
-    /// periodically while there are new entries to acknowledge.
-    pub(crate) fn call_roll(&mut self) {
-        let term = self.raw.raft.term;
-        if !self.calls_rolls() || (!self.roll_calls.due && self.roll_calls.looked_in == term) {
-            return;
-        }
-        (self.roll_calls.due, self.roll_calls.looked_in) = (false, term);
-        let present = self.present();
-        let unknown = |here: &Present| self.newest_call(here.id).is_none_or(|call| call.start != here.start);
-        let interval = u64::try_from(self.config.roll_call_interval.as_micros()).unwrap_or(u64::MAX);
-        let waited = self.now.saturating_sub(self.roll_calls.called_at) >= interval;
-        let grown = || self.newest_call(self.id).is_none_or(|call| call.index < self.raw.raft.raft_log.committed);
-        if !(present.iter().any(unknown) || (waited && grown())) {
-            return;
-        }
-        if self.append_own_entry(EntryKind::RollCall, RollCall { present }.encode_to_vec()) {
-            self.roll_calls.called_at = self.now;
-        }
+        self.roll_calls.is_to_be_called(&self.local, &self.consensus, hello)
     }
 
     pub(crate) fn apply_roll_call(&mut self, entry: &Entry) {
         self.roll_calls.ahead.retain(|present| present.index > entry.index);
         let calls = calls_of(entry);
-        let mut cluster = (*self.cluster).clone();
-        cluster.call(&calls);
-        self.set_cluster(entry.index, cluster);
-        let names_us = calls.iter().any(|call| (call.id, call.start) == (self.id, self.start));
-        if names_us && self.identity.past.forget_oldest() {
+        self.change_cluster(entry.index, |cluster| cluster.call(&calls));
+        let names_us = calls.iter().any(|call| (call.id, call.start) == (self.local.id, self.local.start));
+        if names_us && self.local.identity.past.forget_oldest() {
             // The same write stores a commit index at or above this entry, as requested by `set_cluster`.
             // Otherwise, earlier roll calls could refer to starts that are dropped here.
-            self.writes.extra().identity = Some(self.identity.clone());
+            self.writes.extra().identity = Some(self.local.identity.clone());
         }
         self.out.hello_changed = true;
     }

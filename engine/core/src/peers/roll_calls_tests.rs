@@ -12,7 +12,7 @@ use crate::types::wire::{Welcome, PROTOCOL_VERSION};
 /// start, 7, and the one before.
 fn founded(members: NodeId) -> Core {
     let mut core = leader(members, true);
-    core.identity.past.starts = vec![6, 7];
+    core.local.identity.past.starts = vec![6, 7];
     core
 }
 
@@ -74,8 +74,8 @@ fn s21_what_members_have_acknowledged_is_noted_now_and_then_while_there_is_more_
     core.receive_hello(&greeting(2, 20, vec![]));
     sent(&mut core);
     let later = |core: &mut Core| {
-        core.begin_turn(core.now + 61_000_000, 1);
-        core.note_heard_from(2);
+        core.begin_turn(core.local.now + 61_000_000, 1);
+        core.peers.note_heard_from(&core.local, 2);
         core.tick();
         calls(&core.poll().writes)
     };
@@ -161,7 +161,9 @@ fn s21_who_was_let_in_greets_anew_when_the_log_comes_to_know_better() {
     sent(&mut core);
     for (start, anew) in [(21, vec![]), (22, vec![2])] {
         let roll = RollCall { present: vec![call(2, start, 0, (0, 0))] };
-        assert!(core.append_own_entry(EntryKind::RollCall, roll.encode_to_vec()));
+        let mut entries = core.own_entries();
+        assert!(entries.push(EntryKind::RollCall, roll.encode_to_vec()));
+        core.append_own(entries);
         assert_eq!(core.poll().disconnect, anew, "{start}");
     }
 }
@@ -180,13 +182,13 @@ fn s21_one_that_no_majority_is_left_with_says_that_history_was_lost() {
             core.receive(peer, Message { index: 11, ..acknowledged });
         }
         sent(&mut core);
-        assert_eq!(core.cluster.called().len() as u64, members);
+        assert_eq!(core.local.cluster.called().len() as u64, members);
         for peer in parted {
             let mut hello = greeting(peer, 100 * peer, vec![call(1, 5, 0, (2, 5)), call(peer, 100 * peer, 0, (9, 11))]);
             let history = hello.history.as_mut().unwrap();
             (history.term, history.index, history.last) = (9, 12, 12);
             assert_eq!(core.receive_hello(&hello).verdict, Verdict::Parted as i32);
-            assert!(!core.listens_to(peer));
+            assert!(!core.peers.listens_to(&core.local, &core.consensus, peer));
         }
         let stop = core.poll().stop;
         assert_eq!(stop.is_some(), stops, "{members}");
@@ -268,7 +270,10 @@ fn s21_accepted_copies_wait_for_all_members_and_elect_the_newest_one() {
     core.receive(3, Message { index: 9, log_term: 2, entries: entries.into(), ..append });
     sent(&mut core);
     greets(&mut core, 3, (6, 90));
-    assert!(core.may_tick() && core.may_lead_copies((6, 12)), "from then on a majority is enough");
+    assert!(
+        core.may_tick() && core.older_copies.may_lead_copies(&core.local, &core.peers, (6, 12)),
+        "from then on a majority is enough"
+    );
 }
 
 #[test]
@@ -293,7 +298,7 @@ fn s21_a_start_counts_what_is_committed_as_its_past_before_it_has_applied_it() {
     let roll = |start| RollCall { present: vec![call(1, start, 0, (0, 0))] }.encode_to_vec().into();
     let entries = (10..=12).map(|index| Entry { data: roll(index), ..called_at(index) }).collect();
     let core = Core::new(CoreOptions { entries, ..options(state) }).unwrap();
-    let history = core.history().unwrap();
+    let history = core.roll_calls.history(&core.local, &core.consensus).unwrap();
     assert_eq!((history.term, history.index, history.last), (2, 11, 12));
     assert_eq!(history.called, [call(1, 11, 0, (2, 11))]);
     assert!(!history.has_lost(&call(1, 6, 0, (2, 11))) && history.has_lost(&call(1, 6, 0, (2, 12))));
@@ -304,9 +309,12 @@ fn s21_a_start_counts_what_is_committed_as_its_past_before_it_has_applied_it() {
 #[test]
 fn s21_a_directory_that_was_started_thousands_of_times_knows_an_older_copy_again_once_a_call_has_named_it() {
     let mut core = founded(2);
-    core.identity.past.starts = (10_000..14_095).chain([7]).collect();
+    core.local.identity.past.starts = (10_000..14_095).chain([7]).collect();
     let later = call(1, 9, 0, (3, 12));
-    assert!(!core.history().unwrap().has_lost(&later), "it may have forgotten that start");
+    assert!(
+        !core.roll_calls.history(&core.local, &core.consensus).unwrap().has_lost(&later),
+        "it may have forgotten that start"
+    );
     core.receive_hello(&greeting(2, 20, vec![]));
     sent(&mut core);
     core.receive(2, Message { index: 11, ..message(MessageType::MsgAppendResponse, 2, 3) });
@@ -315,7 +323,7 @@ fn s21_a_directory_that_was_started_thousands_of_times_knows_an_older_copy_again
     let starts = &write.identity.as_ref().unwrap().past.starts;
     assert_eq!((starts.len(), starts.last()), (2048, Some(&7)));
     assert_eq!(write.hard_state.as_ref().map(|state| state.commit), Some(11), "later calls are after this index");
-    assert!(core.history().unwrap().has_lost(&later));
+    assert!(core.roll_calls.history(&core.local, &core.consensus).unwrap().has_lost(&later));
 }
 
 fn called_at(index: u64) -> Entry {
@@ -331,7 +339,14 @@ fn s21_a_history_lists_only_the_terms_of_committed_entries() {
     let entries = vec![raft::eraftpb::Entry { term: 4, index: 11, ..Default::default() }];
     core.receive(2, Message { index: 10, log_term: 3, entries, ..message(MessageType::MsgAppend, 2, 4) });
     sent(&mut core);
-    let newest = |core: &Core| core.history().unwrap().terms.last().map(|start| (start.term, start.index));
+    let newest = |core: &Core| {
+        core.roll_calls
+            .history(&core.local, &core.consensus)
+            .unwrap()
+            .terms
+            .last()
+            .map(|start| (start.term, start.index))
+    };
     assert_eq!(newest(&core), Some((3, 10)));
     core.receive(2, Message { index: 11, log_term: 4, commit: 11, ..message(MessageType::MsgAppend, 2, 4) });
     sent(&mut core);

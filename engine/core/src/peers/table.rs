@@ -7,10 +7,12 @@ use prost::Message as _;
 
 use super::rivals::Rival;
 use crate::clock::Micros;
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::library_format::AnnouncedFormats;
+use crate::local::Local;
 use crate::log_cache::entry_context::EntryKind;
-use crate::machine_versions;
+use crate::own_entries::OwnEntries;
 use crate::prepare::quota::AnnouncedQuota;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::config::{language_name, MAX_CODE_BYTES};
@@ -18,7 +20,7 @@ use crate::types::machine_version::MachineVersion;
 use crate::types::roll_call::History;
 use crate::types::status::Event;
 use crate::types::wire::Hello;
-use crate::Core;
+use crate::{machine_versions, Actions, Core, Outbound, PeerMessage};
 
 /// The maximum number of rejection reasons reported for one peer until it is accepted. Some of them come from
 /// the peer.
@@ -66,7 +68,7 @@ pub(crate) struct PeerTable {
     founding_index: u64,
     /// When each peer was last asked to repeat its handshake. These peers are not listed in this node's
     /// bootstrap entry, but a different bootstrap entry may have been committed.
-    pub(crate) greeted_anew: BTreeMap<NodeId, Micros>,
+    pub(crate) handshake_repeated_at: BTreeMap<NodeId, Micros>,
     /// The peers whose directory this node has proposed to record, with the term of the proposal.
     pub(crate) recording: BTreeMap<NodeId, u64>,
     /// Whether this fresh initial member participates. It does once it has seen a majority and has given the
@@ -88,6 +90,8 @@ pub(crate) struct PeerTable {
     /// The unknown peers in the maps above, oldest first. They were learned from their own handshake or from
     /// a removed node. Peers that have become members are removed lazily.
     pub(crate) unknown: VecDeque<NodeId>,
+    /// The members whose committed entries conflict with ours (S21, older copies).
+    pub(crate) parted: BTreeSet<NodeId>,
 }
 
 impl PeerTable {
@@ -97,7 +101,7 @@ impl PeerTable {
             infos: BTreeMap::new(),
             founding_directories: heard,
             founding_index: heard_at.unwrap_or(0),
-            greeted_anew: BTreeMap::new(),
+            handshake_repeated_at: BTreeMap::new(),
             recording: BTreeMap::new(),
             founding_open: false,
             majority_since: None,
@@ -106,6 +110,7 @@ impl PeerTable {
             refused: BTreeMap::new(),
             learned_addrs: BTreeMap::new(),
             unknown: VecDeque::new(),
+            parted: BTreeSet::new(),
         }
     }
 
@@ -141,50 +146,56 @@ impl PeerTable {
     }
 }
 
-impl Core {
+impl PeerTable {
     /// Learns the remaining members from a removed node. Otherwise, a node whose known peers are all gone
     /// would wait for them forever (found by seed 1007296).
     ///
     /// A removed node's addresses may be stale. So a connected member keeps its address, and any other member
     /// that has sent a handshake must repeat it, which corrects its address (found by seed 166434615).
-    pub(crate) fn learn_remaining_members(&mut self, hello: &Hello, members: &[Member]) {
-        let ours = self.is_of_our_cluster(hello);
+    pub(crate) fn learn_remaining_members(
+        &mut self,
+        local: &Local,
+        out: &mut Actions,
+        hello: &Hello,
+        members: &[Member],
+    ) {
+        let ours = local.is_of_our_cluster(hello);
         let mut news = false;
-        let own = self.id;
+        let own = local.id;
         for member in members.iter().filter(|m| ours && m.id != 0 && m.id != own && !m.addr.is_empty()) {
-            if self.cluster.member(member.id).is_none() && !self.cluster.is_removed(member.id) {
-                let info = self.peers.infos.get(&member.id);
+            if local.cluster.member(member.id).is_none() && !local.cluster.is_removed(member.id) {
+                let info = self.infos.get(&member.id);
                 let (greeted, connected) = (info.is_some(), info.is_some_and(|info| info.connected));
-                if connected || self.peers.learned_addrs.get(&member.id) == Some(&member.addr) {
+                if connected || self.learned_addrs.get(&member.id) == Some(&member.addr) {
                     continue;
                 }
-                self.make_room_for_unknown(member.id);
-                self.peers.learned_addrs.insert(member.id, member.addr.clone());
+                self.make_room_for_unknown(local, out, member.id);
+                self.learned_addrs.insert(member.id, member.addr.clone());
                 if greeted {
-                    self.out.disconnect.push(member.id);
+                    out.disconnect.push(member.id);
                 }
                 news = true;
             }
         }
         if news {
-            self.update_dialled_peers();
+            self.update_dialled_peers(local, out);
         }
     }
 
     /// Closes the streams of all peers, so that a new handshake tells them what has changed. After this
     /// node's removal, that includes the remaining members.
-    pub(crate) fn disconnect_all(&mut self) {
-        self.out.disconnect.extend(self.peers.infos.keys());
+    pub(crate) fn disconnect_all(&self, out: &mut Actions) {
+        out.disconnect.extend(self.infos.keys());
     }
 
-    pub(crate) fn remember_peer(&mut self, hello: &Hello) {
-        self.make_room_for_unknown(hello.node_id);
-        let before = self.peers.infos.get(&hello.node_id);
+    pub(crate) fn remember_peer(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, hello: &Hello) {
+        self.make_room_for_unknown(local, out, hello.node_id);
+        let before = self.infos.get(&hello.node_id);
         let info = PeerInfo {
             directory: Uid::from_bytes(&hello.directory),
             incarnation: Uid::from_bytes(&hello.incarnation),
             founder: hello.digest != 0
-                && hello.digest == self.identity.digest
+                && hello.digest == local.identity.digest
                 && !hello.removed
                 && hello.found.is_empty(),
             past: hello.history.as_deref().map(History::without_calls),
@@ -196,145 +207,183 @@ impl Core {
             language: language_name(&hello.language),
             quota: AnnouncedQuota { bytes: hello.state_quota, enforced: hello.enforce_state_quota },
             code: if hello.code.len() <= MAX_CODE_BYTES { hello.code.clone() } else { String::new() },
-            at: self.now,
+            at: local.now,
             connected: before.is_some_and(|s| s.connected),
             listener: before.and_then(|s| s.listener),
         };
-        self.peers.infos.insert(hello.node_id, info);
-        self.roll_calls.look();
-        if self.is_of_our_cluster(hello) && !hello.addr.is_empty() {
-            let recorded = self.cluster.member(hello.node_id).map(|m| m.addr.as_str());
-            let known = self.peers.learned_addrs.get(&hello.node_id).map(String::as_str).or(recorded);
+        self.infos.insert(hello.node_id, info);
+        if local.is_of_our_cluster(hello) && !hello.addr.is_empty() {
+            let recorded = local.cluster.member(hello.node_id).map(|m| m.addr.as_str());
+            let known = self.learned_addrs.get(&hello.node_id).map(String::as_str).or(recorded);
             if known != Some(hello.addr.as_str()) {
-                self.peers.learned_addrs.insert(hello.node_id, hello.addr.clone());
-                self.update_dialled_peers();
+                self.learned_addrs.insert(hello.node_id, hello.addr.clone());
+                self.update_dialled_peers(local, out);
             }
         }
-        self.open_founding();
+        self.allow_bootstrap(local, consensus);
     }
 
     /// Records a late initial member's directory in the log, which must happen before it may vote or
     /// acknowledge entries (S11, cluster bootstrap). Proposed once per term; if the entry is lost, the next
     /// handshake retries it.
-    pub(crate) fn record_directory(&mut self, peer: NodeId, directory: Option<Uid>) {
-        let term = self.raw.raft.term;
+    pub(crate) fn record_directory(
+        &mut self,
+        consensus: &Consensus,
+        peer: NodeId,
+        directory: Option<Uid>,
+        entries: &mut OwnEntries,
+    ) {
+        let term = consensus.term();
         let Some(directory) = directory else { return };
-        if !self.may_append_own_entry() || self.peers.recording.get(&peer) == Some(&term) {
+        if !consensus.is_established_leader() || self.recording.get(&peer) == Some(&term) {
             return;
         }
         let record = Member { id: peer, directory: directory.to_bytes(), ..Default::default() };
-        if self.append_own_entry(EntryKind::RecordDirectory, record.encode_to_vec()) {
-            self.peers.recording.insert(peer, term);
+        if entries.push(EntryKind::RecordDirectory, record.encode_to_vec()) {
+            self.recording.insert(peer, term);
         }
     }
 
-    pub(crate) fn may_append_own_entry(&self) -> bool {
-        self.is_leader() && self.raw.raft.commit_to_current_term()
-    }
-
-    pub(crate) fn note_heard_from(&mut self, peer: NodeId) {
-        let now = self.now;
-        if let Some(info) = self.peers.infos.get_mut(&peer) {
+    pub(crate) fn note_heard_from(&mut self, local: &Local, peer: NodeId) {
+        let now = local.now;
+        if let Some(info) = self.infos.get_mut(&peer) {
             info.at = now;
-        }
-    }
-
-    /// Notes that the stream to a peer is up, or down.
-    pub fn connected(&mut self, peer: NodeId, connected: bool) {
-        if let Some(info) = self.peers.infos.get_mut(&peer) {
-            info.connected = connected;
-        }
-        self.stream_changed(peer, connected);
-        if !connected {
-            self.unreachable(peer);
-            if known_bugs::on(Bug::TakesResetsForDeaths) {
-                self.connection_refused(peer);
-            }
         }
     }
 
     /// Reports a rejected peer, once per reason rather than once per attempt. Reports about unknown peers are
     /// rate-limited.
-    pub(crate) fn refuse_peer(&mut self, peer: NodeId, reason: String) {
-        let news = !self.peers.refused.contains_key(&peer);
-        if news && self.is_unknown(peer) && !self.may_report_unknown() {
+    pub(crate) fn refuse_peer(&mut self, local: &Local, out: &mut Actions, peer: NodeId, reason: String) {
+        let news = !self.refused.contains_key(&peer);
+        if news && local.is_unknown(peer) && !self.may_report_unknown(local) {
             return;
         }
         let reason: String = reason.chars().take(MAX_REASON).collect();
-        let (_, told) = self.peers.refused.entry(peer).or_insert_with(|| (self.now, Vec::new()));
+        let (_, told) = self.refused.entry(peer).or_insert_with(|| (local.now, Vec::new()));
         if told.len() < MAX_REASONS && !told.contains(&reason) {
             told.push(reason.clone());
-            self.out.events.push(Event::PeerRefused { peer, reason });
+            out.events.push(Event::PeerRefused { peer, reason });
         }
     }
 
     /// Records the directories of members that connected before an entry added them. Their streams stay open,
     /// so the directories come from the earlier handshake.
-    pub(crate) fn record_known_directories(&mut self) {
-        if !self.is_leader() {
+    pub(crate) fn record_known_directories(&mut self, local: &Local, consensus: &Consensus, entries: &mut OwnEntries) {
+        if !consensus.is_leader() {
             return;
         }
-        for id in self.peers_without_directory() {
-            let info = self.peers.infos.get(&id);
-            if let Some(info) = info.filter(|s| s.incarnation.is_some() && s.incarnation == self.identity.incarnation) {
-                self.record_directory(id, info.directory);
+        for id in self.without_directory(local) {
+            let info = self.infos.get(&id);
+            if let Some(info) = info.filter(|s| s.incarnation.is_some() && s.incarnation == local.identity.incarnation)
+            {
+                self.record_directory(consensus, id, info.directory, entries);
             }
         }
     }
 
     /// The members that have contacted this node and whose directory is not recorded in the log.
-    pub(crate) fn peers_without_directory(&self) -> Vec<NodeId> {
-        let unrecorded = self.cluster.members().iter().filter(|m| m.directory.is_empty() && m.id != self.id);
-        unrecorded.map(|m| m.id).filter(|id| self.peers.infos.contains_key(id)).collect()
+    pub(crate) fn without_directory(&self, local: &Local) -> Vec<NodeId> {
+        let unrecorded = local.cluster.members().iter().filter(|m| m.directory.is_empty() && m.id != local.id);
+        unrecorded.map(|m| m.id).filter(|id| self.infos.contains_key(id)).collect()
     }
 
     /// Forces a new handshake with a member that is ignored only because this node's bootstrap entry does not
     /// list it. A different bootstrap entry may have been committed, in which case the new `Hello` shows that
     /// the member now belongs to a cluster.
-    pub(crate) fn greet_anew(&mut self, peer: NodeId) {
-        let passed_over = self.cluster.incarnation.is_empty()
-            && self.peers.founding_directories.as_ref().is_some_and(|heard| !heard.contains_key(&peer))
-            && self.peers.infos.get(&peer).is_some_and(|info| info.incarnation.is_none());
+    pub(crate) fn repeat_handshake(&mut self, local: &Local, out: &mut Actions, peer: NodeId) {
+        let passed_over = local.cluster.incarnation.is_empty()
+            && self.founding_directories.as_ref().is_some_and(|heard| !heard.contains_key(&peer))
+            && self.infos.get(&peer).is_some_and(|info| info.incarnation.is_none());
         if !passed_over || known_bugs::on(Bug::GreetsFoundersOnce) {
             return;
         }
-        let patience = u64::try_from(self.config.election_timeout().as_micros()).unwrap_or(u64::MAX);
-        let asked = self.peers.greeted_anew.get(&peer);
-        if asked.is_none_or(|at| self.now.saturating_sub(*at) > patience) {
-            self.peers.greeted_anew.insert(peer, self.now);
-            self.out.disconnect.push(peer);
+        let patience = u64::try_from(local.config.election_timeout().as_micros()).unwrap_or(u64::MAX);
+        let asked = self.handshake_repeated_at.get(&peer);
+        if asked.is_none_or(|at| local.now.saturating_sub(*at) > patience) {
+            self.handshake_repeated_at.insert(peer, local.now);
+            out.disconnect.push(peer);
         }
     }
 
     /// Forgets addresses that members announced earlier, if the log has a newer one.
-    pub(crate) fn forget_outdated_addrs(&mut self, before: &ClusterState) {
-        let cluster = &self.cluster;
+    pub(crate) fn forget_outdated_addrs(&mut self, local: &Local, before: &ClusterState) {
+        let cluster = &local.cluster;
         let moved =
             |id: &NodeId| before.member(*id).is_some_and(|b| cluster.member(*id).is_some_and(|m| m.addr != b.addr));
-        self.peers.learned_addrs.retain(|id, _| !cluster.is_removed(*id) && !moved(id));
+        self.learned_addrs.retain(|id, _| !cluster.is_removed(*id) && !moved(id));
     }
 
     /// Updates the peers to dial: the members, or the initial members as long as there are none, at
     /// the newest addresses known.
-    pub(crate) fn update_dialled_peers(&mut self) {
+    pub(crate) fn update_dialled_peers(&self, local: &Local, out: &mut Actions) {
         let mut peers: BTreeMap<NodeId, String> =
-            self.cluster.members().iter().filter(|m| !m.addr.is_empty()).map(|m| (m.id, m.addr.clone())).collect();
-        if self.cluster.members().is_empty() {
-            peers = self.initial.clone();
+            local.cluster.members().iter().filter(|m| !m.addr.is_empty()).map(|m| (m.id, m.addr.clone())).collect();
+        if local.cluster.members().is_empty() {
+            peers = local.initial.clone();
         }
-        for (id, addr) in &self.peers.learned_addrs {
-            if !self.cluster.is_removed(*id) {
+        for (id, addr) in &self.learned_addrs {
+            if !local.cluster.is_removed(*id) {
                 peers.insert(*id, addr.clone());
             }
         }
-        peers.remove(&self.id);
-        self.out.peers = Some(peers);
-        self.out.hello_changed = true;
+        peers.remove(&local.id);
+        out.peers = Some(peers);
+        out.hello_changed = true;
     }
 
     /// Whether the peer says that it belongs to the cluster that this directory is part of.
-    pub(crate) fn shares_incarnation(&self, peer: NodeId) -> bool {
-        let theirs = self.peers.infos.get(&peer).and_then(|s| s.incarnation);
-        theirs.is_some() && theirs == self.identity.incarnation
+    pub(crate) fn shares_incarnation(&self, local: &Local, peer: NodeId) -> bool {
+        let theirs = self.infos.get(&peer).and_then(|s| s.incarnation);
+        theirs.is_some() && theirs == local.identity.incarnation
+    }
+
+    pub(crate) fn leader_hint(&self, local: &Local, consensus: &Consensus) -> Option<(NodeId, String)> {
+        let id = consensus.leader_id();
+        (id != 0).then(|| (id, self.addr_of(local, id)))
+    }
+
+    /// Returns a member's address as far as this node knows it, or an empty string.
+    pub(crate) fn addr_of(&self, local: &Local, id: NodeId) -> String {
+        if id == local.id {
+            return local.addr.clone();
+        }
+        let said = self.learned_addrs.get(&id);
+        said.or_else(|| local.cluster.member(id).map(|m| &m.addr)).cloned().unwrap_or_default()
+    }
+
+    /// Returns the start number of a member that is connected and has been heard from recently.
+    pub(crate) fn reachable_start(&self, local: &Local, consensus: &Consensus, id: NodeId) -> Option<u64> {
+        if id == local.id {
+            return Some(local.start);
+        }
+        let info = self.info(id).filter(|info| info.connected && self.listens_to(local, consensus, id))?;
+        info.listener.filter(|_| local.now.saturating_sub(info.at) <= local.grace())
+    }
+}
+
+impl Core {
+    /// Notes that the stream to a peer is up, or down. On a new stream, this node repeats what the peer may have
+    /// missed (`requests::resend`).
+    pub fn connected(&mut self, peer: NodeId, connected: bool) {
+        if let Some(info) = self.peers.infos.get_mut(&peer) {
+            info.connected = connected;
+        }
+        let repeats = !known_bugs::on(Bug::WaitsAfterReset);
+        if !connected {
+            if repeats {
+                self.forwards.stream_ended(peer);
+            }
+            self.unreachable(peer);
+            if known_bugs::on(Bug::TakesResetsForDeaths) {
+                self.connection_refused(peer);
+            }
+        } else if repeats {
+            self.forwards.stream_opened(&self.local, &self.consensus, &self.peers, &self.requests, &mut self.out, peer);
+            let digest = self.checks.digest_sent_to(peer).map(PeerMessage::SliceDigest);
+            self.out.messages.extend(digest.map(|body| Outbound { to: peer, body }));
+            if peer == self.consensus.leader_id() {
+                self.reads.restart(&self.requests);
+            }
+        }
     }
 }

@@ -7,8 +7,10 @@
 //! ```
 
 use crate::clock::Micros;
+use crate::local::Local;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
-use crate::Core;
+use crate::Actions;
 
 /// The maximum number of unknown peers that are remembered and dialled, not counting those from a ticket. It
 /// exceeds the size of any cluster that would add a node which knows none of its members.
@@ -20,67 +22,68 @@ const STRANGER_PATIENCE: Micros = 60_000_000;
 const MAX_REFUSED: usize = 16;
 const REFUSED_PAUSE: Micros = 60_000_000;
 
-impl Core {
+impl Local {
     /// Whether a node is unknown: no entry has added it, and it is not an initial member.
     pub(crate) fn is_unknown(&self, id: NodeId) -> bool {
         self.cluster.member(id).is_none() && !self.initial.contains_key(&id)
     }
+}
 
+impl PeerTable {
     /// Makes room for a new unknown peer. If the table is full, evicts the oldest, preferring one that has
     /// never accepted our stream.
-    pub(crate) fn make_room_for_unknown(&mut self, id: NodeId) {
-        let known = self.peers.learned_addrs.contains_key(&id) || self.peers.unknown.contains(&id);
-        if known || !self.is_unknown(id) {
+    pub(crate) fn make_room_for_unknown(&mut self, local: &Local, out: &mut Actions, id: NodeId) {
+        let known = self.learned_addrs.contains_key(&id) || self.unknown.contains(&id);
+        if known || !local.is_unknown(id) {
             return;
         }
-        if self.peers.unknown.len() >= MAX_STRANGERS {
-            let cluster = &self.cluster;
-            self.peers.unknown.retain(|id| cluster.member(*id).is_none());
+        if self.unknown.len() >= MAX_STRANGERS {
+            let cluster = &local.cluster;
+            self.unknown.retain(|id| cluster.member(*id).is_none());
         }
-        if self.peers.unknown.len() >= MAX_STRANGERS {
-            let strangers = &self.peers.unknown;
-            let idle = strangers.iter().find(|id| !self.peers.accepts_our_stream(**id));
+        if self.unknown.len() >= MAX_STRANGERS {
+            let strangers = &self.unknown;
+            let idle = strangers.iter().find(|id| !self.accepts_our_stream(**id));
             if let Some(oldest) = idle.or(strangers.front()).copied() {
-                self.forget_unknown(&[oldest]);
+                self.forget_unknown(local, out, &[oldest]);
             }
         }
-        self.peers.unknown.push_back(id);
+        self.unknown.push_back(id);
     }
 
     /// Forgets these unknown peers and closes our streams to them. A node that still exists will reconnect.
-    fn forget_unknown(&mut self, gone: &[NodeId]) {
+    fn forget_unknown(&mut self, local: &Local, out: &mut Actions, gone: &[NodeId]) {
         let mut dialled = false;
         for id in gone {
-            self.peers.infos.remove(id);
-            self.peers.greeted_anew.remove(id);
-            dialled |= self.peers.learned_addrs.remove(id).is_some();
+            self.infos.remove(id);
+            self.handshake_repeated_at.remove(id);
+            dialled |= self.learned_addrs.remove(id).is_some();
         }
-        self.peers.unknown.retain(|id| !gone.contains(id));
+        self.unknown.retain(|id| !gone.contains(id));
         if dialled {
-            self.update_dialled_peers();
+            self.update_dialled_peers(local, out);
         }
     }
 
     /// Forgets unknown peers that sent a handshake but do not accept our stream, so that they are not dialled
     /// forever. Called on every tick.
-    pub(crate) fn forget_idle_unknown(&mut self) {
-        let peers = &self.peers;
+    pub(crate) fn forget_idle_unknown(&mut self, local: &Local, out: &mut Actions) {
         let over = |id: &NodeId| {
-            let silent = peers.infos.get(id).is_some_and(|s| s.at.saturating_add(STRANGER_PATIENCE) < self.now);
-            silent && !peers.accepts_our_stream(*id) && self.is_unknown(*id)
+            let silent = self.infos.get(id).is_some_and(|s| s.at.saturating_add(STRANGER_PATIENCE) < local.now);
+            silent && !self.accepts_our_stream(*id) && local.is_unknown(*id)
         };
-        let gone: Vec<NodeId> = peers.unknown.iter().copied().filter(over).collect();
+        let gone: Vec<NodeId> = self.unknown.iter().copied().filter(over).collect();
         if !gone.is_empty() {
-            self.forget_unknown(&gone);
+            self.forget_unknown(local, out, &gone);
         }
     }
 
-    pub(crate) fn may_report_unknown(&mut self) -> bool {
-        let told = &self.peers.refused;
-        let mut strangers: Vec<NodeId> = told.keys().copied().filter(|id| self.is_unknown(*id)).collect();
+    pub(crate) fn may_report_unknown(&mut self, local: &Local) -> bool {
+        let told = &self.refused;
+        let mut strangers: Vec<NodeId> = told.keys().copied().filter(|id| local.is_unknown(*id)).collect();
         if strangers.len() >= MAX_REFUSED {
-            let now = self.now;
-            let refused = &mut self.peers.refused;
+            let now = local.now;
+            let refused = &mut self.refused;
             strangers.retain(|id| {
                 let stays = refused.get(id).is_some_and(|(at, _)| at.saturating_add(REFUSED_PAUSE) > now);
                 if !stays {

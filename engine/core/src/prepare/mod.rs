@@ -26,12 +26,19 @@ mod unlogged;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
+use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
 use crate::log_cache::entry_context::{is_conf_change, Context, EntryKind};
+use crate::peers::table::PeerTable;
+use crate::prepare::quota::enforced_quota;
+use crate::requests::Requests;
 use crate::types::entry::Entry;
 use crate::types::machine::MachineRequest;
 use crate::types::prepare::{PrepareBatch, PrepareMode};
-use crate::Core;
+use crate::types::wire::ForwardAnswer;
+use crate::{Actions, Core};
 use held::{Held, HeldCommands, Waiter};
 use quota::Growth;
 use round::Round;
@@ -68,6 +75,8 @@ pub(crate) struct PrepareStep {
     /// When to tell other nodes again that their forwards are still held.
     keepalive_at: Micros,
     growth: Growth,
+    /// The answers that `Core::deliver_held_answers` has yet to pass on.
+    outbox: Vec<(Waiter, ForwardAnswer)>,
 }
 
 impl PrepareStep {
@@ -78,6 +87,10 @@ impl PrepareStep {
     /// The time for every entry that is appended during a round, so that log time never decreases.
     pub fn frozen_time(&self) -> Option<u64> {
         self.round.as_ref().map(|round| round.time_us)
+    }
+
+    pub fn state_grew(&mut self, bytes: u64) {
+        self.growth.grew(bytes);
     }
 
     pub fn wake(&mut self) {
@@ -96,99 +109,133 @@ impl PrepareStep {
     }
 }
 
-/// Whether an entry of this kind may be appended while a batch is being prepared.
-fn keeps_state(kind: EntryKind) -> bool {
-    matches!(
-        kind,
-        EntryKind::RollCall
-            | EntryKind::RecordDirectory
-            | EntryKind::ReserveId
-            | EntryKind::SetQuota
-            | EntryKind::Slice
-            | EntryKind::CheckReport
-            | EntryKind::Verify
-    )
+fn has_prepare_format(local: &Local) -> bool {
+    local.cluster.format().number >= PREPARE_FORMAT
+}
+
+impl PrepareStep {
+    /// Returns all held commands, and starts afresh. `term` is 0 if this node does not lead.
+    fn start_term(
+        &mut self,
+        consensus: &Consensus,
+        pipeline: &mut ApplyPipeline,
+        requests: &mut Requests,
+        out: &mut Actions,
+        term: u64,
+    ) {
+        self.discard_round(pipeline, out);
+        self.return_held(requests);
+        let last = consensus.last_index();
+        let outbox = std::mem::take(&mut self.outbox);
+        *self = PrepareStep {
+            term,
+            inherited: last,
+            state_index: last,
+            format_index: last,
+            outbox,
+            ..PrepareStep::default()
+        };
+    }
+
+    /// Records entries that this leader has just appended.
+    pub(crate) fn note_own_entries(
+        &mut self,
+        local: &Local,
+        pipeline: &mut ApplyPipeline,
+        out: &mut Actions,
+        entries: &[Entry],
+    ) {
+        let Some(last) = entries.last().filter(|_| local.config.prepare != PrepareMode::Never) else { return };
+        let kinds = entries.iter().filter(|entry| !is_conf_change(entry)).filter_map(Context::of);
+        let Some(kind) = kinds.map(|context| context.kind).find(|kind| !kind.keeps_state()) else { return };
+        self.state_index = last.index;
+        if kind == EntryKind::SetFormat {
+            self.format_index = last.index;
+        }
+        match kind.is_of_machine() {
+            true => self.growth.appended(last.index, entries),
+            false => self.discard_round(pipeline, out),
+        }
+    }
+
+    /// Whether an entry in this leader's log may still activate the step's format.
+    fn awaits_format(&self, local: &Local) -> bool {
+        !has_prepare_format(local) && local.core_applied < self.format_index
+    }
+
+    /// Whether this leader must hold the next `count` commands, of this total size, instead of appending them.
+    pub(crate) fn holds_commands(
+        &self,
+        local: &Local,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        count: u64,
+        bytes: u64,
+    ) -> bool {
+        if local.config.prepare == PrepareMode::Never {
+            return false;
+        }
+        let always =
+            local.config.prepare == PrepareMode::Always && (has_prepare_format(local) || self.awaits_format(local));
+        always
+            || self.held.len() > 0
+            || !self.extra.is_empty()
+            || self.may_pass_quota(local, peers, pipeline, count, bytes)
+    }
+
+    /// Puts the commands of the current round back, and tells the state machine to drop its uncommitted work.
+    fn discard_round(&mut self, pipeline: &mut ApplyPipeline, out: &mut Actions) {
+        for ticket in self.round.take().into_iter().flat_map(|round| round.tickets) {
+            self.held.put_back(ticket, false);
+        }
+        self.held.wake();
+        self.accepted = None;
+        if std::mem::take(&mut self.dirty) {
+            let id = pipeline.next_id();
+            out.machine.push(MachineRequest::Prepare(PrepareBatch { id, ..PrepareBatch::default() }));
+        }
+    }
 }
 
 impl Core {
     /// Resets the step if this node has gained or lost leadership.
     pub(crate) fn follow_leadership(&mut self) {
-        let term = if self.is_leader() { self.raw.raft.term } else { 0 };
-        if term == self.prepare.term {
-            return;
-        }
-        self.discard_round();
-        self.return_held();
-        let last = self.raw.raft.raft_log.last_index();
-        self.prepare =
-            PrepareStep { term, inherited: last, state_index: last, format_index: last, ..PrepareStep::default() };
-    }
-
-    /// Records entries that this leader has just appended.
-    pub(crate) fn note_own_entries(&mut self, entries: &[Entry]) {
-        let Some(last) = entries.last().filter(|_| self.config.prepare != PrepareMode::Never) else { return };
-        self.follow_leadership();
-        let kinds = entries.iter().filter(|entry| !is_conf_change(entry)).filter_map(Context::of);
-        let Some(kind) = kinds.map(|context| context.kind).find(|kind| !keeps_state(*kind)) else { return };
-        self.prepare.state_index = last.index;
-        if kind == EntryKind::SetFormat {
-            self.prepare.format_index = last.index;
-        }
-        match kind.is_of_machine() {
-            true => self.prepare.growth.appended(last.index, entries),
-            false => self.discard_round(),
-        }
-    }
-
-    fn has_prepare_format(&self) -> bool {
-        self.cluster.format().number >= PREPARE_FORMAT
-    }
-
-    /// Whether an entry in this leader's log may still activate the step's format.
-    fn awaits_format(&self) -> bool {
-        !self.has_prepare_format() && self.core_applied < self.prepare.format_index
-    }
-
-    /// Whether this leader must hold the next `count` commands, of this total size, instead of appending them.
-    pub(crate) fn holds_commands(&mut self, count: u64, bytes: u64) -> bool {
-        if self.config.prepare == PrepareMode::Never {
-            return false;
-        }
-        self.follow_leadership();
-        let step = &self.prepare;
-        let always = self.config.prepare == PrepareMode::Always && (self.has_prepare_format() || self.awaits_format());
-        always || step.held.len() > 0 || !step.extra.is_empty() || self.may_pass_quota(count, bytes)
-    }
-
-    /// Puts the commands of the current round back, and tells the state machine to drop its uncommitted work.
-    fn discard_round(&mut self) {
-        let step = &mut self.prepare;
-        for ticket in step.round.take().into_iter().flat_map(|round| round.tickets) {
-            step.held.put_back(ticket, false);
-        }
-        step.held.wake();
-        step.accepted = None;
-        if std::mem::take(&mut step.dirty) {
-            let id = self.pipeline.next_id();
-            self.out.machine.push(MachineRequest::Prepare(PrepareBatch { id, ..PrepareBatch::default() }));
+        let term = if self.consensus.is_leader() { self.consensus.term() } else { 0 };
+        if term != self.prepare.term {
+            self.prepare.start_term(&self.consensus, &mut self.pipeline, &mut self.requests, &mut self.out, term);
+            self.deliver_held_answers();
         }
     }
 
     /// Advances the step as far as it can go without further input.
     pub(crate) fn run_prepare_step(&mut self) {
-        if self.config.prepare == PrepareMode::Never || self.failed.is_some() {
+        if self.local.config.prepare == PrepareMode::Never || self.local.failed.is_some() {
             return;
         }
         self.follow_leadership();
         if self.prepare.term == 0 {
             return;
         }
-        self.prepare.growth.applied(self.pipeline.stands_at(), self.enforced_quota());
-        self.release_confirmed();
-        self.expire_held();
+        let quota = enforced_quota(&self.local, &self.peers);
+        self.prepare.growth.applied(self.pipeline.applied_index(), quota);
+        self.prepare.release_confirmed(&self.pipeline, &self.requests);
+        self.prepare.expire_held(&self.local);
+        self.deliver_held_answers();
         if self.takes_proposals() {
             self.finish_round();
-            self.begin_round();
+            if self.prepare.has_round_work()
+                && self.prepare.may_begin_round(
+                    &self.local,
+                    &self.consensus,
+                    &self.peers,
+                    &self.pipeline,
+                    &self.program,
+                )
+            {
+                let Core { local, peers, pipeline, prepare, requests, log_time, out, .. } = self;
+                prepare.begin_round(local, peers, pipeline, requests, log_time, out);
+                self.deliver_held_answers();
+            }
             self.finish_round();
         }
     }

@@ -4,13 +4,14 @@
 use std::collections::VecDeque;
 
 use super::rejection::Rejection;
-use crate::log_cache::entry_context::EntryKind;
-use crate::requests::propose::Proposed;
-use crate::types::cluster::{ClusterState, NodeId};
+use crate::apply::pipeline::ApplyPipeline;
+use crate::local::Local;
+use crate::peers::table::PeerTable;
+use crate::prepare::{has_prepare_format, PrepareStep};
+use crate::requests::propose::Planned;
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
-use crate::types::request::Reply;
 use crate::types::status::QuotaStatus;
 use crate::Core;
 
@@ -49,6 +50,12 @@ impl Growth {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
+    pub fn grew(&mut self, bytes: u64) {
+        if self.count > 0 {
+            self.grown = self.grown.saturating_add(bytes);
+        }
+    }
+
     pub fn applied(&mut self, index: u64, quota: Option<u64>) {
         let before = self.count;
         while let Some((_, count, bytes)) = self.appends.front().copied().filter(|(last, ..)| *last <= index) {
@@ -70,95 +77,77 @@ impl Growth {
     }
 }
 
-impl Core {
-    pub(crate) fn state_size_reported(&mut self, bytes: u64) {
-        let before = self.state_size.replace(bytes).unwrap_or(bytes);
-        let growth = &mut self.prepare.growth;
-        if growth.count > 0 {
-            growth.grown = growth.grown.saturating_add(bytes.saturating_sub(before));
-        }
+/// The cluster's quota, as far as this node has heard from the members.
+fn quota(local: &Local, peers: &PeerTable) -> Option<AnnouncedQuota> {
+    if local.cluster.state_quota > 0 {
+        return Some(AnnouncedQuota { bytes: local.cluster.state_quota, enforced: true });
     }
+    let own = AnnouncedQuota { bytes: local.config.state_quota, enforced: local.config.enforce_state_quota };
+    let others = local.cluster.members().iter().filter_map(|member| Some(peers.info(member.id)?.quota));
+    others.chain([own]).filter(|quota| quota.bytes > 0).min_by_key(|quota| (!quota.enforced, quota.bytes))
+}
 
-    /// The cluster's quota, as far as this node has heard from the members.
-    fn quota(&self) -> Option<AnnouncedQuota> {
-        if self.cluster.state_quota > 0 {
-            return Some(AnnouncedQuota { bytes: self.cluster.state_quota, enforced: true });
-        }
-        let own = AnnouncedQuota { bytes: self.config.state_quota, enforced: self.config.enforce_state_quota };
-        let others = self.cluster.members().iter().filter_map(|member| Some(self.peers.info(member.id)?.quota));
-        others.chain([own]).filter(|quota| quota.bytes > 0).min_by_key(|quota| (!quota.enforced, quota.bytes))
-    }
+pub(super) fn enforced_quota(local: &Local, peers: &PeerTable) -> Option<u64> {
+    let can_enforce = local.config.prepare != PrepareMode::Never && has_prepare_format(local);
+    quota(local, peers).filter(|quota| quota.enforced && can_enforce).map(|quota| quota.bytes)
+}
 
-    pub(super) fn enforced_quota(&self) -> Option<u64> {
-        let can_enforce = self.config.prepare != PrepareMode::Never && self.has_prepare_format();
-        self.quota().filter(|quota| quota.enforced && can_enforce).map(|quota| quota.bytes)
-    }
+/// The bytes by which the state may still grow. `None` if no quota is enforced.
+pub(super) fn quota_room(local: &Local, peers: &PeerTable, pipeline: &ApplyPipeline) -> Option<u64> {
+    Some(enforced_quota(local, peers)?.saturating_sub(pipeline.state_size.unwrap_or(0)))
+}
 
-    /// The bytes by which the state may still grow. `None` if no quota is enforced.
-    pub(super) fn quota_room(&self) -> Option<u64> {
-        Some(self.enforced_quota()?.saturating_sub(self.state_size.unwrap_or(0)))
-    }
+pub(super) fn quota_exceeded(local: &Local, peers: &PeerTable, pipeline: &ApplyPipeline) -> Rejection {
+    let (size, quota) = (pipeline.state_size.unwrap_or(0), quota(local, peers).map_or(0, |quota| quota.bytes));
+    let text = format!(
+        "the state has {size} bytes and has reached its quota of {quota} bytes, so only commands that free space are accepted; \
+         delete data or raise the state quota"
+    );
+    Rejection::new(ErrorCode::QuotaExceeded, &text)
+}
 
+impl PrepareStep {
     /// Whether the unapplied commands and these further ones might not fit into the quota.
-    pub(super) fn may_pass_quota(&self, count: u64, bytes: u64) -> bool {
-        let Some(room) = self.quota_room() else {
+    pub(super) fn may_pass_quota(
+        &self,
+        local: &Local,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        count: u64,
+        bytes: u64,
+    ) -> bool {
+        let Some(room) = quota_room(local, peers, pipeline) else {
             // The quota takes effect with the format.
-            return self.awaits_format() && self.quota().is_some_and(|quota| quota.enforced);
+            return self.awaits_format(local) && quota(local, peers).is_some_and(|quota| quota.enforced);
         };
-        let growth = &self.prepare.growth;
-        self.pipeline.stands_at() < self.prepare.inherited
+        let growth = &self.growth;
+        pipeline.applied_index() < self.inherited
             || growth.estimate(count.saturating_add(growth.count), bytes.saturating_add(growth.bytes)) >= room
     }
 
-    pub(super) fn quota_exceeded(&self) -> Rejection {
-        let (size, quota) = (self.state_size.unwrap_or(0), self.quota().map_or(0, |quota| quota.bytes));
-        let text = format!(
-            "the state has {size} bytes and has reached its quota of {quota} bytes, so only commands that free space are accepted; \
-             delete data or raise the state quota"
-        );
-        Rejection::new(ErrorCode::QuotaExceeded, &text)
-    }
-
-    /// `None` if the state machine reports no size.
-    pub fn quota_status(&self) -> Option<QuotaStatus> {
-        let size = self.state_size?;
-        let limit = self.quota().map(|quota| quota.bytes);
-        Some(QuotaStatus { size, limit, enforced: self.enforced_quota().is_some() })
-    }
-
-    /// Appends the entry that sets the cluster's quota. 0 returns to the members' own settings.
-    pub(crate) fn propose_quota(&mut self, bytes: u64, node: NodeId, start: u64, sequence: u64) -> Result<Proposed> {
-        self.follow_leadership();
+    /// Plans the entry that sets the cluster's quota. 0 returns to the members' own settings.
+    pub(crate) fn plan_quota(&self, local: &Local, bytes: u64) -> Result<Planned> {
         let refuse = |text: &str| Err(Error::not_done(ErrorCode::InvalidArgument, text).lasting());
-        if self.config.prepare == PrepareMode::Never {
+        if local.config.prepare == PrepareMode::Never {
             return refuse("a state quota needs a state machine with state_size and frees_space methods");
         }
-        if self.awaits_format() {
-            return Ok(Proposed::Later);
+        if self.awaits_format(local) {
+            return Ok(Planned::Later);
         }
-        if !self.has_prepare_format() {
+        if !has_prepare_format(local) {
             return refuse(
                 "a state quota needs library format 2; upgrade every member, and wait until all are connected",
             );
         }
-        let context = self.context(EntryKind::SetQuota, node, start, sequence);
-        let entry = Entry { data: bytes.to_le_bytes().to_vec().into(), context, ..Entry::default() };
-        let Some((index, term)) = self.append(vec![entry]) else { return Ok(Proposed::Later) };
-        self.note_entry_for_all(index);
-        Ok(Proposed::At(index, term))
-    }
-
-    pub(crate) fn apply_quota(&mut self, entry: &Entry, request: Option<u64>) {
-        let mut cluster = ClusterState::clone(&self.cluster);
-        cluster.state_quota = quota_of(&entry.data);
-        self.set_cluster(entry.index, cluster);
-        if let Some(request) = request {
-            self.complete(request, Ok(Reply::Done));
-        }
+        Ok(Planned::Entry(bytes.to_le_bytes().to_vec()))
     }
 }
 
-/// Decodes the data of an [`EntryKind::SetQuota`].
-pub(crate) fn quota_of(data: &[u8]) -> u64 {
-    data.try_into().map_or(0, u64::from_le_bytes)
+impl Core {
+    /// `None` if the state machine reports no size.
+    pub fn quota_status(&self) -> Option<QuotaStatus> {
+        let size = self.pipeline.state_size?;
+        let limit = quota(&self.local, &self.peers).map(|quota| quota.bytes);
+        Some(QuotaStatus { size, limit, enforced: enforced_quota(&self.local, &self.peers).is_some() })
+    }
 }

@@ -7,16 +7,21 @@
 //!                 └─ others ──► apply up to R - 1 ─► backup ─► receive ─► log ─► restore ───┘
 //! ```
 
-mod request;
+pub(crate) mod request;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use crate::apply::pipeline::ApplyPipeline;
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
+use crate::local::Local;
+use crate::peers::table::PeerTable;
+use crate::snapshot::Snapshots;
 use crate::types::cluster::NodeId;
 use crate::types::status::Event;
 use crate::types::verification::{Repair, RepairNotice, RepairPhase, RepairStatus};
-use crate::{Core, Outbound, PeerMessage};
+use crate::{Actions, Core, Outbound, PeerMessage};
 use request::Draining;
 
 #[derive(Default)]
@@ -34,135 +39,172 @@ pub(crate) struct Repairs {
     in_progress: bool,
 }
 
-impl Core {
-    /// The latest repair, if the log's snapshot does not cover it yet.
-    pub(crate) fn pending_repair(&self) -> Option<Repair> {
-        self.cluster.repair.filter(|repair| repair.index > self.snapshot_index())
-    }
+/// The latest repair, if the log's snapshot does not cover it yet.
+pub(crate) fn pending_repair(local: &Local, consensus: &Consensus) -> Option<Repair> {
+    local.cluster.repair.filter(|repair| repair.index > consensus.snapshot_index())
+}
 
-    /// Whether this node's state is the one to keep. A durable state machine that is beyond the entry was
-    /// repaired before, and has only lost the snapshot file.
-    pub(crate) fn keeps_state(&self, repair: Repair) -> bool {
-        repair.source == self.id || self.pipeline.applied() >= repair.index
-    }
+/// Whether this node's state is the one to keep. A durable state machine that is beyond the entry was
+/// repaired before, and has only lost the snapshot file.
+pub(crate) fn keeps_state(local: &Local, pipeline: &ApplyPipeline, repair: Repair) -> bool {
+    repair.source == local.id || pipeline.applied() >= repair.index
+}
 
-    /// The index at which the state machine has to wait for a pending repair.
-    pub(crate) fn repair_barrier(&self) -> Option<u64> {
-        let repair = self.pending_repair()?;
-        // A later repair must not move the state machine past a snapshot that it is about to restore.
-        if self.is_recording_repair_snapshot() {
-            return Some(self.pipeline.queued());
-        }
-        if !self.keeps_state(repair) {
-            return Some(repair.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
-        }
-        // After a restart, the members are known only from a later index on (S13, members at their index).
-        let members_known = self.versions.front().map_or(0, |(index, _)| *index);
-        Some(repair.index.max(members_known).max(self.pipeline.applied()))
+/// The index at which the state machine has to wait for a pending repair.
+pub(crate) fn repair_barrier(
+    local: &Local,
+    consensus: &Consensus,
+    pipeline: &ApplyPipeline,
+    snapshots: &Snapshots,
+) -> Option<u64> {
+    let repair = pending_repair(local, consensus)?;
+    // A later repair must not move the state machine past a snapshot that it is about to restore.
+    if snapshots.is_recording_repair_snapshot() {
+        return Some(pipeline.queued());
     }
+    if !keeps_state(local, pipeline, repair) {
+        return Some(repair.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
+    }
+    // After a restart, the members are known only from a later index on (S13, members at their index).
+    let members_known = local.cluster_history.front().map_or(0, |(index, _)| *index);
+    Some(repair.index.max(members_known).max(pipeline.applied()))
+}
 
+/// The file in which this node saves its state before the repair at `index`.
+pub(crate) fn backup_path(local: &Local, index: u64) -> PathBuf {
+    local.config.log_dir.join(format!("node-{}/backups/before-repair-{index}.snapshot", local.id))
+}
+
+/// The latest repair that is both in the log's snapshot and in the state machine, or 0.
+fn finished_repair(consensus: &Consensus, pipeline: &ApplyPipeline) -> u64 {
+    let index = consensus.snapshot().map_or(0, |meta| meta.cluster.repair_index());
+    Some(index).filter(|index| pipeline.applied_index() >= *index).unwrap_or(0)
+}
+
+fn send_notice(
+    local: &Local,
+    consensus: &Consensus,
+    peers: &PeerTable,
+    out: &mut Actions,
+    to: NodeId,
+    notice: RepairNotice,
+) {
+    if peers.listens_to(local, consensus, to) && peers.info(to).is_some_and(|info| info.connected && info.repairs) {
+        out.messages.push(Outbound { to, body: PeerMessage::RepairNotice(notice) });
+    }
+}
+
+impl Repairs {
     /// The repair for which this node has to save a backup before its state may be replaced.
-    pub(crate) fn backup_due(&self) -> Option<u64> {
-        let logged = self.pending_repair().filter(|repair| !self.keeps_state(*repair)).map_or(0, |repair| repair.index);
-        let index = logged.max(self.repairs.offered_index);
-        (index > self.snapshot_index().max(self.repairs.saved_index)).then_some(index)
+    pub(crate) fn backup_due(&self, local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline) -> Option<u64> {
+        let logged = pending_repair(local, consensus)
+            .filter(|repair| !keeps_state(local, pipeline, *repair))
+            .map_or(0, |repair| repair.index);
+        let index = logged.max(self.offered_index);
+        (index > consensus.snapshot_index().max(self.saved_index)).then_some(index)
     }
 
-    /// The file in which this node saves its state before the repair at `index`.
-    pub(crate) fn backup_path(&self, index: u64) -> PathBuf {
-        self.config.log_dir.join(format!("node-{}/backups/before-repair-{index}.snapshot", self.id))
-    }
-
-    pub(crate) fn backup_saved(&mut self, index: u64) {
-        (self.repairs.saved_index, self.repairs.failure, self.repairs.in_progress) = (index, None, true);
-        self.out.events.push(Event::BackupSaved { index, path: self.backup_path(index).display().to_string() });
+    pub(crate) fn backup_saved(&mut self, local: &Local, out: &mut Actions, index: u64) {
+        (self.saved_index, self.failure, self.in_progress) = (index, None, true);
+        out.events.push(Event::BackupSaved { index, path: backup_path(local, index).display().to_string() });
     }
 
     /// Reports a repair that this node has to carry out. Called at startup, and for each repair entry.
-    pub(crate) fn announce_repair(&mut self) {
-        if let Some(Repair { index, source }) = self.pending_repair() {
-            (self.repairs.failure, self.repairs.in_progress) = (None, true);
-            self.out.events.push(Event::RepairStarted { index, source });
+    pub(crate) fn announce(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions) {
+        if let Some(Repair { index, source }) = pending_repair(local, consensus) {
+            (self.failure, self.in_progress) = (None, true);
+            out.events.push(Event::RepairStarted { index, source });
         }
     }
 
     /// Whether this member is known to have finished the latest repair. True if there has been none.
-    pub(crate) fn has_finished_repair(&self, id: NodeId) -> bool {
+    pub(crate) fn has_finished_repair(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        id: NodeId,
+    ) -> bool {
         let finished =
-            if id == self.id { Some(self.finished_repair()) } else { self.repairs.finished.get(&id).copied() };
-        finished.unwrap_or(0) >= self.cluster.repair_index()
-    }
-
-    /// The latest repair that is both in the log's snapshot and in the state machine, or 0.
-    fn finished_repair(&self) -> u64 {
-        let index = self.snapshot().map_or(0, |meta| meta.cluster.repair_index());
-        Some(index).filter(|index| self.pipeline.stands_at() >= *index).unwrap_or(0)
+            if id == local.id { Some(finished_repair(consensus, pipeline)) } else { self.finished.get(&id).copied() };
+        finished.unwrap_or(0) >= local.cluster.repair_index()
     }
 
     /// The member to get the snapshot from: the source if possible, and otherwise any that has finished.
-    fn donor(&self, repair: Repair) -> Option<NodeId> {
-        let members = self.cluster.members().iter().map(|member| member.id);
-        let able = members.filter(|id| self.has_finished_repair(*id) && self.reachable_start(*id).is_some());
+    fn donor(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        repair: Repair,
+    ) -> Option<NodeId> {
+        let members = local.cluster.members().iter().map(|member| member.id);
+        let able = members.filter(|id| {
+            self.has_finished_repair(local, consensus, pipeline, *id)
+                && peers.reachable_start(local, consensus, *id).is_some()
+        });
         able.min_by_key(|id| *id != repair.source)
     }
 
-    /// Asks the members that have not finished how far they are, and a donor for its snapshot. Called on every
-    /// tick, so a lost message costs one tick.
-    pub(crate) fn tick_repair(&mut self) {
-        let Some(repair) = self.cluster.repair.filter(|_| self.removed.is_none()) else { return };
-        if self.repairs.in_progress && self.has_finished_repair(self.id) {
-            (self.repairs.failure, self.repairs.in_progress) = (None, false);
-            if self.divergence.suspect.is_some_and(|index| index < repair.index) {
-                self.clear_suspect();
-            }
-            self.out.events.push(Event::RepairFinished { index: repair.index, source: repair.source });
+    /// Reports the end of a repair that this process has worked on. Returns whether it has just ended.
+    fn report_finished_repair(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        out: &mut Actions,
+        Repair { index, source }: Repair,
+    ) -> bool {
+        let has_ended = self.in_progress && self.has_finished_repair(local, consensus, pipeline, local.id);
+        if has_ended {
+            (self.failure, self.in_progress) = (None, false);
+            out.events.push(Event::RepairFinished { index, source });
         }
-        let asked = self.donor(repair).filter(|_| self.awaits_repair_snapshot());
-        let peers: Vec<NodeId> = self.cluster.members().iter().map(|member| member.id).collect();
-        for peer in peers {
-            if Some(peer) == asked || !self.has_finished_repair(peer) {
-                self.send_notice(peer, true, if Some(peer) == asked { repair.index } else { 0 });
-            }
-        }
-        // A leader that cannot save its backup applies nothing, so its clients would wait for ever.
-        if self.repairs.failure.is_some() {
-            let voters = self.cluster.voters.iter().copied();
-            let unfinished: Vec<NodeId> = voters.filter(|id| !self.has_finished_repair(*id)).collect();
-            self.hand_over(&unfinished);
-        }
+        has_ended
     }
 
-    fn send_notice(&mut self, to: NodeId, asks: bool, wants: u64) {
-        if self.listens_to(to) && self.peers.info(to).is_some_and(|info| info.connected && info.repairs) {
-            let notice = RepairNotice { finished: self.finished_repair(), asks, wants };
-            self.out.messages.push(Outbound { to, body: PeerMessage::RepairNotice(notice) });
-        }
-    }
-
-    pub fn receive_repair_notice(&mut self, from: NodeId, notice: RepairNotice) {
-        self.note_heard_from(from);
-        if self.failed.is_some() || !self.listens_to(from) || self.cluster.member(from).is_none() {
-            return;
-        }
-        self.repairs.finished.insert(from, notice.finished);
-        if notice.asks {
-            self.send_notice(from, false, 0);
-        }
-        if notice.wants != 0 && notice.wants == self.finished_repair() {
-            self.send_repair_snapshot(from);
+    /// Asks the members that have not finished how far they are, and the donor for its snapshot.
+    fn ask_members(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        out: &mut Actions,
+        donor: Option<NodeId>,
+    ) {
+        for peer in local.cluster.members().iter().map(|member| member.id) {
+            if Some(peer) == donor || !self.has_finished_repair(local, consensus, pipeline, peer) {
+                let wants = if Some(peer) == donor { local.cluster.repair_index() } else { 0 };
+                send_notice(
+                    local,
+                    consensus,
+                    peers,
+                    out,
+                    peer,
+                    RepairNotice { finished: finished_repair(consensus, pipeline), asks: true, wants },
+                );
+            }
         }
     }
 
     /// Explains why this node cannot continue a repair, if it cannot.
-    pub(crate) fn repair_error(&self) -> Option<String> {
-        let failure = self.repairs.failure.as_ref();
-        if let Some((index, reason)) = self.backup_due().zip(failure) {
+    pub(crate) fn repair_error(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+    ) -> Option<String> {
+        let failure = self.failure.as_ref();
+        if let Some((index, reason)) = self.backup_due(local, consensus, pipeline).zip(failure) {
             return Some(format!(
                 "the repair at index {index} is paused, because this node cannot save its state as a backup: {reason}. Fix the cause, and the \
                  backup is retried automatically; or remove this member and let it join again"
             ));
         }
-        let Repair { index, source } = self.pending_repair()?;
+        let Repair { index, source } = pending_repair(local, consensus)?;
         let way_out = "or run `raftify_cli repair ADDR --from NODE` with another node";
         if let Some(reason) = failure {
             return Some(format!(
@@ -170,29 +212,82 @@ impl Core {
                  is retried automatically; {way_out}"
             ));
         }
-        let stranded = self.reachable_start(source).is_none() && self.donor(Repair { index, source }).is_none();
+        let stranded = peers.reachable_start(local, consensus, source).is_none()
+            && self.donor(local, consensus, peers, pipeline, Repair { index, source }).is_none();
         stranded.then(|| {
             format!("the repair at index {index} is paused, because its source, node {source}, is not connected. Start that node, {way_out}")
         })
     }
 
-    pub(crate) fn repair_status(&self) -> Option<RepairStatus> {
-        let repair = self.cluster.repair?;
-        let phase = match self.pending_repair() {
-            _ if self.has_finished_repair(self.id) => RepairPhase::Done,
-            Some(_) if self.keeps_state(repair) => RepairPhase::Snapshot,
-            Some(_) if self.backup_due().is_some() => RepairPhase::Backup,
+    pub(crate) fn repair_status(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+    ) -> Option<RepairStatus> {
+        let repair = local.cluster.repair?;
+        let phase = match pending_repair(local, consensus) {
+            _ if self.has_finished_repair(local, consensus, pipeline, local.id) => RepairPhase::Done,
+            Some(_) if keeps_state(local, pipeline, repair) => RepairPhase::Snapshot,
+            Some(_) if self.backup_due(local, consensus, pipeline).is_some() => RepairPhase::Backup,
             _ => RepairPhase::Transfer,
         };
-        let members = self.cluster.members().iter().map(|member| member.id);
-        let saved = self.repairs.saved_index == repair.index;
+        let members = local.cluster.members().iter().map(|member| member.id);
+        let saved = self.saved_index == repair.index;
         Some(RepairStatus {
             index: repair.index,
             source: repair.source,
-            waiting_for: members.filter(|id| !self.has_finished_repair(*id)).collect(),
+            waiting_for: members.filter(|id| !self.has_finished_repair(local, consensus, pipeline, *id)).collect(),
             phase,
-            backup: saved.then(|| self.backup_path(repair.index).display().to_string()),
-            error: self.repair_error(),
+            backup: saved.then(|| backup_path(local, repair.index).display().to_string()),
+            error: self.repair_error(local, consensus, peers, pipeline),
         })
+    }
+}
+
+impl Core {
+    /// Advances the latest repair. Called on every tick, so a lost message costs one tick.
+    pub(crate) fn tick_repair(&mut self) {
+        let Some(repair) = self.local.cluster.repair.filter(|_| self.local.removed.is_none()) else { return };
+        if self.repairs.report_finished_repair(&self.local, &self.consensus, &self.pipeline, &mut self.out, repair)
+            && self.pipeline.suspect.is_some_and(|index| index < repair.index)
+        {
+            self.clear_suspect();
+        }
+        let donor =
+            self.repairs.donor(&self.local, &self.consensus, &self.peers, &self.pipeline, repair).filter(|_| {
+                self.snapshots.awaits_repair_snapshot(&self.local, &self.consensus, &self.pipeline, &self.repairs)
+            });
+        self.repairs.ask_members(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut self.out, donor);
+        // A leader that cannot save its backup applies nothing, so its clients would wait for ever.
+        if self.repairs.failure.is_some() {
+            let voters = self.local.cluster.voters.iter().copied();
+            let unfinished: Vec<NodeId> = voters
+                .filter(|id| !self.repairs.has_finished_repair(&self.local, &self.consensus, &self.pipeline, *id))
+                .collect();
+            self.hand_over(&unfinished);
+        }
+    }
+
+    pub fn receive_repair_notice(&mut self, from: NodeId, notice: RepairNotice) {
+        if !self.hears(from) || self.local.cluster.member(from).is_none() {
+            return;
+        }
+        self.repairs.finished.insert(from, notice.finished);
+        if notice.asks {
+            let Core { local, consensus, peers, pipeline, out, .. } = self;
+            send_notice(
+                local,
+                consensus,
+                peers,
+                out,
+                from,
+                RepairNotice { finished: finished_repair(consensus, pipeline), asks: false, wants: 0 },
+            );
+        }
+        if notice.wants != 0 && notice.wants == finished_repair(&self.consensus, &self.pipeline) {
+            self.snapshots.send_repair_snapshot(&self.local, &self.consensus, &mut self.out, from);
+        }
     }
 }

@@ -4,14 +4,16 @@ use prost::Message as _;
 
 use super::Repairs;
 use crate::clock::Micros;
-use crate::log_cache::entry_context::{EntryKind, Origin};
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::log_cache::entry_context::Origin;
 use crate::machine_versions::nodes;
-use crate::requests::propose::Proposed;
+use crate::peers::table::PeerTable;
+use crate::requests::propose::Planned;
 use crate::requests::watches::Changed;
-use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
-use crate::types::request::Reply;
 use crate::types::verification::Repair;
 use crate::types::wire::{Hello, Verdict};
 use crate::Core;
@@ -35,30 +37,37 @@ fn rejected(source: NodeId, why: &str) -> Error {
     Error::not_done(ErrorCode::Membership, format!("cannot repair from node {source}: {why}")).lasting()
 }
 
-impl Core {
-    /// Rejects a release without repairs once the cluster has had one. If such a member was absent then, it would
-    /// install the repaired state without saving its own as a backup.
-    pub(crate) fn check_repairs(&self, hello: &Hello) -> (Verdict, String) {
-        if hello.repairs || self.cluster.repair.is_none() {
-            return (Verdict::Accepted, String::new());
-        }
-        let id = hello.node_id;
-        let why = format!("the cluster's state has been repaired, but node {id} runs a release without repairs");
-        (Verdict::Version, format!("{why}; upgrade node {id}"))
+/// Rejects a release without repairs once the cluster has had one. If such a member was absent then, it would
+/// install the repaired state without saving its own as a backup.
+pub(crate) fn check_repairs(local: &Local, hello: &Hello) -> (Verdict, String) {
+    if hello.repairs || local.cluster.repair.is_none() {
+        return (Verdict::Accepted, String::new());
     }
+    let id = hello.node_id;
+    let why = format!("the cluster's state has been repaired, but node {id} runs a release without repairs");
+    (Verdict::Version, format!("{why}; upgrade node {id}"))
+}
 
+impl Repairs {
     /// On the leader, starts a repair. `Already` means that the entry follows once the source has caught up.
-    pub(crate) fn propose_repair(&mut self, source: NodeId, origin: Origin) -> Result<Proposed> {
-        if self.raw.raft.has_pending_conf() || !self.takes_proposals() || !self.may_append_own_entry() {
-            return Ok(Proposed::Later);
+    pub(crate) fn plan_repair(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        source: NodeId,
+        origin: Origin,
+    ) -> Result<Planned> {
+        if consensus.has_pending_conf() || !consensus.is_established_leader() {
+            return Ok(Planned::Later);
         }
-        let members: Vec<NodeId> = self.cluster.members().iter().map(|member| member.id).collect();
+        let members: Vec<NodeId> = local.cluster.members().iter().map(|member| member.id).collect();
         if !members.contains(&source) {
             return Err(rejected(source, &format!("it is not a member; the cluster has {}", nodes(&members))));
         }
-        let lacks = |id: &NodeId| match *id == self.id {
-            true => !self.config.repairs,
-            false => self.peers.info(*id).is_some_and(|info| !info.repairs),
+        let lacks = |id: &NodeId| match *id == local.id {
+            true => !local.config.repairs,
+            false => peers.info(*id).is_some_and(|info| !info.repairs),
         };
         let unable: Vec<NodeId> = members.into_iter().filter(lacks).collect();
         if !unable.is_empty() {
@@ -66,49 +75,42 @@ impl Core {
                 "a raftify release without repairs, or a state machine without snapshots; upgrade or remove it first";
             return Err(rejected(source, &format!("on {} runs {why}", nodes(&unable))));
         }
-        if self.reachable_start(source).is_none() {
+        if peers.reachable_start(local, consensus, source).is_none() {
             return Err(rejected(source, "the leader is not connected to it; start it, or choose another node"));
         }
-        let deadline = self.now.saturating_add(self.grace());
-        self.repairs.draining = Some(Draining { source, origin, term: self.term(), deadline });
-        Ok(self.append_repair().unwrap_or(Proposed::Already))
+        let deadline = local.now.saturating_add(local.grace());
+        self.draining = Some(Draining { source, origin, term: consensus.term(), deadline });
+        Ok(self.take_drained_repair(local, consensus).map_or(Planned::Already, |(data, _)| Planned::Entry(data)))
     }
 
-    /// Appends the entry of the waiting repair if its source has the whole log. If that takes too long, the
+    /// Returns the entry of the waiting repair if its source has the whole log. If that takes too long, the
     /// repair is dropped, and its request times out.
-    pub(crate) fn append_repair(&mut self) -> Option<Proposed> {
-        let draining = self.repairs.draining.take()?;
-        if !self.is_leader() || draining.term != self.term() || self.now > draining.deadline {
+    pub(crate) fn take_drained_repair(&mut self, local: &Local, consensus: &Consensus) -> Option<(Vec<u8>, Origin)> {
+        let draining = self.draining.take()?;
+        if !consensus.is_leader() || draining.term != consensus.term() || local.now > draining.deadline {
             return None;
         }
         let Draining { source, origin, .. } = draining;
-        let matched = self.raw.raft.prs().get(source).map_or(0, |progress| progress.matched);
-        if source != self.id && matched < self.raw.raft.raft_log.last_index() {
-            self.repairs.draining = Some(draining);
+        let matched = consensus.match_index(source);
+        if source != local.id && matched < consensus.last_index() {
+            self.draining = Some(draining);
             return None;
         }
-        Some(self.append_request(EntryKind::Repair, Repair { index: 0, source }.encode_to_vec(), origin))
+        Some((Repair { index: 0, source }.encode_to_vec(), origin))
     }
+}
 
-    pub(crate) fn apply_repair(&mut self, entry: &Entry, request: Option<u64>) {
-        let source = Repair::decode(entry.data.as_ref()).map_or(0, |repair| repair.source);
-        let result = match self.cluster.member(source) {
-            None => Err(rejected(source, "it was removed from the cluster")),
-            Some(_) => {
-                let mut cluster = ClusterState::clone(&self.cluster);
-                cluster.repair = Some(Repair { index: entry.index, source });
-                self.set_cluster(entry.index, cluster);
-                self.divergence.forget_peers();
-                self.cancel_pass();
-                self.announce_repair();
-                // The source restores nothing, but its watchers may have read from a state that is now replaced.
-                self.watches.applied(Changed::All);
-                Ok(Reply::committed_at(entry.index))
-            }
-        };
-        if let Some(request) = request {
-            self.complete(request, result);
-        }
+impl Core {
+    pub(crate) fn apply_repair(&mut self, entry: &Entry) -> Result<()> {
+        let (index, source) = (entry.index, Repair::decode(entry.data.as_ref()).map_or(0, |repair| repair.source));
+        self.local.cluster.member(source).ok_or_else(|| rejected(source, "it was removed from the cluster"))?;
+        self.change_cluster(index, |cluster| cluster.repair = Some(Repair { index, source }));
+        self.divergence.forget_peers();
+        self.checks.cancel_pass();
+        self.repairs.announce(&self.local, &self.consensus, &mut self.out);
+        // The source restores nothing, but its watchers may have read from a state that is now replaced.
+        self.requests.watches.applied(Changed::All);
+        Ok(())
     }
 }
 

@@ -20,8 +20,9 @@ use raft::eraftpb::{Message, MessageType};
 use raft::ProgressState;
 
 use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
 use crate::types::cluster::NodeId;
-use crate::Core;
 
 /// How long a commit notification is delayed, in microseconds. This is longer than a client needs between a
 /// reply and its next proposal, but too short to notice.
@@ -60,73 +61,64 @@ fn carries(later: &Message, earlier: &Message) -> bool {
         && later.commit >= earlier.commit
 }
 
-impl Core {
-    fn coalescer_of_this_term(&mut self) -> &mut CommitCoalescer {
-        let term = self.raw.raft.term;
-        if self.commit_coalescer.term != term {
-            self.commit_coalescer = CommitCoalescer { term, ..CommitCoalescer::default() };
+impl CommitCoalescer {
+    fn enter_term(&mut self, consensus: &Consensus) {
+        let term = consensus.term();
+        if self.term != term {
+            *self = CommitCoalescer { term, ..CommitCoalescer::default() };
         }
-        &mut self.commit_coalescer
     }
 
     /// Notes that this peer proposed the entry at `index`.
-    pub(crate) fn note_proposer(&mut self, peer: NodeId, index: u64) {
-        self.coalescer_of_this_term().proposed.insert(peer, index);
+    pub(crate) fn note_proposer(&mut self, consensus: &Consensus, peer: NodeId, index: u64) {
+        self.enter_term(consensus);
+        self.proposed.insert(peer, index);
     }
 
     /// Records that the entry at `index` concerns every peer: it changes the membership or the members'
     /// metadata.
-    pub(crate) fn note_entry_for_all(&mut self, index: u64) {
-        self.coalescer_of_this_term().for_all = index;
+    pub(crate) fn note_entry_for_all(&mut self, consensus: &Consensus, index: u64) {
+        self.enter_term(consensus);
+        self.for_all = index;
     }
 
-    /// Sends a leader's message to a peer, unless it is a commit notification that can be delayed.
-    pub(crate) fn send_as_leader(&mut self, message: Message) {
+    /// Returns the messages to send for a leader's message, in order. A commit notification may be delayed instead.
+    pub(crate) fn coalesce(&mut self, local: &Local, consensus: &Consensus, message: Message) -> [Option<Message>; 2] {
         let to = message.to;
         let append = message.msg_type == MessageType::MsgAppend as i32;
         // In the other states, raft waits for the response to an append before it continues.
-        let streams = self.raw.raft.prs().get(to).is_some_and(|progress| progress.state == ProgressState::Replicate);
-        let due = self.now.saturating_add(PATIENCE);
-        let coalescer = self.coalescer_of_this_term();
-        let earlier = coalescer.waiting.remove(&to);
-        if append && message.entries.is_empty() && streams && !coalescer.is_urgent(to) {
+        let streams = consensus.progress(to).is_some_and(|progress| progress.state == ProgressState::Replicate);
+        self.enter_term(consensus);
+        let earlier = self.waiting.remove(&to);
+        if append && message.entries.is_empty() && streams && !self.is_urgent(to) {
             // A notification that is already delayed keeps its deadline.
-            let due = earlier.map_or(due, |(due, _)| due);
-            coalescer.waiting.insert(to, (due, message));
-            return;
+            let due = earlier.map_or(local.now.saturating_add(PATIENCE), |(due, _)| due);
+            self.waiting.insert(to, (due, message));
+            return [None, None];
         }
-        if let Some((_, earlier)) = earlier.filter(|(_, earlier)| !carries(&message, earlier)) {
-            self.send_commit(earlier);
+        let earlier = earlier.map(|(_, earlier)| earlier).filter(|earlier| !carries(&message, earlier));
+        for sent in earlier.iter().chain(append.then_some(&message)) {
+            self.note_sent(sent);
         }
-        if append {
-            self.send_commit(message);
-        } else {
-            self.send_now(message);
-        }
+        [earlier, Some(message)]
     }
 
-    fn send_commit(&mut self, message: Message) {
-        let told = self.commit_coalescer.told.entry(message.to).or_default();
-        *told = message.commit.max(*told);
-        self.send_now(message);
+    fn note_sent(&mut self, append: &Message) {
+        let told = self.told.entry(append.to).or_default();
+        *told = append.commit.max(*told);
     }
 
-    /// Sends the commit notifications that are due. A deposed leader discards them.
-    pub(crate) fn send_due_commits(&mut self) {
-        if self.commit_coalescer.waiting.is_empty() {
-            return;
+    /// Takes the commit notifications that are due. A deposed leader discards them.
+    pub(crate) fn take_due_commits(&mut self, local: &Local, consensus: &Consensus) -> Vec<Message> {
+        if !consensus.is_leader() || self.term != consensus.term() {
+            self.waiting.clear();
         }
-        if !self.is_leader() || self.commit_coalescer.term != self.raw.raft.term {
-            self.commit_coalescer.waiting.clear();
-            return;
-        }
-        let now = self.now;
-        let due: Vec<NodeId> =
-            self.commit_coalescer.waiting.iter().filter(|(_, (due, _))| *due <= now).map(|(peer, _)| *peer).collect();
-        for peer in due {
-            if let Some((_, message)) = self.commit_coalescer.waiting.remove(&peer) {
-                self.send_commit(message);
-            }
-        }
+        let mut due = Vec::new();
+        self.waiting.retain(|_, (at, message)| {
+            due.extend((*at <= local.now).then(|| std::mem::take(message)));
+            *at > local.now
+        });
+        due.iter().for_each(|message| self.note_sent(message));
+        due
     }
 }

@@ -10,9 +10,12 @@
 use raft::GetEntriesContext;
 
 use crate::actions::Fetch;
+use crate::apply::pipeline::ApplyPipeline;
+use crate::consensus::Consensus;
+use crate::local::Local;
 use crate::log_cache::WantedEntries;
 use crate::types::entry::Entry;
-use crate::Core;
+use crate::{Actions, Core};
 
 /// The maximum number of concurrent reads.
 const MOST: usize = 64;
@@ -28,65 +31,79 @@ struct PendingFetch {
     waiting: Vec<GetEntriesContext>,
 }
 
+impl PendingFetch {
+    fn finish(self, consensus: &mut Consensus, entries: Vec<Entry>) {
+        if entries.iter().all(|entry| consensus.log().known_term(entry.index) == Some(entry.term)) {
+            consensus.log_mut().put_fetched(entries);
+        }
+        self.waiting.into_iter().for_each(|context| consensus.entries_fetched(context));
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Fetches {
     under_way: Vec<PendingFetch>,
 }
 
-impl Core {
-    pub(crate) fn fetch_wanted(&mut self) {
-        for WantedEntries { low, high, max_bytes, context } in self.raw.mut_store().take_wanted() {
-            if let Some(fetching) = self.fetches.under_way.iter_mut().find(|f| f.low == low) {
+/// Starts a new turn and resumes deferred requests, oldest first.
+pub(crate) fn resume_sending(local: &Local, consensus: &mut Consensus) {
+    let (now, committed) = (local.now, consensus.commit_index());
+    consensus.log_mut().begin_turn(now, committed);
+    if local.failed.is_some() {
+        return;
+    }
+    while let Some(context) = consensus.log_mut().quota_mut().next() {
+        consensus.entries_fetched(context);
+    }
+}
+
+impl Fetches {
+    pub(crate) fn fetch_wanted(&mut self, consensus: &mut Consensus, pipeline: &mut ApplyPipeline, out: &mut Actions) {
+        for WantedEntries { low, high, max_bytes, context } in consensus.log_mut().take_wanted() {
+            if let Some(fetching) = self.under_way.iter_mut().find(|f| f.low == low) {
                 if fetching.waiting.len() < WAITING {
                     fetching.waiting.push(context);
                 }
                 continue;
             }
-            if self.fetches.under_way.len() >= MOST {
+            if self.under_way.len() >= MOST {
                 // Raft asks again on the peer's next response.
                 continue;
             }
-            let id = self.pipeline.next_fetch();
-            self.out.fetches.push(Fetch { id, low, high, max_bytes });
-            self.fetches.under_way.push(PendingFetch { id, low, waiting: vec![context] });
+            let id = pipeline.next_fetch();
+            out.fetches.push(Fetch { id, low, high, max_bytes });
+            self.under_way.push(PendingFetch { id, low, waiting: vec![context] });
         }
     }
 
+    pub(crate) fn fetched(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        pipeline: &mut ApplyPipeline,
+        id: u64,
+        entries: Vec<Entry>,
+    ) {
+        if local.failed.is_some() {
+            return;
+        }
+        match self.under_way.iter().position(|fetch| fetch.id == id) {
+            Some(at) => self.under_way.swap_remove(at).finish(consensus, entries),
+            None => pipeline.machine_fetched(id, entries),
+        }
+    }
+}
+
+impl Core {
     /// Whether peers are waiting for entries that exceeded the last turn's quota. The messages from that turn
     /// should be sent first.
     pub fn owes_entries(&self) -> bool {
-        self.failed.is_none() && self.raw.store().quota().has_waiting()
-    }
-
-    /// Starts a new turn and resumes deferred requests, oldest first.
-    pub(crate) fn resume_sending(&mut self) {
-        let (now, committed) = (self.now, self.raw.raft.raft_log.committed);
-        self.raw.mut_store().begin_turn(now, committed);
-        if self.failed.is_some() {
-            return;
-        }
-        while let Some(context) = self.raw.mut_store().quota_mut().next() {
-            self.raw.on_entries_fetched(context);
-        }
+        self.local.failed.is_none() && self.consensus.log().quota().has_waiting()
     }
 
     /// Handles entries read from disk. The list is empty if the log no longer holds them.
     pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
-        if self.failed.is_some() {
-            return;
-        }
-        if let Some(at) = self.fetches.under_way.iter().position(|f| f.id == id) {
-            let fetching = self.fetches.under_way.swap_remove(at);
-            let fits = entries.iter().all(|e| self.raw.store().known_term(e.index) == Some(e.term));
-            if fits {
-                self.raw.mut_store().put_fetched(entries);
-            }
-            for context in fetching.waiting {
-                self.raw.on_entries_fetched(context);
-            }
-        } else {
-            self.machine_fetched(id, entries);
-        }
+        self.fetches.fetched(&self.local, &mut self.consensus, &mut self.pipeline, id, entries);
     }
 }
 
@@ -264,14 +281,14 @@ mod tests {
         assert!((1..=2).contains(&first), "{first}");
         // Peer 3 gets nothing more for now, but stays queued.
         assert_eq!(turns_until_quiet(&mut core, 2001), 0);
-        core.send_due_commits();
+        core.commit_coalescer.take_due_commits(&core.local, &core.consensus);
         turns_until_quiet(&mut core, 5999);
-        core.send_due_commits();
+        core.commit_coalescer.take_due_commits(&core.local, &core.consensus);
         assert_eq!(core.next_deadline(), Some(6000));
         assert!((1..=2).contains(&turns_until_quiet(&mut core, 6000)), "the rest is over");
         // After ten milliseconds without a commit, peer 3 gets everything at once.
         assert!(turns_until_quiet(&mut core, 20_000) >= 4);
-        core.send_due_commits();
+        core.commit_coalescer.take_due_commits(&core.local, &core.consensus);
         assert_eq!(core.next_deadline(), None);
     }
 

@@ -7,22 +7,30 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 
 use crate::clock::Micros;
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
+use crate::local::Local;
 use crate::types::entry::Entry;
 use crate::types::log_state::{ClusterRecord, LogWrite, SnapshotMeta};
 use crate::types::status::Event;
-use crate::{Core, Outbound};
+use crate::{Actions, Core, Outbound};
+
+/// The work that waits for a write.
+#[derive(Default)]
+pub(crate) struct AfterWrite {
+    /// The newest Ready that is durable once this write is.
+    pub ready: Option<u64>,
+    pub messages: Vec<Outbound>,
+    /// The received snapshot with which this write replaces the log and the state.
+    pub installed: Option<Arc<SnapshotMeta>>,
+}
 
 /// A write in flight.
 struct InFlight {
     number: u64,
-    /// The newest Ready that is durable once this write is.
-    ready: Option<u64>,
-    after_write: Vec<Outbound>,
+    after: AfterWrite,
     issued: Micros,
     term: u64,
-    /// The received snapshot with which this write replaces the log and the state.
-    installed: Option<Arc<SnapshotMeta>>,
     /// The local snapshot that the log references after this write, and the index up to which it is
     /// compacted.
     named: Option<(Arc<SnapshotMeta>, u64)>,
@@ -101,8 +109,8 @@ impl PendingWrites {
     pub fn send_after_last_write(&mut self, ready: u64, after_write: Vec<Outbound>) -> Option<Vec<Outbound>> {
         match self.in_flight.back_mut() {
             Some(last) => {
-                last.ready = Some(ready);
-                last.after_write.extend(after_write);
+                last.after.ready = Some(ready);
+                last.after.messages.extend(after_write);
                 None
             }
             None => Some(after_write),
@@ -123,93 +131,117 @@ impl PendingWrites {
     }
 }
 
-impl Core {
+impl PendingWrites {
     pub(crate) fn write_ready(
         &mut self,
-        ready: u64,
+        local: &Local,
+        out: &mut Actions,
         hard_state: HardState,
         entries: Option<Arc<Vec<Entry>>>,
-        installed: Option<Arc<SnapshotMeta>>,
-        after_write: Vec<Outbound>,
+        after: AfterWrite,
     ) {
-        let mut write = self.writes.extra.take().unwrap_or_default();
+        let mut write = self.extra.take().unwrap_or_default();
         write.entries = entries;
-        if let Some(meta) = &installed {
+        if let Some(meta) = &after.installed {
             // The received snapshot replaces the log, so additions that concern the old log are obsolete.
             write.snapshot = Some(Arc::clone(meta));
             write.compact_to = None;
-            write.reset = !known_bugs::on(Bug::InstallKeepsTheLog) || meta.index >= self.writes.newest_index;
-            self.writes.extra_named = None;
+            write.reset = !known_bugs::on(Bug::InstallKeepsTheLog) || meta.index >= self.newest_index;
+            self.extra_named = None;
         }
-        self.issue(write, hard_state, Some(ready), installed, after_write);
+        self.issue(local, out, write, hard_state, after);
     }
 
     /// Issues a write that no Ready asks for, if there is something to write.
-    pub(crate) fn write_extra(&mut self) {
-        if self.writes.extra.is_some() || self.writes.stores_cluster(self.core_applied) {
-            let write = self.writes.extra.take().unwrap_or_default();
-            let hard_state = self.raw.raft.hard_state();
-            self.issue(write, hard_state, None, None, Vec::new());
+    pub(crate) fn write_extra(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions) {
+        if self.extra.is_some() || self.stores_cluster(local.core_applied) {
+            let write = self.extra.take().unwrap_or_default();
+            let hard_state = consensus.hard_state();
+            self.issue(local, out, write, hard_state, AfterWrite::default());
         }
     }
 
     fn issue(
         &mut self,
+        local: &Local,
+        out: &mut Actions,
         mut write: LogWrite,
         hard_state: HardState,
-        ready: Option<u64>,
-        installed: Option<Arc<SnapshotMeta>>,
-        after_write: Vec<Outbound>,
+        after: AfterWrite,
     ) {
-        self.writes.next = self.writes.next.saturating_add(1);
-        write.number = self.writes.next;
-        if self.writes.saved != hard_state {
+        self.next = self.next.saturating_add(1);
+        write.number = self.next;
+        if self.saved != hard_state {
             write.hard_state = Some(hard_state.clone());
         }
-        if self.writes.stores_cluster(self.core_applied) || write.compact_to.is_some() || installed.is_some() {
-            let (index, mut cluster) = match &installed {
+        if self.stores_cluster(local.core_applied) || write.compact_to.is_some() || after.installed.is_some() {
+            let (index, mut cluster) = match &after.installed {
                 Some(meta) => (meta.index, meta.cluster.clone()),
-                None => (self.core_applied, (*self.cluster).clone()),
+                None => (local.core_applied, (*local.cluster).clone()),
             };
-            cluster.time_us = self.time_us;
+            cluster.time_us = local.time_us;
             write.cluster = Some(Arc::new(ClusterRecord { index, cluster }));
             // S13, members at their index: write the configuration together with a commit index at or above
             // its index.
             write.hard_state = (!known_bugs::on(Bug::StoresMembersAboveCommit)).then(|| hard_state.clone());
-            self.writes.saved_cluster_index = index;
-            self.writes.applied_bytes = 0;
-            self.writes.cluster_dirty = false;
+            self.saved_cluster_index = index;
+            self.applied_bytes = 0;
+            self.cluster_dirty = false;
         }
         if let Some(state) = write.hard_state.as_mut().filter(|_| known_bugs::on(Bug::ForgetsItsVote)) {
             state.vote = 0;
         }
         if let Some(last) = write.entries.as_ref().and_then(|e| e.last()) {
-            self.writes.newest_index = last.index;
+            self.newest_index = last.index;
         }
-        self.writes.in_flight.push_back(InFlight {
+        self.in_flight.push_back(InFlight {
             number: write.number,
-            ready,
-            after_write,
-            issued: self.now,
+            after,
+            issued: local.now,
             term: hard_state.term,
-            installed,
-            named: self.writes.extra_named.take(),
+            named: self.extra_named.take(),
         });
-        self.writes.saved = hard_state;
-        self.out.writes.push(write);
+        self.saved = hard_state;
+        out.writes.push(write);
     }
 
+    /// Detects a hung disk. A leader with a hung disk steps down, and does not campaign until a write
+    /// completes (S4, hung disk).
+    pub(crate) fn watch_disk(&mut self, local: &Local, consensus: &mut Consensus, out: &mut Actions) {
+        let limit = u64::try_from(local.config.hung_write_after().as_micros()).unwrap_or(u64::MAX);
+        let Some(oldest) = self.in_flight.front() else { return };
+        let age = local.now.saturating_sub(oldest.issued);
+        if age > limit && !self.hung {
+            self.hung = true;
+            out.events.push(Event::DiskHung { millis: age / 1000 });
+            if self.must_step_down_for_disk(consensus) {
+                consensus.step_down();
+            }
+        }
+    }
+
+    /// Whether a hung disk forces this node to step down in favour of a node whose disk may work (S4, hung
+    /// disk). A sole voter has no successor, so it remains the leader and its requests wait instead of
+    /// failing with an unknown outcome. It does step down if the hung write is that of its own election: no
+    /// other node knows its term yet, and its messages would be blocked behind the write.
+    pub(crate) fn must_step_down_for_disk(&self, consensus: &Consensus) -> bool {
+        let alone = consensus.is_sole_voter() && self.durable_term == consensus.term();
+        self.hung && !alone && !known_bugs::on(Bug::LeadsWithHungDisk)
+    }
+}
+
+impl Core {
     /// Records that all writes up to `number` are durable, and sends the messages that waited for them, in
     /// order (S3, wait for the write in flight).
     pub fn written(&mut self, number: u64) {
         while self.writes.in_flight.front().is_some_and(|w| w.number <= number) {
             let Some(done) = self.writes.in_flight.pop_front() else { return };
             self.writes.durable_term = self.writes.durable_term.max(done.term);
-            if let Some(ready) = done.ready {
-                self.raw.on_persist_ready(ready);
+            if let Some(ready) = done.after.ready {
+                self.consensus.ready_persisted(ready);
             }
-            self.out.messages.extend(done.after_write);
-            if let Some(meta) = done.installed {
+            self.out.messages.extend(done.after.messages);
+            if let Some(meta) = done.after.installed {
                 self.snapshot_installed(meta);
             }
             if let Some((meta, compact_to)) = done.named {
@@ -220,30 +252,6 @@ impl Core {
             self.writes.hung = false;
             self.out.events.push(Event::DiskRecovered);
         }
-    }
-
-    /// Detects a hung disk. A leader with a hung disk steps down, and does not campaign until a write
-    /// completes (S4, hung disk).
-    pub(crate) fn watch_disk(&mut self) {
-        let limit = u64::try_from(self.config.hung_write_after().as_micros()).unwrap_or(u64::MAX);
-        let Some(oldest) = self.writes.in_flight.front() else { return };
-        let age = self.now.saturating_sub(oldest.issued);
-        if age > limit && !self.writes.hung {
-            self.writes.hung = true;
-            self.out.events.push(Event::DiskHung { millis: age / 1000 });
-            if self.must_step_down_for_disk() {
-                self.step_down();
-            }
-        }
-    }
-
-    /// Whether a hung disk forces this node to step down in favour of a node whose disk may work (S4, hung
-    /// disk). A sole voter has no successor, so it remains the leader and its requests wait instead of
-    /// failing with an unknown outcome. It does step down if the hung write is that of its own election: no
-    /// other node knows its term yet, and its messages would be blocked behind the write.
-    pub(crate) fn must_step_down_for_disk(&self) -> bool {
-        let alone = self.raw.raft.prs().is_singleton() && self.writes.durable_term == self.raw.raft.term;
-        self.writes.hung && !alone && !known_bugs::on(Bug::LeadsWithHungDisk)
     }
 }
 

@@ -11,53 +11,38 @@
 use std::sync::Arc;
 
 use raft::eraftpb::{Message, MessageType};
-use raft::SnapshotStatus;
 
+use super::pending_writes::AfterWrite;
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_context::{self, Context, EntryKind};
-use crate::log_cache::entry_slice::Append;
 use crate::peers::bootstrap;
 use crate::types::entry::Entry;
-use crate::types::error::{Error, ErrorCode};
 use crate::{Core, Outbound, PeerMessage};
 
 impl Core {
     pub(crate) fn handle_ready(&mut self) {
-        let leads = self.is_leader();
-        let mut ready = self.raw.ready();
+        let leads = self.consensus.is_leader();
+        let mut ready = self.consensus.ready();
         let number = ready.number();
-        let hard_state = self.raw.raft.hard_state();
+        let hard_state = self.consensus.hard_state();
         let new_vote = self.writes.changes_vote(&hard_state);
         let term_is_durable = self.writes.durable_term() == hard_state.term;
         let installed = (!ready.snapshot().is_empty()).then(|| self.install_snapshot(ready.snapshot())).flatten();
-        #[cfg_attr(not(feature = "known-bugs"), allow(unused_mut))]
-        let mut entries = match self.payloads.attach(ready.take_entries()) {
-            Ok(entries) => entries,
-            Err(index) => {
-                return self.fail(Error::unknown(
-                    ErrorCode::Internal,
-                    format!(
-                        "the data of entry {index} was released before it was written, so the node has stopped; \
-                         please report this"
-                    ),
-                ));
-            }
+        let entries = match self.consensus.take_entries(&mut ready) {
+            Ok(entries) => Arc::new(entries),
+            Err(error) => return self.fail(error),
         };
-        if known_bugs::on(Bug::KeepsConflictingSuffix) {
-            self.keep_conflicting_suffix(&mut entries);
-        }
-        let entries = Arc::new(entries);
         if !entries.is_empty() {
             self.note_appended(&entries);
             // S3: the entries must be readable from memory before raft drops them.
-            self.raw.mut_store().append(Arc::clone(&entries));
+            self.consensus.log_mut().append(Arc::clone(&entries));
             if known_bugs::on(Bug::MembersAtAppend) {
                 for entry in entries.iter().filter(|e| entry_context::is_conf_change(e)) {
                     self.apply_own_entry(entry);
                 }
             }
         }
-        self.note_told_transfers(ready.messages().iter().chain(ready.persisted_messages()));
+        self.transfers.note_messages(ready.messages().iter().chain(ready.persisted_messages()));
         let mut after_write = Vec::new();
         for message in ready.take_messages() {
             // S1, persist before send: a leader's messages are sent immediately, provided that its term and
@@ -65,7 +50,11 @@ impl Core {
             if (new_vote || !term_is_durable) && !known_bugs::on(Bug::SendsBeforeItsTermIsDurable) {
                 self.queue_message(&mut after_write, message);
             } else if leads {
-                self.send_as_leader(message);
+                for message in
+                    self.commit_coalescer.coalesce(&self.local, &self.consensus, message).into_iter().flatten()
+                {
+                    self.send_now(message);
+                }
             } else {
                 self.send_now(message);
             }
@@ -91,24 +80,29 @@ impl Core {
                 self.queue_message(&mut after_write, message);
             }
         }
-        self.raw.mut_store().trim_fetched();
+        self.consensus.log_mut().trim_fetched();
         let read_states = ready.take_read_states();
         let committed = ready.committed_entries().last().map(|e| e.index);
         let must_write = ready.must_sync() || installed.is_some();
-        self.raw.advance_append_async(ready);
-        self.report_unsent();
+        self.consensus.advance(ready);
         if must_write {
             let entries = (!entries.is_empty()).then_some(entries);
-            self.write_ready(number, hard_state, entries, installed, after_write);
+            self.writes.write_ready(
+                &self.local,
+                &mut self.out,
+                hard_state,
+                entries,
+                AfterWrite { ready: Some(number), messages: after_write, installed },
+            );
         } else if known_bugs::on(Bug::ReadyWithoutWriteDoesNotWait) {
             self.out.messages.extend(after_write);
-            self.raw.on_persist_ready(number);
+            self.consensus.ready_persisted(number);
         } else if let Some(after_write) = self.writes.send_after_last_write(number, after_write) {
             // Nothing is being written, so everything that this Ready relies on is durable.
-            self.raw.on_persist_ready(number);
+            self.consensus.ready_persisted(number);
             self.out.messages.extend(after_write);
         }
-        self.reads_confirmed(read_states);
+        self.reads.rounds_confirmed(&self.local, &self.pipeline, &mut self.requests, &mut self.queries, read_states);
         if let Some(upto) = committed {
             self.apply_committed(upto);
         }
@@ -124,39 +118,14 @@ impl Core {
     fn queue_message(&mut self, after_write: &mut Vec<Outbound>, message: Message) {
         let to = message.to;
         if message.msg_type == MessageType::MsgSnapshot as i32 {
-            self.send_snapshot(message);
-        } else if message.msg_type == MessageType::MsgAppend as i32 && self.listens_to(to) {
-            self.queue_append(after_write, message);
-        } else if self.listens_to(to) {
+            self.snapshots.send_snapshot(&self.local, &mut self.consensus, &self.peers, &mut self.out, message);
+        } else if message.msg_type == MessageType::MsgAppend as i32
+            && self.peers.listens_to(&self.local, &self.consensus, to)
+        {
+            let appends = self.consensus.fill_append(message, self.local.config.max_size_per_msg);
+            after_write.extend(appends.into_iter().map(|append| Outbound { to, body: PeerMessage::Append(append) }));
+        } else if self.peers.listens_to(&self.local, &self.consensus, to) {
             after_write.push(Outbound { to, body: PeerMessage::Raft(message) });
-        }
-    }
-
-    /// Queues an append. Raft supplies the entry headers, and the log cache supplies the payloads.
-    fn queue_append(&mut self, after_write: &mut Vec<Outbound>, mut head: Message) {
-        let headers = std::mem::take(&mut head.entries);
-        let to = head.to;
-        match self.raw.store().slice(&headers) {
-            Some(slice) => {
-                let appends = Append { head, slice }.split(self.config.max_size_per_msg);
-                after_write
-                    .extend(appends.into_iter().map(|append| Outbound { to, body: PeerMessage::Append(append) }));
-            }
-            // The entries were overwritten or compacted after raft decided to send them. Tell raft, so that
-            // it probes the peer again.
-            None => self.unsent.push((to, MessageType::MsgAppend)),
-        }
-    }
-
-    /// Reports unsent messages to raft. This is deferred because most are found while processing a Ready,
-    /// when raft must not be called.
-    pub(crate) fn report_unsent(&mut self) {
-        for (to, kind) in std::mem::take(&mut self.unsent) {
-            if kind == MessageType::MsgSnapshot {
-                self.raw.report_snapshot(to, SnapshotStatus::Failure);
-            } else {
-                self.raw.report_unreachable(to);
-            }
         }
     }
 
@@ -168,18 +137,18 @@ impl Core {
             self.roll_calls.overwritten_from(first.index);
             self.program.overwritten_from(first.index);
         }
-        if entries.last().is_some_and(|entry| entry.term == self.raw.raft.term) {
+        if entries.last().is_some_and(|entry| entry.term == self.consensus.term()) {
             self.older_copies.settled();
         }
         let mut called = false;
         for entry in entries {
             if let Some(context) = Context::of(entry) {
-                self.log_time.observe(context.time_us, self.now);
+                self.log_time.observe(context.time_us, self.local.now);
                 called |= context.kind == EntryKind::RollCall && self.roll_calls.appended(entry);
                 if matches!(context.kind, EntryKind::SetVersion | EntryKind::Founding) {
-                    self.note_named_version(entry);
+                    self.program.note_named_version(&self.local, &self.peers, &mut self.out, entry);
                 }
-                if context.kind == EntryKind::Founding && self.cluster.incarnation.is_empty() {
+                if context.kind == EntryKind::Founding && self.local.cluster.incarnation.is_empty() {
                     if let Some(heard) = bootstrap::founding_of(entry) {
                         self.peers.note_founding(entry.index, heard);
                     }
@@ -187,7 +156,7 @@ impl Core {
             }
         }
         if called {
-            self.look_at_pasts();
+            self.roll_calls.disconnect_older_copies(&self.local, &self.peers, &mut self.out);
         }
     }
 }
@@ -231,9 +200,9 @@ mod tests {
     fn raft_hears_of_what_could_not_leave_once_its_ready_is_done_with() {
         let mut core = leader(3, true);
         polled(&mut core);
-        let state = |core: &Core, peer| core.raw.raft.prs().get(peer).unwrap().state;
-        core.raw.raft.mut_prs().get_mut(2).unwrap().become_replicate();
-        core.raw.raft.mut_prs().get_mut(3).unwrap().become_snapshot(1);
+        let state = |core: &Core, peer| core.consensus.progress(peer).unwrap().state;
+        core.consensus.raft().mut_prs().get_mut(2).unwrap().become_replicate();
+        core.consensus.raft().mut_prs().get_mut(3).unwrap().become_snapshot(1);
         // An append with an entry that the log no longer has, and a snapshot that a newer one has
         // replaced.
         let gone = Entry { term: 1, index: 900, ..Entry::default() };
@@ -285,7 +254,7 @@ mod tests {
         core.written(write.unwrap());
         assert_eq!(polled(&mut core).0, [MsgHeartbeatResponse, MsgHeartbeatResponse]);
 
-        let (index, log_term) = (core.raw.raft.raft_log.last_index(), core.raw.raft.raft_log.last_term());
+        let (index, log_term) = (core.consensus.last_index(), core.consensus.last_term());
         let entries = vec![Entry { term, index: index + 1, ..Entry::default() }];
         core.receive(2, Message { index, log_term, entries, ..message(MsgAppend, 2, term) });
         let (left, write) = polled(&mut core);

@@ -3,7 +3,7 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::validate;
-use crate::log_cache::payloads;
+use crate::peers::rivals::lacks_membership;
 use crate::types::cluster::NodeId;
 use crate::types::incoming_message::IncomingMessage;
 use crate::Core;
@@ -12,36 +12,42 @@ impl Core {
     /// Handles a message from a peer's stream. Invalid messages are dropped and reported (S16, checked
     /// messages).
     pub fn receive(&mut self, from: NodeId, received: impl Into<IncomingMessage>) {
-        self.note_heard_from(from);
-        if self.failed.is_some() {
+        self.peers.note_heard_from(&self.local, from);
+        if self.local.failed.is_some() {
             return;
         }
-        if !self.listens_to(from) {
-            return self.greet_anew(from);
+        if !self.peers.listens_to(&self.local, &self.consensus, from) {
+            return self.peers.repeat_handshake(&self.local, &mut self.out, from);
         }
-        let received: IncomingMessage = received.into();
+        let mut received: IncomingMessage = received.into();
         let kind = received.head.msg_type;
-        let log = &self.raw.raft.raft_log;
-        let persisted = log.last_index() == log.persisted;
-        if kind == MessageType::MsgReadIndex as i32 && (!self.is_leader() || self.writes.hung()) {
+        if kind == MessageType::MsgReadIndex as i32 && (!self.consensus.is_leader() || self.writes.hung()) {
             // Raft would forward the ReadIndex request on the sender's behalf. Drop it instead: the sender
             // will soon retry, with the right node if the leader has changed (S16, reads).
             return;
         }
-        if kind == MessageType::MsgTimeoutNow as i32 && (!persisted || self.writes.hung()) {
+        if kind == MessageType::MsgTimeoutNow as i32 && (!self.consensus.is_log_durable() || self.writes.hung()) {
             return;
         }
-        if let Err(reason) = self.with_raft_position(|at| validate::check(&received, from, at)) {
-            if reason == validate::CONTRADICTS && self.identity.incarnation.is_some() && self.may_take_part() {
+        if let Err(reason) = self.consensus.with_position(|at| validate::check(&received, from, at)) {
+            if reason == validate::CONTRADICTS
+                && self.local.identity.incarnation.is_some()
+                && self.peers.may_take_part(&self.local, &self.consensus)
+            {
                 let text = self.part_from(from, true);
-                return self.refuse_peer(from, text);
+                return self.peers.refuse_peer(&self.local, &mut self.out, from, text);
             }
-            self.refuse_peer(from, format!("a message of kind {kind} was dropped: {reason}"));
+            self.peers.refuse_peer(
+                &self.local,
+                &mut self.out,
+                from,
+                format!("a message of kind {kind} was dropped: {reason}"),
+            );
             return;
         }
-        if let Some(index) = self.with_raft_position(|at| validate::acknowledged_and_lost(&received.head, at)) {
-            if self.identity.incarnation.is_some() && self.may_take_part() {
-                let (id, last) = (self.id, self.raw.raft.raft_log.last_index());
+        if let Some(index) = self.consensus.with_position(|at| validate::acknowledged_and_lost(&received.head, at)) {
+            if self.local.identity.incarnation.is_some() && self.peers.may_take_part(&self.local, &self.consensus) {
+                let (id, last) = (self.local.id, self.consensus.last_index());
                 self.stop_as_older_copy(&format!(
                     "node {id} acknowledged the log up to index {index} to node {from}, but its log ends at \
                      {last}"
@@ -50,91 +56,67 @@ impl Core {
             }
             // This node's directory was wiped, which its handshakes will reveal (S11, cluster bootstrap). The
             // message was already in flight before that (seed 228012079).
-            return self.refuse_peer(
+            return self.peers.refuse_peer(
+                &self.local,
+                &mut self.out,
                 from,
                 format!("a message of kind {kind} was dropped: its commit index is beyond the end of the local log"),
             );
         }
-        if !self.may_take_part()
+        if !self.peers.may_take_part(&self.local, &self.consensus)
             && !matches!(MessageType::from_i32(kind), Some(MessageType::MsgAppend | MessageType::MsgHeartbeat))
         {
             return;
         }
         let head = &received.head;
         let candidate = [MessageType::MsgRequestVote as i32, MessageType::MsgRequestPreVote as i32].contains(&kind);
-        if candidate && !self.may_lead_copies((head.log_term, head.index)) {
+        if candidate && !self.older_copies.may_lead_copies(&self.local, &self.peers, (head.log_term, head.index)) {
             return;
         }
-        if kind == MessageType::MsgAppend as i32 && self.begins_elsewhere() {
-            return self.ask_for_snapshot(&received.head);
+        if kind == MessageType::MsgAppend as i32 && lacks_membership(&self.local, &self.consensus) {
+            // Answer as if the log were empty, so that the leader sends a snapshot instead.
+            self.consensus.follow_sender(&received.head);
+            return self.reject(MessageType::MsgAppendResponse, from, received.head.term, received.head.index);
         }
         if kind == MessageType::MsgAppend as i32 && !received.entries.is_empty() {
-            return self.step_append(received);
+            let admitted = self.snapshots.admit(&self.local, &self.consensus, &self.pipeline, &received.entries);
+            received.entries.truncate(admitted);
+            return self.consensus.step_append(received);
         }
         let mut message = Message::from(received);
-        if message.log_term > self.raw.raft.raft_log.last_term() || message.context == raft::CAMPAIGN_TRANSFER {
+        if message.log_term > self.consensus.last_term() || message.context == raft::CAMPAIGN_TRANSFER {
             // Raft applies priorities even if the candidate's log is newer, or if this node has transferred
             // leadership to it. That could leave the cluster without a leader, so give such a candidate the
             // highest priority.
             message.priority = i64::MAX;
         }
-        if kind == MessageType::MsgRequestVote as i32 && message.term < self.raw.raft.term {
-            return self.refuse_old_candidate(from);
+        if kind == MessageType::MsgRequestVote as i32 && message.term < self.consensus.term() {
+            // Tell the candidate the current term (Raft paper, figure 2; raft-rs itself does not respond). Otherwise
+            // two nodes that need each other's vote and campaign out of step could keep failing for a long time, each
+            // in turn a term behind the other (found by seed 330254).
+            return self.reject(MessageType::MsgRequestVoteResponse, from, self.consensus.term(), 0);
         }
-        if kind == MessageType::MsgReadIndex as i32 && self.answer_read_index(&message) {
+        if kind == MessageType::MsgReadIndex as i32 && self.consensus.answer_read_index(&message) {
             return;
         }
         if kind == MessageType::MsgRequestPreVote as i32 {
-            return self.step_pre_vote(message);
+            return self.failover.step_pre_vote(&self.local, &mut self.consensus, message);
         }
-        // The only possible error is a response from an unknown sender, which can be ignored.
-        let _ = self.raw.step(message);
+        self.consensus.step(message);
     }
 
-    /// Calls `show` with the present position of this node's raft.
-    pub(crate) fn with_raft_position<T>(&self, show: impl FnOnce(&validate::RaftPosition<'_>) -> T) -> T {
-        let log = &self.raw.raft.raft_log;
-        show(&validate::RaftPosition {
-            id: self.id,
-            term: self.raw.raft.term,
-            commit: log.committed,
-            last_index: log.last_index(),
-            leads: self.is_leader(),
-            log: log.store(),
-            term_at: &|index| log.term(index).ok().filter(|t| *t != 0),
-        })
-    }
-
-    /// Passes an append to raft with entry headers only, which is enough for it to place them in the log. If
-    /// it accepts the entries, their payloads are stored separately.
-    fn step_append(&mut self, IncomingMessage { head, mut entries }: IncomingMessage) {
-        entries.truncate(self.admit(&entries));
-        if entries.is_empty() {
-            return;
-        }
-        let last = entries.last().map(|e| (e.index, e.term));
-        let _ = self.raw.step(Message { entries: payloads::headers_of(&entries), ..head });
-        if last.is_some_and(|(index, term)| self.raw.raft.raft_log.term(index).is_ok_and(|t| t == term)) {
-            self.payloads.add(entries);
+    /// Sends a rejection in raft's place, if `term` is the current one and is durable (S1, persist before send).
+    /// Otherwise the peer asks again.
+    fn reject(&mut self, kind: MessageType, to: NodeId, term: u64, index: u64) {
+        if self.consensus.term() == term && self.writes.durable_term() == term {
+            let (msg_type, from) = (kind as i32, self.local.id);
+            self.send_now(Message { msg_type, from, to, term, index, reject: true, ..Message::default() });
         }
     }
 
-    /// Rejects a candidate from an earlier term and tells it the current term (Raft paper, figure 2; raft-rs
-    /// itself does not respond). Otherwise two nodes that need each other's vote and campaign out of step
-    /// could keep failing for a long time, each in turn a term behind the other (found by seed 330254).
-    fn refuse_old_candidate(&mut self, candidate: NodeId) {
-        let term = self.raw.raft.term;
-        // S1, persist before send: a message that carries a term waits until the term is durable.
-        // The candidate asks again.
-        if self.writes.durable_term() == term {
-            self.send_now(Message {
-                msg_type: MessageType::MsgRequestVoteResponse as i32,
-                from: self.id,
-                to: candidate,
-                term,
-                reject: true,
-                ..Message::default()
-            });
-        }
+    /// Notes that a message has come from a peer, and returns whether this node handles it.
+    pub(crate) fn hears(&mut self, from: NodeId) -> bool {
+        self.peers.note_heard_from(&self.local, from);
+        self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from)
     }
 }

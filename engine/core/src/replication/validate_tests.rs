@@ -119,7 +119,7 @@ fn s10_a_node_that_has_lost_what_it_acknowledged_stops_and_says_so() {
         ("it was meant for the directory before this one", true, 3, 10, false),
     ] {
         let mut core = follower();
-        core.identity.incarnation = core.identity.incarnation.filter(|_| !wiped);
+        core.local.identity.incarnation = core.local.identity.incarnation.filter(|_| !wiped);
         core.receive(2, Message { term, commit, ..of(MessageType::MsgHeartbeat) });
         let actions = core.poll();
         let refused = actions.events.iter().any(|event| matches!(event, Event::PeerRefused { .. }));

@@ -27,7 +27,7 @@ fn ended(core: &mut Core) -> Vec<(Token, Option<(ErrorCode, Committed)>)> {
 }
 
 fn election_timeouts(core: &Core, times: u64) -> Micros {
-    u64::try_from(core.config.election_timeout().as_micros()).unwrap() * times
+    u64::try_from(core.local.config.election_timeout().as_micros()).unwrap() * times
 }
 
 /// The request's entry has reached the log of the leader of term 3, and perhaps other logs. Or it
@@ -63,7 +63,7 @@ fn s15_a_leader_that_was_not_heard_for_a_while_takes_nobody_with_it() {
     core.submit(1, Request::Propose("before".into()), None);
     assert_eq!(ended(&mut core), []);
     let term = core.term();
-    core.raw.raft.become_follower(term, raft::INVALID_ID);
+    core.consensus.raft().become_follower(term, raft::INVALID_ID);
     assert_eq!(ended(&mut core), []);
     core.receive(2, message(MessageType::MsgHeartbeat, 2, term));
     core.submit(2, Request::Propose("after".into()), None);
@@ -99,7 +99,7 @@ fn s15_a_deadline_without_a_leader_says_so_of_what_needs_one() {
         let mut core = follower();
         if !led {
             let term = core.term();
-            core.raw.raft.become_follower(term, raft::INVALID_ID);
+            core.consensus.raft().become_follower(term, raft::INVALID_ID);
         }
         core.poll();
         core.submit(1, Request::Propose("x".into()), Some(1000));
@@ -121,7 +121,7 @@ fn s15_without_a_leader_calls_from_outside_are_sent_away_after_a_while() {
     core.tick();
     core.poll();
     let term = core.term();
-    core.raw.raft.become_follower(term, raft::INVALID_ID);
+    core.consensus.raft().become_follower(term, raft::INVALID_ID);
     core.poll();
     for (token, request) in
         [(2, Request::Propose("x".into())), (3, Request::Read), (4, Request::Propose("ours".into()))]

@@ -58,15 +58,15 @@ fn s15_a_forward_names_the_process_that_our_stream_leads_to_and_what_that_refuse
 
 #[test]
 fn a_large_command_gets_the_time_that_its_caller_allows() {
-    let timeout = follower().config.election_timeout().as_micros() as u64;
+    let timeout = follower().local.config.election_timeout().as_micros() as u64;
     for (size, seconds, ended) in [(1, 0, false), (1, 1, true), (8 << 20, 30, false), (8 << 20, 40, true)] {
         let mut core = follower();
         let_in(&mut core, 20);
         core.submit(1, Request::Propose(vec![0; size].into()), Some(60_000_000));
         core.submit(2, Request::Propose("behind it".into()), Some(60_000_000));
         let forward = forwarded(&mut core).remove(0);
-        core.begin_turn(core.now + 5 * timeout - 1000 + seconds * 1_000_000, 1);
-        core.give_up_forwards();
+        core.begin_turn(core.local.now + 5 * timeout - 1000 + seconds * 1_000_000, 1);
+        core.forwards.give_up_overdue(&core.local, &core.consensus, &core.peers, &mut core.requests);
         let told = core.poll().completions;
         assert_eq!(told.iter().any(|ended| ended.token == 1), ended, "{size} bytes, {seconds} s: {told:?}");
         if size > 1 && !ended {
@@ -79,7 +79,7 @@ fn a_large_command_gets_the_time_that_its_caller_allows() {
                 ..ForwardAnswer::default()
             };
             core.receive_forward_answer(2, taken);
-            core.give_up_forwards();
+            core.forwards.give_up_overdue(&core.local, &core.consensus, &core.peers, &mut core.requests);
             assert!(core.poll().completions.is_empty(), "the other one was behind it on the way");
         }
     }
@@ -164,7 +164,7 @@ fn of_one_that_forwards_under_ever_new_starts_little_is_kept() {
             core.receive_forward(3, Forward { term: 3, start, number, proposals: proposals(), to_start: 7 });
         }
     }
-    assert!(core.requests.accepted_forwards.senders() <= 8);
+    assert!(core.forwards.accepted.senders() <= 8);
     assert_eq!(core.positions().last, 10 + 2 * 99, "each is taken once");
 }
 
@@ -188,7 +188,7 @@ fn what_is_too_much_is_refused_wherever_it_comes_from() {
         sent(&mut core);
         core.submit(2, Request::Propose("yy".into()), None);
         sent(&mut core);
-        limit(&mut core.config);
+        limit(&mut core.local.config);
 
         core.submit(3, Request::Propose("four".into()), None);
         let ended = core.poll().completions.pop().and_then(|completion| completion.result.err());
@@ -284,7 +284,7 @@ fn s12_a_follower_asks_the_log_whose_an_address_is_and_only_without_a_leader_say
     // Node 3 may be the node without which nobody can be elected, and it asks for its ticket before
     // it starts again.
     let mut ticks = 0;
-    while lagging.leader_id() != 0 {
+    while lagging.consensus.leader_id() != 0 {
         assert_eq!(told(&mut lagging), None, "the leader has not been given up");
         lagging.tick();
         ticks += 1;

@@ -8,12 +8,17 @@
 //! lasts, and prefers a voter that it has not tried yet.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::micros;
 use super::pending::RequestState;
 use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::peers::table::PeerTable;
+use crate::requests::Requests;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::Reply;
@@ -38,47 +43,68 @@ pub(crate) struct Transfer {
     number: u64,
 }
 
+#[derive(Default)]
+pub(crate) struct Transfers {
+    awaited: Vec<Transfer>,
+    /// The number of leader transfers that raft has begun here.
+    begun: u64,
+    /// When this node last began a transfer to each voter.
+    attempts: BTreeMap<NodeId, Micros>,
+}
+
 fn tells(message: &Message, target: NodeId) -> bool {
     message.msg_type == MessageType::MsgTimeoutNow as i32 && message.to == target
 }
 
-impl Core {
+impl Transfers {
     /// Starts a leader transfer to node `to`, or to the voter that is most up to date if `to` is 0.
     /// Returns the target's id.
-    pub(crate) fn transfer_leadership(&mut self, to: NodeId) -> Result<NodeId> {
+    pub(crate) fn transfer_leadership(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        peers: &PeerTable,
+        to: NodeId,
+    ) -> Result<NodeId> {
         let refuse = |message: String| Err(Error::not_done(ErrorCode::Membership, message).lasting());
-        let target = if to != 0 { to } else { self.successor(&[])? };
-        if !self.cluster.is_voter(target) {
+        let target = if to != 0 { to } else { self.successor(local, consensus, peers, &[])? };
+        if !local.cluster.is_voter(target) {
             return refuse(format!("node {target} is not a voter; leadership can only be transferred to a voter"));
         }
-        if target != self.id {
+        if target != local.id {
             // If a transfer to the same node is in progress, raft continues it.
-            let under_way = self.raw.raft.lead_transferee == Some(target);
-            self.raw.transfer_leader(target);
+            let under_way = consensus.transferee() == Some(target);
+            consensus.transfer_leader(target);
             if !under_way {
-                self.requests.transfers_begun = self.requests.transfers_begun.saturating_add(1);
-                self.requests.transfer_attempts.insert(target, self.now);
+                self.begun = self.begun.saturating_add(1);
+                self.attempts.insert(target, local.now);
             }
         }
         Ok(target)
     }
 
     /// Returns the voter that is most likely to take over, other than those in `excluded`.
-    pub(crate) fn successor(&self, excluded: &[NodeId]) -> Result<NodeId> {
+    pub(crate) fn successor(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        excluded: &[NodeId],
+    ) -> Result<NodeId> {
         let refuse = |message: &str| Error::not_done(ErrorCode::Membership, message);
-        let timeout = self.config.election_timeout();
-        let is_within = |span, at: Micros| self.now.saturating_sub(at) <= micros(span);
+        let timeout = local.config.election_timeout();
+        let is_within = |span, at: Micros| local.now.saturating_sub(at) <= micros(span);
         let rank = |id: &NodeId| {
-            let (progress, info) = (self.raw.raft.prs().get(*id)?, self.peers.info(*id));
+            let (progress, info) = (consensus.progress(*id)?, peers.info(*id));
             // Raft clears `recent_active` at each quorum check, so a healthy voter lacks it until its next response.
             let responds = progress.recent_active || info.is_some_and(|it| it.connected && is_within(timeout, it.at));
             let is_connected = info.is_none_or(|it| it.connected);
-            let is_close = self.raw.raft.raft_log.last_index().saturating_sub(progress.matched) <= MAX_LAG_ENTRIES;
-            let attempt = self.requests.transfer_attempts.get(id);
+            let is_close = consensus.last_index().saturating_sub(progress.matched) <= MAX_LAG_ENTRIES;
+            let attempt = self.attempts.get(id);
             let tried_at = attempt.filter(|at| is_within(timeout.saturating_mul(RECENT_TARGET_TIMEOUTS), **at));
             Some((responds, is_connected, is_close, Reverse(tried_at), progress.matched, *id))
         };
-        let candidates = self.cluster.voters.iter().filter(|id| **id != self.id && !excluded.contains(id));
+        let candidates = local.cluster.voters.iter().filter(|id| **id != local.id && !excluded.contains(id));
         match candidates.filter_map(rank).max() {
             Some((true, .., id)) => Ok(id),
             Some(_) => Err(refuse("no other voter has responded recently, so this node stays the leader")),
@@ -88,79 +114,83 @@ impl Core {
         }
     }
 
-    /// Starts a transfer before this node closes, unless one is in progress, so that the others need not wait for an
-    /// election timeout. Call it on every tick. Returns false if there is no successor.
-    pub fn transfer_before_close(&mut self) -> bool {
-        self.is_leader() && (self.raw.raft.lead_transferee.is_some() || self.transfer_leadership(0).is_ok())
-    }
-
-    /// Transfers leadership to a voter that is not in `excluded`, because this node cannot serve. Call it on every
-    /// tick while that lasts. Returns the target if it has started a transfer.
-    pub fn hand_over(&mut self, excluded: &[NodeId]) -> Option<NodeId> {
+    pub(crate) fn hand_over(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        peers: &PeerTable,
+        excluded: &[NodeId],
+    ) -> Option<NodeId> {
         // A transfer blocks proposals for up to an election timeout, so accept them for as long before the next one.
-        let latest = self.requests.transfer_attempts.values().max();
-        let is_due = latest.is_none_or(|at| self.now.saturating_sub(*at) >= self.grace());
-        if !self.is_leader() || self.raw.raft.lead_transferee.is_some() || !is_due {
+        let latest = self.attempts.values().max();
+        let is_due = latest.is_none_or(|at| local.now.saturating_sub(*at) >= local.grace());
+        if !consensus.is_leader() || consensus.transferee().is_some() || !is_due {
             return None;
         }
-        self.successor(excluded).and_then(|successor| self.transfer_leadership(successor)).ok()
-    }
-
-    /// Tells the target of a transfer again to take over. The message may have been lost with a stream, or ignored
-    /// while the target was writing. Once the target campaigns, copies are from an earlier term and have no effect.
-    pub(super) fn remind_successor(&mut self) {
-        let raft = &mut self.raw.raft;
-        let has_whole_log =
-            |id: &NodeId| raft.prs().get(*id).is_some_and(|it| it.matched == raft.raft_log.last_index());
-        if let Some(target) = raft.lead_transferee.filter(has_whole_log) {
-            raft.send_timeout_now(target);
-        }
+        self.successor(local, consensus, peers, excluded)
+            .and_then(|successor| self.transfer_leadership(local, consensus, peers, successor))
+            .ok()
     }
 
     /// Makes a request wait for a transfer that the leader has started. It completes when a new leader is
     /// known or the old one gives up. `elsewhere` means that another node is the leader, so this node cannot
     /// see when the target is told to take over.
-    pub(crate) fn await_transfer(&mut self, request: u64, target: NodeId, elsewhere: bool) {
-        let from = self.leader_id();
+    pub(crate) fn await_transfer(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        requests: &mut Requests,
+        request: u64,
+        target: NodeId,
+        elsewhere: bool,
+    ) {
+        let from = consensus.leader_id();
         if target != 0 && from == target {
-            self.complete(request, Ok(Reply::Leader(target)));
+            requests.complete(request, Ok(Reply::Leader(target)));
             return;
         }
-        if let Some(pending) = self.requests.pending.get_mut(request) {
+        if let Some(pending) = requests.pending.get_mut(request) {
             pending.state = RequestState::AwaitingEffect;
             // Raft gives up after one election timeout, and news of that may take a while to get
             // here.
-            let patience = self.config.election_timeout().saturating_mul(2);
-            let until = self.now.saturating_add(u64::try_from(patience.as_micros()).unwrap_or(u64::MAX));
-            let number = self.requests.transfers_begun;
-            self.requests.transfers.push(Transfer { request, target, from, until, told: elsewhere, number });
+            let patience = local.config.election_timeout().saturating_mul(2);
+            let until = local.now.saturating_add(u64::try_from(patience.as_micros()).unwrap_or(u64::MAX));
+            let number = self.begun;
+            self.awaited.push(Transfer { request, target, from, until, told: elsewhere, number });
         }
     }
 
     /// Notes which targets have been told to take over, from the messages that raft sends.
-    pub(crate) fn note_told_transfers<'a>(&mut self, messages: impl Iterator<Item = &'a Message> + Clone) {
-        for transfer in self.requests.transfers.iter_mut().filter(|t| !t.told) {
+    pub(crate) fn note_messages<'a>(&mut self, messages: impl Iterator<Item = &'a Message> + Clone) {
+        for transfer in self.awaited.iter_mut().filter(|t| !t.told) {
             transfer.told = messages.clone().any(|message| tells(message, transfer.target));
         }
     }
 
     /// Completes the transfers whose outcome is decided, by a new leader or by a timeout.
-    pub(crate) fn settle_transfers(&mut self) {
-        let (leader, now) = (self.leader_id(), self.now);
+    pub(crate) fn settle(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        peers: &PeerTable,
+        requests: &mut Requests,
+    ) {
+        let (leader, now) = (consensus.leader_id(), local.now);
         let decided = |t: &Transfer| (leader != 0 && (leader == t.target || leader != t.from)) || t.until <= now;
-        let (ended, open) = std::mem::take(&mut self.requests.transfers).into_iter().partition(decided);
-        self.requests.transfers = open;
+        let (ended, open) = std::mem::take(&mut self.awaited).into_iter().partition(decided);
+        self.awaited = open;
         let ended: Vec<Transfer> = ended;
         for transfer in ended {
             // The message that tells the target may still be waiting for the next Ready.
-            let told = transfer.told || self.raw.raft.msgs.iter().any(|message| tells(message, transfer.target));
-            let under_way = self.raw.raft.lead_transferee == Some(transfer.target);
+            let told =
+                transfer.told || consensus.queued_messages().iter().any(|message| tells(message, transfer.target));
+            let under_way = consensus.transferee() == Some(transfer.target);
             // A later transfer to the same target may still tell it to take over, and we must not abort that
             // one.
-            let told = told || (under_way && transfer.number != self.requests.transfers_begun);
+            let told = told || (under_way && transfer.number != self.begun);
             if !told && under_way {
                 // Make sure that the target is not told later either.
-                self.raw.raft.abort_leader_transfer();
+                consensus.abort_transfer();
             }
             let refuse = |message: String| {
                 Err(match told {
@@ -181,9 +211,25 @@ impl Core {
             } else {
                 refuse(format!("leadership went to node {leader}, not to node {}", transfer.target))
             };
-            let result = result.map_err(|error| error.with_leader(self.leader_hint()));
-            self.complete(transfer.request, result);
+            let result = result.map_err(|error| error.with_leader(peers.leader_hint(local, consensus)));
+            requests.complete(transfer.request, result);
         }
+    }
+}
+
+impl Core {
+    /// Starts a transfer before this node closes, unless one is in progress, so that the others need not wait for an
+    /// election timeout. Call it on every tick. Returns false if there is no successor.
+    pub fn transfer_before_close(&mut self) -> bool {
+        self.consensus.is_leader()
+            && (self.consensus.transferee().is_some()
+                || self.transfers.transfer_leadership(&self.local, &mut self.consensus, &self.peers, 0).is_ok())
+    }
+
+    /// Transfers leadership to a voter that is not in `excluded`, because this node cannot serve. Call it on every
+    /// tick while that lasts. Returns the target if it has started a transfer.
+    pub fn hand_over(&mut self, excluded: &[NodeId]) -> Option<NodeId> {
+        self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, excluded)
     }
 }
 
@@ -266,8 +312,8 @@ mod tests {
         let mut core = handing_over();
         // Raft aborts the first transfer after an election timeout. The caller retries, and then the first
         // request times out.
-        let timeout = u64::try_from(core.config.election_timeout().as_micros()).unwrap();
-        for _ in 0..core.config.election_tick {
+        let timeout = u64::try_from(core.local.config.election_timeout().as_micros()).unwrap();
+        for _ in 0..core.local.config.election_tick {
             core.tick();
             sent(&mut core);
         }
@@ -275,7 +321,7 @@ mod tests {
         core.submit(4, Request::TransferLeader(Some(3)), None);
         sent(&mut core);
         core.begin_turn(timeout * 2 + 1, 1);
-        core.settle_transfers();
+        core.transfers.settle(&core.local, &mut core.consensus, &core.peers, &mut core.requests);
         acknowledge(&mut core, 3, 11);
         assert!(is_told(&mut core), "the second one goes on");
     }
@@ -303,7 +349,7 @@ mod tests {
             acknowledge(&mut core, 3, 11);
             sent(&mut core);
             for (peer, heard) in [2, 3].into_iter().zip(heard) {
-                core.raw.raft.mut_prs().get_mut(peer).unwrap().recent_active = heard;
+                core.consensus.raft().mut_prs().get_mut(peer).unwrap().recent_active = heard;
             }
             core.submit(2, Request::TransferLeader(to), None);
             let actions = core.poll();
@@ -316,7 +362,7 @@ mod tests {
                 Ok(expected) => {
                     assert_eq!(told, expected, "{to:?} {heard:?}: {ended:?}");
                     let target = expected.or((to != Some(1)).then_some(2));
-                    assert_eq!(core.raw.raft.lead_transferee, target, "{to:?} {heard:?}");
+                    assert_eq!(core.consensus.transferee(), target, "{to:?} {heard:?}");
                 }
                 Err(lasting) => {
                     let error = ended.clone().unwrap().unwrap_err();
@@ -339,7 +385,7 @@ mod tests {
         assert!(told.iter().all(|told| told.token != 4), "{told:?}");
         assert_eq!(core.positions().last, last);
         // Node 3 does not take over.
-        for _ in 0..core.config.election_tick {
+        for _ in 0..core.local.config.election_tick {
             core.tick();
             core.receive(2, message(MessageType::MsgHeartbeatResponse, 2, 3));
             sent(&mut core);

@@ -6,10 +6,13 @@
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
 use super::Requests;
+use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode};
-use crate::Core;
 
 /// A grace period. When it ends, requests that were sent to a leader of `term` or an earlier one fail.
 pub(crate) struct Grace {
@@ -28,70 +31,80 @@ impl Requests {
     }
 }
 
-impl Core {
+impl Requests {
     /// Starts a grace period for the lost leader, and releases the requests that wait for a new one. If the leader
     /// reappears in the same term, its grace period is cancelled, so that the requests it has accepted since do not
     /// fail along with the earlier ones.
-    pub(crate) fn leader_changed(&mut self, (lost_term, lost_leader): (u64, NodeId)) {
-        let (term, leader) = self.last_leader;
-        let end = self.now.saturating_add(self.grace());
-        let requests = &mut self.requests;
+    pub(crate) fn leader_changed(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        (lost_term, lost_leader): (u64, NodeId),
+    ) {
+        let (term, leader) = (consensus.term(), consensus.leader_id());
+        let end = local.now.saturating_add(local.grace());
         if leader != 0 {
-            requests.graces.retain(|grace| grace.term != term);
-            for request in std::mem::take(&mut requests.later).into_iter().rev() {
-                requests.unsent.push_front(request);
+            self.graces.retain(|grace| grace.term != term);
+            for request in std::mem::take(&mut self.later).into_iter().rev() {
+                self.unsent.push_front(request);
             }
-            requests.own.resume();
+            self.own.resume();
         }
-        if lost_leader != 0 && !requests.pending.is_empty() {
-            requests.graces.push_back(Grace { end, term: lost_term, leader: lost_leader, may_reply: true });
+        if lost_leader != 0 && !self.pending.is_empty() {
+            self.graces.push_back(Grace { end, term: lost_term, leader: lost_leader, may_reply: true });
         }
-        requests.uncommitted_bytes = 0;
-        self.own_session_changes_leader();
-        self.settle_transfers();
+        self.uncommitted_bytes = 0;
+        self.own_session_changes_leader(consensus);
     }
 
-    pub(super) fn end_overdue_graces(&mut self) {
-        while self.requests.graces.front().is_some_and(|grace| grace.end <= self.now) {
-            let Some(grace) = self.requests.graces.pop_front() else { break };
-            self.give_up_term(grace.term);
+    pub(super) fn end_overdue_graces(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable) {
+        while self.graces.front().is_some_and(|grace| grace.end <= local.now) {
+            let Some(grace) = self.graces.pop_front() else { break };
+            self.give_up_term(local, consensus, peers, grace.term);
         }
     }
 
     /// Ends the grace period of a leader that cannot reply, once an entry of a later term is applied. No entry of an
     /// earlier term can follow that one.
-    pub(crate) fn end_graces_early(&mut self) {
-        if self.requests.graces.is_empty() {
+    pub(crate) fn end_graces_early(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+    ) {
+        if self.graces.is_empty() {
             return;
         }
-        let Some(applied_term) = self.raw.store().known_term(self.applied()) else { return };
+        let Some(applied_term) = consensus.log().known_term(pipeline.applied_index().min(local.core_applied)) else {
+            return;
+        };
         let is_over = |grace: &&Grace| !grace.may_reply && grace.term < applied_term;
-        let Some(term) = self.requests.graces.iter().filter(is_over).map(|grace| grace.term).max() else { return };
-        self.requests.graces.retain(|grace| grace.term > term);
+        let Some(term) = self.graces.iter().filter(is_over).map(|grace| grace.term).max() else { return };
+        self.graces.retain(|grace| grace.term > term);
         // The new leader's log may not reach these indexes for a long time.
-        let is_overwritten = |request: &u64| match self.requests.pending.get(*request) {
+        let is_overwritten = |request: &u64| match self.pending.get(*request) {
             // `own_session` retries these.
             Some(Pending { operation: Operation::Once(_), .. }) => false,
             Some(&Pending { state: RequestState::Appended { index, term: at, .. }, .. }) => {
-                at <= term && index > self.core_applied
+                at <= term && index > local.core_applied
             }
             _ => false,
         };
-        let overwritten: Vec<u64> = self.requests.appended.values().copied().filter(is_overwritten).collect();
+        let overwritten: Vec<u64> = self.appended.values().copied().filter(is_overwritten).collect();
         for request in overwritten {
             let error =
                 Error::not_done(ErrorCode::LeadershipLost, "a new leader overwrote the entry; retry the request");
-            self.complete(request, Err(error.with_leader(self.leader_hint())));
+            self.complete(request, Err(error.with_leader(peers.leader_hint(local, consensus))));
         }
-        self.give_up_term(term);
+        self.give_up_term(local, consensus, peers, term);
     }
 
     /// Fails the requests that were sent to a leader of this term or an earlier one. An applied membership change
     /// does not fail here: it is still waiting to take effect. Nor does an at-most-once command, which is retried
     /// with the next leader.
-    fn give_up_term(&mut self, term: u64) {
+    fn give_up_term(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, term: u64) {
         let given_up: Vec<u64> = self
-            .requests
             .pending
             .iter()
             .filter(|(_, p)| !matches!(p.operation, Operation::Once(_)))
@@ -107,7 +120,7 @@ impl Core {
                 ErrorCode::LeadershipLost,
                 format!("the leader of term {term} was lost before it replied: the outcome is unknown"),
             );
-            self.complete(request, Err(error.with_leader(self.leader_hint())));
+            self.complete(request, Err(error.with_leader(peers.leader_hint(local, consensus))));
         }
     }
 }

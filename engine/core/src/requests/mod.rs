@@ -10,17 +10,17 @@
 //!       elsewhere       └─ leader lost, grace over ► unknown
 //! ```
 //!
-//! A request's timeout starts in `Core::accept` and is enforced by `Core::expire`. Reads (`read_index`) and
+//! A request's timeout starts in `Requests::accept` and is enforced by `Core::expire`. Reads (`read_index`) and
 //! queries (`queries`, `watches`) are not written to the log.
 
 mod accepted_forwards;
 mod deadlines;
 #[cfg(test)]
 mod fate_tests;
-mod forward;
+pub(super) mod forward;
 #[cfg(test)]
 mod forward_tests;
-mod leader_transfer;
+pub(super) mod leader_transfer;
 mod lost_leader;
 pub(super) mod operation;
 pub(super) mod own_session;
@@ -35,6 +35,9 @@ pub(super) mod read_index;
 mod resend;
 #[cfg(test)]
 mod resend_tests;
+mod submit;
+pub(super) mod tickets;
+mod timeouts;
 pub(super) mod watches;
 #[cfg(test)]
 mod watches_tests;
@@ -44,20 +47,16 @@ use std::time::Duration;
 
 use super::clock::Micros;
 use super::Core;
+use crate::local::Local;
 use crate::membership::change::{AwaitedGoals, Change};
-use crate::types::address;
-use crate::types::cluster::NodeId;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
-use crate::types::raft_message::decode_message;
-use crate::types::request::{Completion, Reply, Request, Ticket, Timeout, Token};
-use accepted_forwards::AcceptedForwards;
+use crate::types::request::{Completion, Reply, Token};
 use deadlines::Deadlines;
-use forward::{HeldForward, SentForward};
-use leader_transfer::Transfer;
 use lost_leader::Grace;
 use operation::Operation;
 use own_session::{OnceCommand, OwnSession};
 use pending::{Pending, PendingRequests, RequestState};
+use watches::Watches;
 
 /// The token for this node's internal requests, whose completions are discarded.
 pub(crate) const NOBODY: Token = Token::MAX;
@@ -81,12 +80,11 @@ pub(crate) struct Requests {
     pub later: Vec<u64>,
     /// Own requests whose entries are in the log: index → request.
     pub appended: BTreeMap<u64, u64>,
-    /// Forwards without an answer, by number.
-    pub forwards: BTreeMap<u64, SentForward>,
-    /// Forwards that the leader's prepare step holds, by number. Each of their requests gets its own answer.
-    pub held_forwards: BTreeMap<u64, HeldForward>,
-    pub next_forward: u64,
-    pub accepted_forwards: AcceptedForwards,
+    pub watches: Watches,
+    /// The number of unfinished queries. While it is zero, reads need not be distinguished from queries.
+    pub query_count: usize,
+    /// The completions that the next poll returns.
+    completions: Vec<Completion>,
     /// Bytes of the commands that are pending here.
     pub bytes: u64,
     /// Bytes of entries that this node appended as the leader and has not yet applied.
@@ -101,16 +99,25 @@ pub(crate) struct Requests {
     pub joining: Vec<u64>,
     /// Whether this node was asked to leave after the newest request in `joining`.
     pub leaving: bool,
-    pub transfers: Vec<Transfer>,
-    /// The number of leader transfers that raft has begun here.
-    pub transfers_begun: u64,
-    /// When this node last began a transfer to each voter.
-    pub transfer_attempts: BTreeMap<NodeId, Micros>,
 }
 
 impl Requests {
     pub fn next_deadline(&self) -> Option<Micros> {
         self.deadlines.next()
+    }
+
+    pub fn take_completions(&mut self) -> Vec<Completion> {
+        std::mem::take(&mut self.completions)
+    }
+
+    /// Makes a membership change wait until the cluster has reached its goals, and sets its state if one is given.
+    /// From index `since` on, another change can supersede it. Other requests only get the state.
+    pub fn await_goals(&mut self, request: u64, since: u64, state: Option<RequestState>) {
+        let Some(pending) = self.pending.get_mut(request) else { return };
+        pending.state = state.unwrap_or(pending.state);
+        if let Operation::Change(change) = &pending.operation {
+            self.goals.insert(request, AwaitedGoals { since, goals: change.goals().collect() });
+        }
     }
 
     /// Returns the pending requests with these tokens.
@@ -125,288 +132,64 @@ impl Requests {
     }
 }
 
-impl Core {
-    /// Submits a request. A later [`Core::poll`] returns its completion. `timeout` is in microseconds; `None`
-    /// means no deadline.
-    pub fn submit(&mut self, token: Token, request: Request, timeout: Option<Micros>) {
-        if let Some(error) = self.not_serving() {
-            self.out.completions.push(Completion { token, result: Err(error) });
-            return;
-        }
-        match request {
-            Request::ProposeInSession(..)
-            | Request::OpenSession
-            | Request::CloseSession(_)
-            | Request::Read
-            | Request::Query(_)
-                if self.is_held_back() =>
-            {
-                self.answer(token, self.held_back().map_or(Ok(Reply::Done), Err));
-            }
-            Request::Propose(data) => self.propose(vec![(token, data)], timeout),
-            Request::ProposeInSession(place, data) => {
-                self.accept_within_limits(
-                    self.check_proposal_limits(data.len() as u64),
-                    token,
-                    Operation::InSession(place, data),
-                    timeout,
-                );
-            }
-            Request::OpenSession => {
-                self.accept_within_limits(self.check_pending_limit(), token, Operation::OpenSession, timeout)
-            }
-            Request::CloseSession(session) => {
-                self.accept_within_limits(self.check_pending_limit(), token, Operation::CloseSession(session), timeout)
-            }
-            Request::Read => self.accept_within_limits(self.check_pending_limit(), token, Operation::Read, timeout),
-            Request::Query(query) => self.query(token, query, timeout),
-            Request::ReserveId { addr } => match (!addr.is_empty()).then(|| address::dialable("addr", &addr, false)) {
-                Some(Err(error)) => self.answer(token, Err(error)),
-                // The address may be empty: a node that does not know its address yet gives it when
-                // it joins.
-                _ => self.reserve_id(token, addr, timeout),
-            },
-            Request::Join { id, addr, directory, learner, versions, format } => {
-                let operation = Operation::Change(Change::join(id, &addr, &directory, learner));
-                let allowed = self.check_peer_format(id, format).and_then(|()| self.check_joiner(id, &versions));
-                self.accept_within_limits(allowed, token, operation, timeout);
-            }
-            Request::SetVersion(number) => self.accept(token, Operation::SetVersion(number), timeout),
-            Request::SetQuota(bytes) => self.accept(token, Operation::SetQuota(bytes), timeout),
-            Request::Verify => self.accept(token, Operation::Verify, timeout),
-            Request::Repair(source) => {
-                // A leader drops the request silently if the source does not catch up, so it needs a deadline.
-                self.accept(token, Operation::Repair(source), timeout.or(Some(self.patience_for_leader())));
-            }
-            Request::AcknowledgeReplacedStates => {
-                let states = std::mem::take(&mut self.snapshots.catch_up.replaced);
-                self.out.acknowledged.extend(states.iter().map(|state| state.backup.clone().into()));
-                self.answer(token, Ok(Reply::Text(serde_json::json!(states).to_string())));
-            }
-            Request::ChangeMembers(changes) => self.accept(token, Operation::Change(Change::of(&changes)), timeout),
-            Request::Leave => {
-                // A join in progress continues until this node is a member, because only a member can leave.
-                self.requests.leaving = true;
-                let change = Change::of(&[crate::types::request::MemberChange::Remove { id: self.id }]);
-                self.accept(token, Operation::Change(change), timeout);
-            }
-            Request::TransferLeader(to) => self.accept(token, Operation::Transfer(to.unwrap_or(0)), timeout),
-            Request::StepDown => {
-                let result = if self.is_leader() {
-                    self.step_down();
-                    Ok(Reply::Done)
-                } else {
-                    Err(self.not_leader("only the leader can step down"))
-                };
-                self.answer(token, result);
-            }
-            Request::Snapshot => self.accept(token, Operation::Snapshot, timeout),
-            Request::Message(bytes) => {
-                // The message is untrusted, so bound its decoded size.
-                let len = bytes.len();
-                let result = match decode_message(&bytes.into(), len) {
-                    Ok(received) => {
-                        self.receive(received.head.from, received);
-                        Ok(Reply::Done)
-                    }
-                    Err(e) => {
-                        let text = format!("not a valid raft message: {}", e.message());
-                        Err(Error::not_done(ErrorCode::InvalidArgument, text))
-                    }
-                };
-                self.answer(token, result);
-            }
-            Request::Status => {
-                let text = serde_json::to_string(&self.status())
-                    .map_err(|e| Error::unknown(ErrorCode::Internal, format!("cannot encode the status: {e}")));
-                self.answer(token, text.map(Reply::Text));
-            }
-        }
-    }
+/// Returns the error for a join that this node's own leave has overtaken.
+pub(crate) fn left_while_joining(local: &Local) -> Error {
+    Error::unknown(
+        ErrorCode::Removed,
+        format!("node {} has left: leave() was called while its join() was in progress", local.id),
+    )
+}
 
-    /// Reserves an id for a node at `addr`. If a member already has this address, returns that member's id
-    /// instead of allocating one. Only an up-to-date leader answers from local state. A follower may not have
-    /// seen the member's removal yet, so it goes through the log.
-    fn reserve_id(&mut self, token: Token, addr: String, timeout: Option<Micros>) {
-        match self.ticket_of_member(&addr).filter(|_| self.may_append_own_entry()) {
-            Some(ticket) => self.answer(token, Ok(Reply::Ticket(ticket))),
-            None => self.accept(token, Operation::ReserveId(addr), timeout),
-        }
-    }
-
-    fn ticket_of_member(&self, addr: &str) -> Option<Ticket> {
-        self.cluster.member_at(addr).map(|member| self.ticket(member.id, addr.to_owned()))
-    }
-
-    /// While there is no leader, answers id requests for known members from local state. The log is
-    /// unavailable without a leader, and the missing vote may belong to the very member that needs its ticket
-    /// in order to restart.
-    fn tell_members_their_ids(&mut self) {
-        if self.leader_id() != 0 {
-            return;
-        }
-        let ticket = |operation: &Operation| match operation {
-            Operation::ReserveId(addr) => self.ticket_of_member(addr),
-            _ => None,
-        };
-        let pending = self.requests.pending.iter();
-        let known: Vec<_> = pending.filter_map(|(request, p)| Some((request, ticket(&p.operation)?))).collect();
-        for (request, ticket) in known {
-            self.complete(request, Ok(Reply::Ticket(ticket)));
-        }
-    }
-
-    /// Waits until this node is a voter or a learner, while the driver asks the cluster to add it. The
-    /// default deadline only limits the wait for a leader, since transferring a large state can take longer.
-    pub fn become_member(&mut self, token: Token, ticket: &Ticket, timeout: Timeout) {
-        if let Err(error) = self.not_serving().map_or(Ok(()), Err).and_then(|()| self.use_ticket(ticket)) {
-            self.answer(token, Err(error));
-            return;
-        }
-        let (timeout, served_until) = match timeout {
-            Timeout::Default => (Some(self.patience_for_leader()), self.now.saturating_add(micros(SERVED))),
-            Timeout::None => (None, 0),
-            Timeout::After(span) => (Some(micros(span)), 0),
-        };
-        self.accept(token, Operation::BecomeMember { served_until }, timeout);
-    }
-
-    fn patience_for_leader(&self) -> Micros {
-        micros(self.config.conf_change_request_timeout)
-    }
-
-    /// Returns how far to extend a join with the default deadline, if a leader is serving this node.
-    fn still_served(&self, pending: &Pending) -> Option<Micros> {
-        let Operation::BecomeMember { served_until } = pending.operation else { return None };
-        let leader = self.peers.info(self.leader_id())?;
-        let until = leader.at.saturating_add(self.patience_for_leader()).min(served_until);
-        until.checked_sub(self.now).filter(|more| *more > 0)
-    }
-
-    /// Ends a request to become a member, because the driver has learnt that it cannot succeed.
-    pub fn abandon(&mut self, token: Token, error: Error) {
+impl Requests {
+    pub(crate) fn abandon(&mut self, local: &Local, token: Token, error: Error) {
         let found = self
-            .requests
             .pending
             .iter()
             .find(|(_, p)| p.token == token && matches!(p.operation, Operation::BecomeMember { .. }));
         if let Some(request) = found.map(|(request, _)| request) {
             let refused = matches!(error.code, ErrorCode::Removed | ErrorCode::Membership);
-            let error = if refused && self.requests.leaving { self.left_while_joining() } else { error };
+            let error = if refused && self.leaving { left_while_joining(local) } else { error };
             self.complete(request, Err(error));
         }
     }
 
-    /// Drops requests whose callers are gone. A request that has reached a leader proceeds; any other is
-    /// never sent.
-    pub fn forget_calls(&mut self, gone: &HashSet<Token>) {
-        for request in self.requests.of(gone) {
-            self.forget(request);
-        }
-    }
-
-    /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;
-    /// any other is never sent. A command in this node's session is not retried, and is never applied after a
-    /// later one.
-    pub fn withdraw(&mut self, gone: &HashSet<Token>) {
-        for request in self.requests.of(gone) {
-            let committed = self.requests.pending.get(request).map_or(Committed::No, fate);
+    pub(crate) fn withdraw(&mut self, gone: &HashSet<Token>) {
+        for request in self.of(gone) {
+            let committed = self.pending.get(request).map_or(Committed::No, fate);
             self.end(request, Err(Error::new(ErrorCode::Closed, committed, "the caller cancelled it")));
         }
     }
 
-    /// Rejects client calls that have waited two election timeouts for a leader, since another node may know
-    /// one. Local callers have no other node to try, so they wait until their deadline.
-    pub fn refuse_calls_without_leader(&mut self, is_call: impl Fn(Token) -> bool) {
-        self.refuse_watches(&is_call);
-        if self.requests.led_at.saturating_add(self.grace()) > self.now {
-            return;
-        }
-        let waits = |pending: &Pending| {
-            pending.state == RequestState::Unsent
-                && !matches!(pending.operation, Operation::Snapshot | Operation::BecomeMember { .. })
-        };
-        let calls = self.requests.pending.iter().filter(|(_, pending)| is_call(pending.token) && waits(pending));
-        let calls: Vec<u64> = calls.map(|(request, _)| request).collect();
-        for request in calls {
-            let message = format!("node {} has no leader; {}", self.id, self.why_no_leader());
-            self.complete(request, Err(Error::not_done(ErrorCode::NoLeader, message)));
-        }
-    }
-
-    fn why_no_leader(&self) -> String {
-        if let Some(why) = self.rivals().or_else(|| self.awaited_founders()).or_else(|| self.founders_without_version())
-        {
-            return why;
-        }
-        if !self.cluster.members().is_empty() {
-            return "a majority of the voters must be running and able to reach each other".into();
-        }
-        format!(
-            "it does not belong to a cluster yet. Join one with a ticket (raft.join, or raftify_join in C), \
-             or add it through any member: raftify_cli member add ADDR {} {}. To bootstrap a new cluster, \
-             list the node in its own peers",
-            self.id, self.addr
-        )
-    }
-
-    /// Returns the time in which a lost leader is usually replaced: two election timeouts.
-    pub(crate) fn grace(&self) -> Micros {
-        let timeouts = self.config.election_timeout().saturating_mul(2);
-        micros(timeouts)
-    }
-
-    /// Returns the error for a join that this node's own leave has overtaken.
-    pub(crate) fn left_while_joining(&self) -> Error {
-        Error::unknown(
-            ErrorCode::Removed,
-            format!("node {} has left: leave() was called while its join() was in progress", self.id),
-        )
-    }
-
-    /// Returns why this node rejects requests, or `None` if it accepts them.
-    pub(crate) fn not_serving(&self) -> Option<Error> {
-        if let Some(error) = &self.failed {
-            return Some(Error { committed: Committed::No, ..error.clone() });
-        }
-        self.removed.as_ref().map(|reason| Error::not_done(ErrorCode::Removed, reason.clone()))
-    }
-
-    pub(crate) fn not_leader(&self, message: &str) -> Error {
-        Error::not_done(ErrorCode::NotLeader, format!("node {}: {message}", self.id)).with_leader(self.leader_hint())
-    }
-
     pub(crate) fn accept_within_limits(
         &mut self,
+        local: &Local,
         limits: Result<()>,
         token: Token,
         operation: Operation,
         timeout: Option<Micros>,
     ) {
         match limits {
-            Ok(()) => self.accept(token, operation, timeout),
+            Ok(()) => self.accept(local, token, operation, timeout),
             Err(error) => self.answer(token, Err(error)),
         }
     }
 
-    pub(crate) fn accept(&mut self, token: Token, operation: Operation, timeout: Option<Micros>) {
+    pub(crate) fn accept(&mut self, local: &Local, token: Token, operation: Operation, timeout: Option<Micros>) {
         let bytes = operation.command_len();
-        let request = self.requests.pending.next();
-        self.requests.bytes = self.requests.bytes.saturating_add(bytes);
+        let request = self.pending.next();
+        self.bytes = self.bytes.saturating_add(bytes);
         if let Some(timeout) = timeout {
-            self.requests.deadlines.add(self.now, timeout, request);
+            self.deadlines.add(local.now, timeout, request);
         }
         match &operation {
-            Operation::Read | Operation::Query(_) => self.reads.add(request),
-            // `Core::query` has already registered it with `watches`.
-            Operation::Watch(_) => {}
-            Operation::Snapshot => self.snapshots.ask(request),
+            // These wait in the queues of their own features.
+            Operation::Read | Operation::Query(_) | Operation::Watch(_) | Operation::Snapshot => {}
             Operation::BecomeMember { .. } => {
-                self.requests.joining.push(request);
-                self.requests.leaving = false;
+                self.joining.push(request);
+                self.leaving = false;
             }
-            Operation::Once(_) => self.requests.own.wait(request),
-            _ => self.requests.unsent.push_back(request),
+            Operation::Once(_) => self.own.wait(request),
+            _ => self.unsent.push_back(request),
         }
         let caller_timeout = match &operation {
             Operation::InSession(place, _) => {
@@ -414,14 +197,14 @@ impl Core {
             }
             _ => timeout,
         };
-        let caller_deadline = caller_timeout.map_or(Micros::MAX, |timeout| self.now.saturating_add(timeout));
-        self.requests.pending.add(Pending { token, operation, state: RequestState::Unsent, bytes, caller_deadline });
-        self.check_goals();
+        let caller_deadline = caller_timeout.map_or(Micros::MAX, |timeout| local.now.saturating_add(timeout));
+        self.pending.add(Pending { token, operation, state: RequestState::Unsent, bytes, caller_deadline });
+        self.check_goals(local);
     }
 
     pub(crate) fn answer(&mut self, token: Token, result: Result<Reply>) {
         if token != NOBODY {
-            self.out.completions.push(Completion { token, result });
+            self.completions.push(Completion { token, result });
         }
     }
 
@@ -429,7 +212,7 @@ impl Core {
     /// retried.
     pub(crate) fn complete(&mut self, request: u64, result: Result<Reply>) {
         let result = match result {
-            Err(error) => match self.after_all_sendings(request, error) {
+            Err(error) => match self.attempt_failed(request, error) {
                 Some(error) => Err(error),
                 None => return,
             },
@@ -448,19 +231,121 @@ impl Core {
 
     /// Removes a request without a completion, because its caller already has a reply or is gone.
     pub(crate) fn forget(&mut self, request: u64) -> Option<Token> {
-        let pending = self.requests.pending.remove(request)?;
-        self.requests.bytes = self.requests.bytes.saturating_sub(pending.bytes);
+        let pending = self.pending.remove(request)?;
+        self.bytes = self.bytes.saturating_sub(pending.bytes);
         if let RequestState::Appended { index, .. } = pending.state {
-            self.requests.appended.remove(&index);
+            self.appended.remove(&index);
         }
         match &pending.operation {
-            Operation::Once(OnceCommand { name: Some(name), .. }) => self.requests.own.end(*name),
-            Operation::Query(_) => self.queries.pending = self.queries.pending.saturating_sub(1),
+            Operation::Once(OnceCommand { name: Some(name), .. }) => self.own.end(*name),
+            Operation::Query(_) => self.query_count = self.query_count.saturating_sub(1),
             Operation::Watch(query) => self.watches.remove(query, request),
             _ => {}
         }
-        self.requests.goals.remove(&request);
+        self.goals.remove(&request);
         Some(pending.token)
+    }
+
+    /// Returns the requests that only ask to remove this node.
+    pub(crate) fn requests_to_leave(&self, local: &Local) -> Vec<u64> {
+        let leave = Change::of(&[crate::types::request::MemberChange::Remove { id: local.id }]);
+        let pending = self.pending.iter();
+        pending
+            .filter(|(_, pending)| matches!(&pending.operation, Operation::Change(change) if *change == leave))
+            .map(|(request, _)| request)
+            .collect()
+    }
+
+    fn end_all(&mut self, error: &Error) {
+        let all: Vec<u64> = self.pending.iter().map(|(request, _)| request).collect();
+        for request in all {
+            let committed = self.pending.get(request).map_or(Committed::No, fate);
+            self.end(request, Err(Error { committed, ..error.clone() }));
+        }
+        let Requests { pending, watches, completions, .. } = std::mem::take(self);
+        *self = Requests { pending, watches, completions, ..Default::default() };
+    }
+
+    /// Completes the membership changes whose goals are reached, and fails those superseded by another
+    /// change.
+    pub(crate) fn check_goals(&mut self, local: &Local) {
+        if self.goals.is_empty() && self.joining.is_empty() {
+            return;
+        }
+        let cluster = &local.cluster;
+        let mut reached: Vec<u64> = self
+            .goals
+            .iter()
+            .filter(|(_, awaited)| awaited.goals.iter().all(|(id, goal)| goal.reached(*id, cluster)))
+            .map(|(request, _)| *request)
+            .collect();
+        let overtaken: Vec<u64> = self
+            .goals
+            .iter()
+            .filter(|(_, awaited)| awaited.since <= local.core_applied)
+            .filter(|(_, awaited)| awaited.goals.iter().any(|(id, goal)| goal.overtaken(*id, cluster)))
+            .map(|(request, _)| *request)
+            .collect();
+        let promised = cluster.member(local.id).is_some_and(|m| m.promote);
+        if cluster.is_voter(local.id) || (cluster.is_learner(local.id) && !promised) {
+            reached.append(&mut self.joining);
+        }
+        reached.sort_unstable();
+        for request in overtaken {
+            let error = Error::new(
+                ErrorCode::Membership,
+                Committed::Yes,
+                "it was applied, but a later membership change superseded it; check the members, and retry if \
+                 necessary",
+            );
+            self.complete(request, Err(error));
+        }
+        for request in reached {
+            let cluster = Box::new((*local.cluster).clone());
+            self.complete(request, Ok(Reply::Cluster(cluster)));
+        }
+    }
+}
+
+impl Local {
+    fn patience_for_leader(&self) -> Micros {
+        micros(self.config.conf_change_request_timeout)
+    }
+
+    /// Returns the time in which a lost leader is usually replaced: two election timeouts.
+    pub(crate) fn grace(&self) -> Micros {
+        let timeouts = self.config.election_timeout().saturating_mul(2);
+        micros(timeouts)
+    }
+
+    /// Returns why this node rejects requests, or `None` if it accepts them.
+    pub(crate) fn not_serving(&self) -> Option<Error> {
+        if let Some(error) = &self.failed {
+            return Some(Error { committed: Committed::No, ..error.clone() });
+        }
+        self.removed.as_ref().map(|reason| Error::not_done(ErrorCode::Removed, reason.clone()))
+    }
+}
+
+impl Core {
+    /// Ends a request to become a member, because the driver has learnt that it cannot succeed.
+    pub fn abandon(&mut self, token: Token, error: Error) {
+        self.requests.abandon(&self.local, token, error);
+    }
+
+    /// Drops requests whose callers are gone. A request that has reached a leader proceeds; any other is
+    /// never sent.
+    pub fn forget_calls(&mut self, gone: &HashSet<Token>) {
+        for request in self.requests.of(gone) {
+            self.requests.forget(request);
+        }
+    }
+
+    /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;
+    /// any other is never sent. A command in this node's session is not retried, and is never applied after a
+    /// later one.
+    pub fn withdraw(&mut self, gone: &HashSet<Token>) {
+        self.requests.withdraw(gone);
     }
 
     /// Drops finished requests from the queues, so that memory use is proportional to what is pending. Queued
@@ -482,136 +367,28 @@ impl Core {
         self.snapshots.forget(limit, |request| pending.contains(*request));
     }
 
-    /// Returns the requests that only ask to remove this node.
-    pub(crate) fn requests_to_leave(&self) -> Vec<u64> {
-        let leave = Change::of(&[crate::types::request::MemberChange::Remove { id: self.id }]);
-        let pending = self.requests.pending.iter();
-        pending
-            .filter(|(_, pending)| matches!(&pending.operation, Operation::Change(change) if *change == leave))
-            .map(|(request, _)| request)
-            .collect()
-    }
-
     pub(crate) fn end_requests(&mut self, error: &Error) {
-        self.return_held();
-        let all: Vec<u64> = self.requests.pending.iter().map(|(request, _)| request).collect();
-        for request in all {
-            let committed = self.requests.pending.get(request).map_or(Committed::No, fate);
-            self.end(request, Err(Error { committed, ..error.clone() }));
-        }
-        // A repeated forward must still be recognised, or it would be rejected although it was appended.
-        let Requests { pending, next_forward, accepted_forwards, .. } = std::mem::take(&mut self.requests);
-        self.requests = Requests { pending, next_forward, accepted_forwards, ..Default::default() };
-    }
-
-    /// Completes the requests whose deadline has passed.
-    pub fn expire(&mut self) {
-        while let Some(request) = self.requests.deadlines.pop_expired(self.now) {
-            let Some(pending) = self.requests.pending.get(request) else { continue };
-            if let Some(more) = self.still_served(pending) {
-                self.requests.deadlines.add(self.now, more, request);
-                continue;
-            }
-            if let Some(unchanged) = self.unchanged(request) {
-                self.end(request, Ok(unchanged));
-                continue;
-            }
-            let committed = fate(pending);
-            let leader = self.leader_id();
-            let never_sent = pending.state == RequestState::Unsent && committed == Committed::No;
-            let operation = match pending.operation {
-                Operation::Read => "the read",
-                Operation::Query(_) | Operation::Watch(_) => "the query",
-                Operation::Command(_) | Operation::InSession(..) | Operation::Once(_) => "the proposal",
-                Operation::OpenSession | Operation::CloseSession(_) => "the session",
-                Operation::Snapshot => "the snapshot",
-                Operation::Verify => "the request to verify",
-                Operation::Repair(_) => "the repair",
-                _ => "the change",
-            };
-            let local = matches!(pending.operation, Operation::Snapshot | Operation::BecomeMember { .. });
-            let error = if never_sent && leader == 0 && !local {
-                let why = self.why_no_leader();
-                Error::not_done(ErrorCode::NoLeader, format!("no leader was found in time for {operation}; {why}"))
-            } else {
-                let known = match never_sent && self.is_leader() && self.writes.hung() {
-                    true => "this node is the leader, and its disk is not responding",
-                    false => why_late(pending, committed),
-                };
-                Error::new(ErrorCode::Timeout, committed, format!("{operation} timed out: {known}"))
-            };
-            self.end(request, Err(error.with_leader(self.leader_hint())));
-        }
+        self.prepare.return_held(&mut self.requests);
+        self.deliver_held_answers();
+        self.requests.end_all(error);
+        self.forwards.clear();
+        self.transfers = Default::default();
     }
 
     pub(crate) fn tick_requests(&mut self) {
-        if self.leader_id() != 0 {
-            self.requests.led_at = self.now;
+        if self.consensus.leader_id() != 0 {
+            self.requests.led_at = self.local.now;
         }
         let later = std::mem::take(&mut self.requests.later);
         self.requests.unsent.extend(later);
         self.requests.own.resume();
-        self.end_overdue_graces();
-        self.give_up_forwards();
-        self.resend_forwards();
-        self.settle_transfers();
-        self.remind_successor();
-        self.tell_members_their_ids();
-        self.check_goals();
-    }
-
-    /// Completes the membership changes whose goals are reached, and fails those superseded by another
-    /// change.
-    pub(crate) fn check_goals(&mut self) {
-        if self.requests.goals.is_empty() && self.requests.joining.is_empty() {
-            return;
-        }
-        let cluster = &self.cluster;
-        let mut reached: Vec<u64> = self
-            .requests
-            .goals
-            .iter()
-            .filter(|(_, awaited)| awaited.goals.iter().all(|(id, goal)| goal.reached(*id, cluster)))
-            .map(|(request, _)| *request)
-            .collect();
-        let overtaken: Vec<u64> = self
-            .requests
-            .goals
-            .iter()
-            .filter(|(_, awaited)| awaited.since <= self.core_applied)
-            .filter(|(_, awaited)| awaited.goals.iter().any(|(id, goal)| goal.overtaken(*id, cluster)))
-            .map(|(request, _)| *request)
-            .collect();
-        let promised = cluster.member(self.id).is_some_and(|m| m.promote);
-        if cluster.is_voter(self.id) || (cluster.is_learner(self.id) && !promised) {
-            reached.append(&mut self.requests.joining);
-        }
-        reached.sort_unstable();
-        for request in overtaken {
-            let error = Error::new(
-                ErrorCode::Membership,
-                Committed::Yes,
-                "it was applied, but a later membership change superseded it; check the members, and retry if \
-                 necessary",
-            );
-            self.complete(request, Err(error));
-        }
-        for request in reached {
-            let cluster = Box::new((*self.cluster).clone());
-            self.complete(request, Ok(Reply::Cluster(cluster)));
-        }
-    }
-
-    pub(crate) fn ticket(&self, id: NodeId, addr: String) -> Ticket {
-        let (leader_id, leader_addr) = self.leader_hint().unwrap_or((self.id, self.addr.clone()));
-        Ticket {
-            reserved_id: id,
-            raft_addr: addr,
-            leader_id,
-            leader_addr,
-            peers: self.cluster.members().iter().map(|m| (m.id, self.addr_of(m.id))).collect(),
-            incarnation: self.cluster.incarnation().map(|i| i.to_string()).unwrap_or_default(),
-        }
+        self.requests.end_overdue_graces(&self.local, &self.consensus, &self.peers);
+        self.forwards.give_up_overdue(&self.local, &self.consensus, &self.peers, &mut self.requests);
+        self.forwards.resend(&self.local, &self.consensus, &self.peers, &self.requests, &mut self.out);
+        self.transfers.settle(&self.local, &mut self.consensus, &self.peers, &mut self.requests);
+        self.consensus.remind_transferee();
+        self.requests.answer_known_ids(&self.local, &self.consensus, &self.peers);
+        self.requests.check_goals(&self.local);
     }
 }
 
@@ -637,41 +414,13 @@ pub(super) fn fate(pending: &Pending) -> Committed {
     }
 }
 
-/// Explains to the caller why a request missed its deadline.
-fn why_late(pending: &Pending, committed: Committed) -> &'static str {
-    match (&pending.operation, committed) {
-        (Operation::Query(_), _) if pending.state == RequestState::AwaitingEffect => {
-            "this node's application received it, but has not replied"
-        }
-        (Operation::Read | Operation::Query(_), _) => {
-            "the leader has not confirmed it, or this node has not applied the confirmed index yet"
-        }
-        (Operation::Watch(_), _) => {
-            "this node's application has not replied, or has not reached the index that the caller last saw"
-        }
-        (Operation::SetVersion(_), Committed::Yes) => {
-            "it is active, but this node's state machine has not reached it yet"
-        }
-        (Operation::Snapshot, _) => "the state machine has not produced it yet, or it is still being written",
-        (Operation::BecomeMember { .. }, _) => "this node is not a voter yet (or a learner, if it asked to be one)",
-        (Operation::Change(_), Committed::Yes) => {
-            "it is committed, and will complete automatically: a new voter stays a learner until it has caught up"
-        }
-        (Operation::Repair(_), Committed::Unknown) => {
-            "its source may be too far behind the leader; the status shows whether the repair has started"
-        }
-        (_, Committed::Yes) => "it is committed, and not yet applied here",
-        (_, Committed::No) => "it was not sent to a leader",
-        (_, Committed::Unknown) => "it may or may not be committed",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::test_cores::{follow, founders, leader, log, options, sent};
     use super::super::CoreOptions;
     use super::*;
     use crate::types::cluster::ClusterState;
+    use crate::types::request::Request;
     use crate::Config;
 
     /// Returns one of three nodes, which has heard of no leader.

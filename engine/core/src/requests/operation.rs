@@ -8,8 +8,8 @@ use crate::log_cache::entry_context::EntryKind;
 use crate::membership::change::Change;
 use crate::types::cluster::NodeId;
 use crate::types::error::Committed;
-use crate::types::machine_version::MachineVersion;
 use crate::types::request::{Attempt, InSession};
+use crate::AdminCommand;
 
 /// The operation of a request. Its payload is kept until it can no longer need to be resent.
 #[derive(Debug)]
@@ -23,12 +23,7 @@ pub(crate) enum Operation {
     ReserveId(String),
     Change(Change),
     Transfer(NodeId),
-    /// Sets the version of the state machine.
-    SetVersion(u32),
-    SetQuota(u64),
-    Verify,
-    /// Repairs the other members from this one.
-    Repair(NodeId),
+    Admin(AdminCommand),
     Read,
     /// A linearizable query.
     Query(Bytes),
@@ -54,15 +49,7 @@ impl ProposalPayload {
     /// Whether the proposal needs its own batch and message, because the leader must first decide how to
     /// handle it.
     pub fn goes_alone(&self) -> bool {
-        matches!(
-            self.kind,
-            EntryKind::ChangeMembers
-                | EntryKind::TransferLeader
-                | EntryKind::SetVersion
-                | EntryKind::SetQuota
-                | EntryKind::Verify
-                | EntryKind::Repair
-        )
+        !self.kind.is_batched()
     }
 }
 
@@ -116,13 +103,7 @@ impl Operation {
             Operation::ReserveId(addr) => (EntryKind::ReserveId, addr.clone().into_bytes().into()),
             Operation::Change(change) => (EntryKind::ChangeMembers, prost::Message::encode_to_vec(change).into()),
             Operation::Transfer(to) => (EntryKind::TransferLeader, Bytes::copy_from_slice(&to.to_le_bytes())),
-            Operation::SetVersion(number) => {
-                let version = MachineVersion { number: *number, ..MachineVersion::FIRST };
-                (EntryKind::SetVersion, prost::Message::encode_to_vec(&version).into())
-            }
-            Operation::SetQuota(bytes) => (EntryKind::SetQuota, Bytes::copy_from_slice(&bytes.to_le_bytes())),
-            Operation::Verify => (EntryKind::Verify, Bytes::new()),
-            Operation::Repair(source) => (EntryKind::Repair, Bytes::copy_from_slice(&source.to_le_bytes())),
+            Operation::Admin(command) => command.encode(),
             Operation::Read
             | Operation::Query(_)
             | Operation::Watch(_)

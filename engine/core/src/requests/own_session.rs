@@ -27,7 +27,10 @@ use bytes::Bytes;
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
 use super::{Requests, NOBODY};
+use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::CommandName;
+use crate::consensus::Consensus;
+use crate::local::Local;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::request::{InSession, SESSION_WINDOW};
 use crate::Core;
@@ -165,15 +168,12 @@ impl Requests {
     }
 }
 
-impl Core {
+impl Requests {
     /// Assigns sequence numbers to waiting commands and queues them for sending, oldest first. The first
     /// command opens the session. Returns whether there is anything to send.
-    pub(crate) fn send_own_commands(&mut self) -> bool {
-        if self.requests.own.is_idle() || !self.reaches_leader() {
-            return false;
-        }
-        self.settle_own_commands();
-        let Requests { own, pending, unsent, .. } = &mut self.requests;
+    fn release_own_commands(&mut self, local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline) -> bool {
+        self.settle_own_commands(consensus, pipeline);
+        let Requests { own, pending, unsent, .. } = self;
         if own.paused || own.unsettled.is_some() {
             return false;
         }
@@ -197,54 +197,54 @@ impl Core {
         }
         if !own.waiting.is_empty() && own.session.is_none() && own.opening.is_none() {
             own.opening = Some(pending.next());
-            self.accept(NOBODY, Operation::OpenSession, None);
+            self.accept(local, NOBODY, Operation::OpenSession, None);
         }
-        self.requests.unsent.len() > before
+        self.unsent.len() > before
     }
 
     /// Retries the commands that were sent to an earlier leader but never reached the log. Once an entry from
     /// the current term is queued for the state machine, no entry from an earlier term can follow. A command
     /// that has not appeared by then never will.
-    fn settle_own_commands(&mut self) {
-        let Some(term) = self.requests.own.unsettled else { return };
-        if self.raw.store().known_term(self.pipeline.queued()).is_none_or(|reached| reached < term) {
+    fn settle_own_commands(&mut self, consensus: &Consensus, pipeline: &ApplyPipeline) {
+        let Some(term) = self.own.unsettled else { return };
+        if consensus.log().known_term(pipeline.queued()).is_none_or(|reached| reached < term) {
             return;
         }
-        self.requests.own.unsettled = None;
-        let lost: Vec<u64> = self.requests.unsettled(term).collect();
+        self.own.unsettled = None;
+        let lost: Vec<u64> = self.unsettled(term).collect();
         for request in lost {
-            if self.requests.own.opening == Some(request) {
-                self.requests.own.opening = None;
+            if self.own.opening == Some(request) {
+                self.own.opening = None;
                 self.forget(request);
             } else {
-                self.send_once_more(request);
+                self.retry_own_command(request);
             }
         }
     }
 
-    fn send_once_more(&mut self, request: u64) {
-        if let Some(pending) = self.requests.pending.get_mut(request) {
+    fn retry_own_command(&mut self, request: u64) {
+        if let Some(pending) = self.pending.get_mut(request) {
             if let Operation::Once(command) = &mut pending.operation {
                 command.end_attempt();
             }
             pending.state = RequestState::Unsent;
-            self.requests.own.wait_again(request);
+            self.own.wait_again(request);
         }
     }
 
     /// Notes that another leader is known.
-    pub(crate) fn own_session_changes_leader(&mut self) {
-        let (term, leader) = self.last_leader;
+    pub(crate) fn own_session_changes_leader(&mut self, consensus: &Consensus) {
+        let (term, leader) = (consensus.term(), consensus.leader_id());
         if leader != 0 {
-            let unsettled = self.requests.unsettled(term).next().is_some();
-            self.requests.own.unsettled = unsettled.then_some(term);
+            let unsettled = self.unsettled(term).next().is_some();
+            self.own.unsettled = unsettled.then_some(term);
         }
     }
 
     /// Records that a snapshot replaced entries that this node never saw. They may have included any command
     /// in flight.
     pub(crate) fn own_session_overtaken(&mut self) {
-        for pending in self.requests.pending.values_mut() {
+        for pending in self.pending.values_mut() {
             if let Operation::Once(command) = &mut pending.operation {
                 command.overtaken |= pending.state != RequestState::Unsent;
             }
@@ -254,7 +254,7 @@ impl Core {
     /// Records that the session is open. Returns false if the request is not the one that opens this node's
     /// session.
     pub(crate) fn own_session_opened(&mut self, request: u64, session: u64) -> bool {
-        let own = &mut self.requests.own;
+        let own = &mut self.own;
         if own.opening != Some(request) {
             return false;
         }
@@ -267,18 +267,18 @@ impl Core {
     /// Requeues a command that the leader definitely rejected. Returns false if the request is not part of
     /// this node's session.
     pub(crate) fn own_command_refused(&mut self, request: u64) -> bool {
-        let ours = self.requests.pending.get(request).is_some_and(|p| matches!(p.operation, Operation::Once(_)));
+        let ours = self.pending.get(request).is_some_and(|p| matches!(p.operation, Operation::Once(_)));
         if ours {
-            self.send_once_more(request);
-            self.requests.own.paused = true;
+            self.retry_own_command(request);
+            self.own.paused = true;
         }
         ours
     }
 
     /// Handles one failed attempt. Returns `None` if the command will be retried. Otherwise returns the error
     /// for the caller, whose outcome accounts for all attempts.
-    pub(crate) fn after_all_sendings(&mut self, request: u64, mut error: Error) -> Option<Error> {
-        let Requests { own, pending, .. } = &mut self.requests;
+    pub(crate) fn attempt_failed(&mut self, request: u64, mut error: Error) -> Option<Error> {
+        let Requests { own, pending, .. } = self;
         if own.opening == Some(request) {
             // The next waiting command opens another session, after a pause.
             (own.opening, own.paused) = (None, true);
@@ -306,7 +306,7 @@ impl Core {
         if again {
             command.earlier = all;
             own.paused |= !matches!(error.code, ErrorCode::LeadershipLost | ErrorCode::ResultLost);
-            self.send_once_more(request);
+            self.retry_own_command(request);
             return None;
         }
         if all != error.committed {
@@ -318,5 +318,14 @@ impl Core {
             error.committed = all;
         }
         Some(error)
+    }
+}
+
+impl Core {
+    /// Queues the waiting commands of this node's session, if a leader takes them. Returns whether there are any.
+    pub(crate) fn send_own_commands(&mut self) -> bool {
+        !self.requests.own.is_idle()
+            && self.reaches_leader()
+            && self.requests.release_own_commands(&self.local, &self.consensus, &self.pipeline)
     }
 }

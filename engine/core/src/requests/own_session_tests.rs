@@ -180,7 +180,7 @@ fn s15_a_command_that_comes_twice_is_answered_with_its_one_outcome() {
     let mut node = Node::following().with_session();
     node.call([2], None);
     let first = std::mem::take(&mut node.sent);
-    let patience = node.core.config.election_timeout().as_micros() as u64 * 6;
+    let patience = node.core.local.config.election_timeout().as_micros() as u64 * 6;
     node.now += patience;
     node.tick();
     node.tick();
@@ -196,14 +196,14 @@ fn s15_a_command_that_comes_twice_is_answered_with_its_one_outcome() {
 fn s15_a_command_of_a_forgotten_session_goes_into_a_new_one_if_it_was_certainly_not_applied() {
     for in_doubt in [false, true] {
         let mut node = Node::following();
-        node.core.config.max_sessions = 1;
-        node.core.sessions = crate::apply::sessions::Sessions::new(1, 9);
+        node.core.local.config.max_sessions = 1;
+        node.core.pipeline.sessions = crate::apply::sessions::Sessions::new(1, 9);
         let mut node = node.with_session();
         node.call([2], None);
         let first = std::mem::take(&mut node.sent);
         if in_doubt {
             // Nobody knows whether an earlier sending was applied.
-            node.core.own_session_overtaken();
+            node.core.requests.own_session_overtaken();
         }
         node.append(3, [session_of_another()].into_iter().chain(first.iter().map(entry)).collect());
         if in_doubt {
@@ -267,7 +267,7 @@ fn s15_a_rejection_is_definite_although_a_snapshot_arrived_while_the_command_wai
         let mut node = Node::following().with_session();
         node.call([2], None);
         let sequence = node.sent.pop().map(|proposal| proposal.sequence);
-        node.core.own_session_overtaken();
+        node.core.requests.own_session_overtaken();
         let held = ForwardAnswer { start: 7, number: 3, held: true, sequence, ..ForwardAnswer::default() };
         let answer = ForwardAnswer { code: code as i32, message: "no".into(), lasting: true, ..held };
         node.core.receive_forward_answer(2, answer);
@@ -284,7 +284,7 @@ fn s15_a_command_that_a_snapshot_may_include_is_sent_to_the_next_leader_as_a_ret
         node.call([2], None);
         node.sent.clear();
         if overtaken {
-            node.core.own_session_overtaken();
+            node.core.requests.own_session_overtaken();
         }
         node.append(4, vec![Entry::default()]);
         let retries: Vec<bool> = node.sent.iter().filter_map(|it| it.place).map(|place| place.retry).collect();
@@ -319,10 +319,10 @@ fn a_leader_drops_a_withdrawn_command_that_arrives_after_a_later_one() {
     assert_eq!(later.proposals[0].place.map(|place| (place.sequence, place.first_open)), Some((4, 2)));
 
     let mut leader = leader(3, true);
-    let (term, before) = (leader.raw.raft.term, leader.raw.raft.raft_log.last_index());
+    let (term, before) = (leader.consensus.term(), leader.consensus.last_index());
     for forward in [later, withdrawn] {
         leader.receive_forward(3, Forward { term, to_start: 7, ..forward });
-        assert_eq!(leader.raw.raft.raft_log.last_index(), before + 1);
+        assert_eq!(leader.consensus.last_index(), before + 1);
     }
 }
 

@@ -23,12 +23,16 @@ use bytes::Bytes;
 use super::operation::Operation;
 use super::pending::RequestState;
 use super::propose::overloaded;
+use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
+use crate::local::Local;
+use crate::requests::read_index::PendingReads;
+use crate::requests::Requests;
 use crate::types::checksum::crc64;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
-use crate::Core;
+use crate::{Actions, Core};
 
 /// The limits on the number and total size of outstanding queries. A single query may be larger.
 const ASKED: usize = 1024;
@@ -59,9 +63,6 @@ pub(super) struct Asked {
 #[derive(Default)]
 pub(crate) struct Queries {
     next_id: u64,
-    /// The number of unfinished query requests. While it is zero, reads need not be distinguished from
-    /// queries.
-    pub(super) pending: usize,
     /// Queries that are ready for the application, oldest first.
     ready: VecDeque<Asker>,
     /// Outstanding queries by number. This includes those whose callers are gone, because they still use the
@@ -103,28 +104,55 @@ impl Queries {
     }
 }
 
-impl Core {
-    pub(super) fn query(&mut self, token: Token, query: Query, timeout: Option<Micros>) {
-        if let Err(error) = self.check_query(&query) {
-            return self.answer(token, Err(error));
-        }
-        let Query { data, not_before, seen } = query;
-        let Some(seen) = seen else {
-            self.queries.pending = self.queries.pending.saturating_add(1);
-            return self.accept(token, Operation::Query(data), timeout);
-        };
-        self.watches.add(&data, self.requests.pending.next(), seen, not_before, self.now);
-        self.accept(token, Operation::Watch(data), timeout);
+pub(super) fn accept_query(
+    local: &Local,
+    requests: &mut Requests,
+    reads: &mut PendingReads,
+    token: Token,
+    query: Query,
+    timeout: Option<Micros>,
+) {
+    if let Err(error) = requests.check_query(local, &query) {
+        return requests.answer(token, Err(error));
     }
+    let Query { data, not_before, seen } = query;
+    let Some(seen) = seen else {
+        requests.query_count = requests.query_count.saturating_add(1);
+        return reads.accept_read(local, requests, token, Operation::Query(data), timeout);
+    };
+    requests.watches.add(&data, requests.pending.next(), seen, not_before, local.now);
+    requests.accept(local, token, Operation::Watch(data), timeout);
+}
 
-    fn check_query(&self, query: &Query) -> Result<()> {
-        if !self.config.answers_queries {
+fn answer_to_query(pipeline: &ApplyPipeline, outcome: Outcome) -> Result<Reply> {
+    match outcome {
+        Ok(data) if data.len() > MAX_ANSWER => Err(Error::not_done(
+            ErrorCode::ResultLost,
+            format!(
+                "the query result is {} bytes, which exceeds the limit of {MAX_ANSWER}; request less data \
+                 at a time",
+                data.len()
+            ),
+        )
+        .lasting()),
+        Ok(data) => {
+            // The result may reflect any state up to the last entry passed to the application.
+            let index = pipeline.next_to_apply().saturating_sub(1);
+            Ok(Reply::Answered { digest: crc64(&data), data: data.into(), index })
+        }
+        Err(text) => Err(Error::not_done(ErrorCode::ApplyFailed, text)),
+    }
+}
+
+impl Requests {
+    fn check_query(&self, local: &Local, query: &Query) -> Result<()> {
+        if !local.config.answers_queries {
             return Err(Error::not_done(
                 ErrorCode::InvalidArgument,
                 format!(
                     "node {} does not support queries: its state machine needs a `query` method (in C, the \
                      setting answers_queries); if other nodes support them, use one of those",
-                    self.id
+                    local.id
                 ),
             ));
         }
@@ -132,34 +160,46 @@ impl Core {
         if query.seen.is_some() {
             return self.watches.check(bytes);
         }
-        self.check_pending_limit()?;
-        if self.requests.bytes.saturating_add(bytes) > self.config.max_pending_bytes {
-            return overloaded(format!("requests of {} bytes are pending on this node", self.requests.bytes));
+        self.check_pending_limit(local)?;
+        if self.bytes.saturating_add(bytes) > local.config.max_pending_bytes {
+            return overloaded(format!("requests of {} bytes are pending on this node", self.bytes));
         }
         Ok(())
     }
+}
 
+impl Queries {
     /// Queues a query for the application once its read has completed. Returns false if the request is not a
     /// query.
-    pub(super) fn queue_query(&mut self, request: u64) -> bool {
-        if self.queries.pending == 0 {
+    pub(super) fn queue_query(&mut self, requests: &Requests, request: u64) -> bool {
+        if requests.query_count == 0 {
             return false;
         }
-        let pending = self.requests.pending.get(request);
+        let pending = requests.pending.get(request);
         let is_query = pending.is_some_and(|pending| matches!(pending.operation, Operation::Query(_)));
         if is_query {
-            self.queries.add(Asker::Request(request));
+            self.add(Asker::Request(request));
         }
         is_query
     }
 
     /// Passes ready queries to the application, up to the limits.
-    pub(crate) fn ask_machine(&mut self) {
-        self.look_at_watched();
-        while self.queries.has_room() {
-            let Some(asker) = self.queries.ready.pop_front() else { return };
+    pub(crate) fn ask_machine(
+        &mut self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+        out: &mut Actions,
+        follows_log: bool,
+    ) {
+        if follows_log && local.failed.is_none() {
+            self.ready
+                .extend(requests.watches.poll(pipeline.applied_index(), local.now).into_iter().map(Asker::Watchers));
+        }
+        while self.has_room() {
+            let Some(asker) = self.ready.pop_front() else { return };
             let data = match &asker {
-                Asker::Request(request) => match self.requests.pending.get_mut(*request) {
+                Asker::Request(request) => match requests.pending.get_mut(*request) {
                     Some(pending) => {
                         let Operation::Query(data) = &pending.operation else { continue };
                         pending.state = RequestState::AwaitingEffect;
@@ -167,69 +207,66 @@ impl Core {
                     }
                     None => continue, // its deadline has passed, or its caller has gone
                 },
-                Asker::Watchers(query) if !self.watches.is_watched(query) => {
-                    self.watches.ask_again(query);
+                Asker::Watchers(query) if !requests.watches.is_watched(query) => {
+                    requests.watches.ask_again(query);
                     continue;
                 }
                 Asker::Watchers(query) => query.clone(),
             };
-            let (bytes, at) = (data.len() as u64, self.now);
-            let (applied, changes) = (self.pipeline.stands_at(), self.watches.changes);
-            self.queries.next_id = self.queries.next_id.saturating_add(1);
-            self.queries.bytes = self.queries.bytes.saturating_add(bytes);
-            let id = self.queries.next_id;
+            let (bytes, at) = (data.len() as u64, local.now);
+            let (applied, changes) = (pipeline.applied_index(), requests.watches.changes);
+            self.next_id = self.next_id.saturating_add(1);
+            self.bytes = self.bytes.saturating_add(bytes);
+            let id = self.next_id;
             let is_watched = matches!(asker, Asker::Watchers(_));
             if is_watched {
-                self.watches.asks(&data, id);
+                requests.watches.asks(&data, id);
             }
-            self.queries.asked.insert(id, Asked { asker, bytes, at, applied, changes });
-            self.out.queries.push(MachineQuery { id, data, is_watched });
+            self.asked.insert(id, Asked { asker, bytes, at, applied, changes });
+            out.queries.push(MachineQuery { id, data, is_watched });
         }
     }
 
+    pub(crate) fn query_answered(
+        &mut self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+        id: u64,
+        outcome: Outcome,
+    ) {
+        let Some(asked) = self.remove(id) else { return };
+        let answer = answer_to_query(pipeline, outcome);
+        match &asked.asker {
+            Asker::Request(request) => requests.complete(*request, answer),
+            Asker::Watchers(query) => requests.tell_watchers(local, pipeline, query, id, &asked, answer),
+        }
+    }
+
+    pub(crate) fn queries_taken(&mut self, local: &Local, requests: &mut Requests) {
+        let (pending, now) = (&requests.pending, local.now);
+        let over = |asked: &Asked| match &asked.asker {
+            Asker::Request(request) => !pending.contains(*request),
+            Asker::Watchers(_) => now.saturating_sub(asked.at) > LOST,
+        };
+        let over: Vec<u64> = self.asked.iter().filter(|(_, asked)| over(asked)).map(|(id, _)| *id).collect();
+        for id in over {
+            if let Some(Asked { asker: Asker::Watchers(query), .. }) = self.remove(id) {
+                requests.watches.ask_again(&query);
+            }
+        }
+    }
+}
+
+impl Core {
     /// Handles the application's result for this query. The result is dropped if no caller is waiting for it.
     pub fn query_answered(&mut self, id: u64, outcome: Outcome) {
-        let Some(asked) = self.queries.remove(id) else { return };
-        let answer = self.answer_to_query(outcome);
-        match &asked.asker {
-            Asker::Request(request) => self.complete(*request, answer),
-            Asker::Watchers(query) => self.tell_watchers(query, id, &asked, answer),
-        }
-    }
-
-    fn answer_to_query(&self, outcome: Outcome) -> Result<Reply> {
-        match outcome {
-            Ok(data) if data.len() > MAX_ANSWER => Err(Error::not_done(
-                ErrorCode::ResultLost,
-                format!(
-                    "the query result is {} bytes, which exceeds the limit of {MAX_ANSWER}; request less data \
-                     at a time",
-                    data.len()
-                ),
-            )
-            .lasting()),
-            Ok(data) => {
-                // The result may reflect any state up to the last entry passed to the application.
-                let index = self.pipeline.next_to_apply().saturating_sub(1);
-                Ok(Reply::Answered { digest: crc64(&data), data: data.into(), index })
-            }
-            Err(text) => Err(Error::not_done(ErrorCode::ApplyFailed, text)),
-        }
+        self.queries.query_answered(&self.local, &self.pipeline, &mut self.requests, id, outcome);
     }
 
     /// Records that the application has received everything sent to it. Abandoned queries no longer use
     /// memory in transit, and watched queries that have been outstanding for too long are treated as lost.
     pub fn queries_taken(&mut self) {
-        let (pending, now) = (&self.requests.pending, self.now);
-        let over = |asked: &Asked| match &asked.asker {
-            Asker::Request(request) => !pending.contains(*request),
-            Asker::Watchers(_) => now.saturating_sub(asked.at) > LOST,
-        };
-        let over: Vec<u64> = self.queries.asked.iter().filter(|(_, asked)| over(asked)).map(|(id, _)| *id).collect();
-        for id in over {
-            if let Some(Asked { asker: Asker::Watchers(query), .. }) = self.queries.remove(id) {
-                self.watches.ask_again(&query);
-            }
-        }
+        self.queries.queries_taken(&self.local, &mut self.requests);
     }
 }

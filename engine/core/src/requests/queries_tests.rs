@@ -1,6 +1,7 @@
 use super::*;
 use crate::test_cores::{leader, lone_leader, sent};
 use crate::types::machine::{MachineAnswer, MachineQuery, MachineRequest, Outcome};
+use crate::types::request::Request;
 use crate::types::request::{Query, MAX_ANSWER};
 
 /// Everything that a core has said, with every write synced at once.
@@ -28,7 +29,7 @@ pub(super) fn serve(core: &mut Core) -> Said {
 /// Returns the leader of a cluster of one, whose program answers queries.
 pub(super) fn asked_leader() -> Core {
     let mut core = lone_leader();
-    core.config.answers_queries = true;
+    core.local.config.answers_queries = true;
     core.begin_turn(1_000_000, 1);
     core
 }
@@ -70,7 +71,7 @@ fn a_query_sees_what_was_acknowledged_before_it() {
 #[test]
 fn a_leader_that_may_have_been_replaced_asks_its_program_nothing() {
     let mut core = leader(3, true);
-    core.config.answers_queries = true;
+    core.local.config.answers_queries = true;
     core.submit(1, question("total"), None);
     sent(&mut core);
     assert_eq!(core.queries.asked(), 0, "nobody has confirmed that it leads");
@@ -112,7 +113,7 @@ fn a_program_that_never_answers_gets_no_more_queries_than_it_may_hold() {
         (1524, 500),
         "its program has taken them, and forgotten them"
     );
-    assert_eq!(core.queries.pending, 0);
+    assert_eq!(core.requests.query_count, 0);
 }
 
 #[test]
@@ -140,7 +141,7 @@ fn a_query_that_fails_was_certainly_not_done() {
 fn queries_that_wait_are_bounded_in_number_and_bytes() {
     for (config, queries) in [((2, 1000), ["a", "b", "c"]), ((100, 5), ["four", "", "two"])] {
         let mut core = asked_leader();
-        (core.config.max_pending_proposals, core.config.max_pending_bytes) = config;
+        (core.local.config.max_pending_proposals, core.local.config.max_pending_bytes) = config;
         for (token, query) in (1..).zip(queries) {
             core.submit(token, question(query), None);
         }
@@ -152,7 +153,7 @@ fn queries_that_wait_are_bounded_in_number_and_bytes() {
 #[test]
 fn a_program_that_answers_no_queries_is_never_asked() {
     let mut core = asked_leader();
-    core.config.answers_queries = false;
+    core.local.config.answers_queries = false;
     core.submit(1, question("total"), None);
     let said = serve(&mut core);
     assert!(matches!(said.told.as_slice(), [(1, Err(error))] if error.code == ErrorCode::InvalidArgument));

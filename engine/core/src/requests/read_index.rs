@@ -8,21 +8,27 @@
 //! only its own reads, because reads submitted elsewhere may be newer.
 //!
 //! A pending read is waiting for one of the following:
-//! - a known leader, or the end of an earlier round (`Core::begin_read_round`);
+//! - a known leader, or the end of an earlier round (`PendingReads::begin_round`);
 //! - the leader's response. The leader does not respond while it cannot reach a majority, has committed
-//!   nothing in its term, or has a hung disk. The node retries (`Core::tick_reads`);
+//!   nothing in its term, or has a hung disk. The node retries (`PendingReads::retry_overdue`);
 //! - this node's state machine, which must reach the confirmed index and must not be suspected of divergence
-//!   (`Core::complete_applied_reads`).
+//!   (`PendingReads::complete_applied_reads`).
 
 use std::collections::BTreeMap;
 
-use raft::eraftpb::{Message, MessageType};
 use raft::ReadState;
 
+use super::operation::Operation;
+use super::pending::RequestState;
+use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
-use crate::types::request::Reply;
-use crate::Core;
+use crate::local::Local;
+use crate::replication::pending_writes::PendingWrites;
+use crate::requests::queries::Queries;
+use crate::requests::Requests;
+use crate::types::request::{Reply, Token};
 
 struct Round {
     counter: u64,
@@ -49,10 +55,6 @@ pub(crate) struct PendingReads {
 const ROUNDS: usize = 4;
 
 impl PendingReads {
-    pub fn add(&mut self, request: u64) {
-        self.waiting.push(request);
-    }
-
     pub fn confirm(&mut self, index: u64, requests: Vec<u64>) {
         self.unapplied = self.unapplied.saturating_add(requests.len());
         self.confirmed.entry(index).or_default().extend(requests);
@@ -91,152 +93,169 @@ impl PendingReads {
     }
 }
 
-impl Core {
-    fn read_context(&self, counter: u64) -> Vec<u8> {
-        let mut context = Vec::with_capacity(24);
-        let counter = if known_bugs::on(Bug::ReusesReadContext) { 1 } else { counter };
-        for number in [self.id, self.start, counter] {
-            context.extend_from_slice(&number.to_le_bytes());
-        }
-        context
+fn read_context(local: &Local, counter: u64) -> Vec<u8> {
+    let mut context = Vec::with_capacity(24);
+    let counter = if known_bugs::on(Bug::ReusesReadContext) { 1 } else { counter };
+    for number in [local.id, local.start, counter] {
+        context.extend_from_slice(&number.to_le_bytes());
+    }
+    context
+}
+
+impl PendingReads {
+    /// Accepts a read or a linearizable query.
+    pub(crate) fn accept_read(
+        &mut self,
+        local: &Local,
+        requests: &mut Requests,
+        token: Token,
+        operation: Operation,
+        timeout: Option<Micros>,
+    ) {
+        self.waiting.push(requests.pending.next());
+        requests.accept(local, token, operation, timeout);
     }
 
-    pub(crate) fn begin_read_round(&mut self) {
-        if self.reads.rounds.iter().any(|round| round.is_early) && self.raw.raft.commit_to_current_term() {
-            let early = self.reads.rounds.extract_if(.., |round| round.is_early).collect();
-            self.retry_rounds(early);
+    pub(crate) fn begin_round(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        writes: &PendingWrites,
+        requests: &Requests,
+    ) {
+        if self.rounds.iter().any(|round| round.is_early) && consensus.has_committed_in_term() {
+            let early = self.rounds.extract_if(.., |round| round.is_early).collect();
+            self.retry_rounds(requests, early);
         }
-        if self.reads.waiting.is_empty() || self.reads.rounds.len() >= ROUNDS || self.leader_id() == 0 {
+        if self.waiting.is_empty() || self.rounds.len() >= ROUNDS || consensus.leader_id() == 0 {
             return;
         }
         // A leader drops ReadIndex requests until it has committed an entry in its term. With a hung disk,
         // reads wait like everything else, because raft keeps a record of each until something is written.
         // Only a sole voter remains the leader with a hung disk.
-        if self.is_leader() && (self.writes.hung() || !self.raw.raft.commit_to_current_term()) {
+        if consensus.is_leader() && (writes.hung() || !consensus.has_committed_in_term()) {
             return;
         }
-        self.reads.counter = self.reads.counter.saturating_add(1);
-        let counter = self.reads.counter;
-        let requests = std::mem::take(&mut self.reads.waiting);
-        let is_early = !self.raw.raft.commit_to_current_term();
-        self.reads.rounds.push(Round { counter, started: self.now, is_early, requests });
-        if known_bugs::on(Bug::ReadsWithoutAsking) && self.is_leader() {
-            let commit = self.raw.raft.raft_log.committed;
-            if let Some(round) = self.reads.rounds.pop() {
-                self.reads.confirm(commit, round.requests);
+        self.counter = self.counter.saturating_add(1);
+        let counter = self.counter;
+        let waiting = std::mem::take(&mut self.waiting);
+        let is_early = !consensus.has_committed_in_term();
+        self.rounds.push(Round { counter, started: local.now, is_early, requests: waiting });
+        if known_bugs::on(Bug::ReadsWithoutAsking) && consensus.is_leader() {
+            let commit = consensus.commit_index();
+            if let Some(round) = self.rounds.pop() {
+                self.confirm(commit, round.requests);
             }
-            self.complete_applied_reads();
             return;
         }
-        let context = self.read_context(counter);
-        self.raw.read_index(context);
-    }
-
-    /// Answers a follower's ReadIndex request if the follower and this leader form a majority. Returns false
-    /// if raft must ask the others.
-    ///
-    /// This is safe because no leader of a later term can have been elected before the follower sent the
-    /// request. The follower addressed this node as its leader, so it was following this node in the current
-    /// term or an earlier one (each durable before it was announced), and had not voted in a later term. Nor
-    /// has this node voted in a later term. Another leader would have needed a majority, and every majority
-    /// includes one of the two, even if its membership differs from ours by one change. So nothing was
-    /// committed elsewhere.
-    pub(crate) fn answer_read_index(&mut self, question: &Message) -> bool {
-        let asker = question.from;
-        let raft = &mut self.raw.raft;
-        let enough = raft.prs().has_quorum(&[self.id, asker].into_iter().collect())
-            || known_bugs::on(Bug::AnswersWithoutMajority);
-        if !enough || !raft.commit_to_current_term() {
-            return false;
-        }
-        raft.msgs.push(Message {
-            msg_type: MessageType::MsgReadIndexResp as i32,
-            from: self.id,
-            to: asker,
-            term: raft.term,
-            index: raft.raft_log.committed,
-            entries: question.entries.clone(),
-            ..Message::default()
-        });
-        true
+        let context = read_context(local, counter);
+        consensus.read_index(context);
     }
 
     /// Retries rounds that timed out, with a new context (S16, reads).
-    pub(crate) fn tick_reads(&mut self) {
-        let least = u64::try_from(self.config.tick_interval.as_micros()).unwrap_or(u64::MAX).saturating_mul(2);
-        let patience = self.reads.patience.clamp(least, self.grace().max(least));
-        let now = self.now;
-        let (old, young) = std::mem::take(&mut self.reads.rounds)
+    pub(crate) fn retry_overdue(&mut self, local: &Local, requests: &Requests) {
+        let least = u64::try_from(local.config.tick_interval.as_micros()).unwrap_or(u64::MAX).saturating_mul(2);
+        let patience = self.patience.clamp(least, local.grace().max(least));
+        let now = local.now;
+        let (old, young) = std::mem::take(&mut self.rounds)
             .into_iter()
             .partition(|r: &Round| now.saturating_sub(r.started) >= patience);
-        self.reads.rounds = young;
+        self.rounds = young;
         if !old.is_empty() {
             // On a slow connection, the response may still be in flight and arrive after its round was
             // replaced. Give the next round more time.
-            self.reads.patience = patience.saturating_mul(2);
+            self.patience = patience.saturating_mul(2);
         }
-        self.retry_rounds(old);
+        self.retry_rounds(requests, old);
     }
 
-    pub(crate) fn restart_reads(&mut self) {
+    pub(crate) fn restart(&mut self, requests: &Requests) {
         // Reset the backoff, which says nothing about the new leader. That leader may drop the first request,
         // because it has not committed anything yet.
-        self.reads.patience = 0;
-        let rounds = std::mem::take(&mut self.reads.rounds);
-        self.retry_rounds(rounds);
+        self.patience = 0;
+        let rounds = std::mem::take(&mut self.rounds);
+        self.retry_rounds(requests, rounds);
     }
 
-    fn retry_rounds(&mut self, rounds: Vec<Round>) {
+    fn retry_rounds(&mut self, requests: &Requests, rounds: Vec<Round>) {
         for round in rounds {
-            let pending = &self.requests.pending;
-            self.reads.waiting.extend(round.requests.into_iter().filter(|r| pending.contains(*r)));
+            let pending = &requests.pending;
+            self.waiting.extend(round.requests.into_iter().filter(|r| pending.contains(*r)));
         }
     }
 
-    pub(crate) fn reads_confirmed(&mut self, states: Vec<ReadState>) {
+    pub(crate) fn rounds_confirmed(
+        &mut self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+        queries: &mut Queries,
+        states: Vec<ReadState>,
+    ) {
         for state in states {
-            let counter = match self.reads.rounds.iter().find(|r| self.read_context(r.counter) == state.request_ctx) {
+            let counter = match self.rounds.iter().find(|r| read_context(local, r.counter) == state.request_ctx) {
                 Some(round) => round.counter,
                 None => continue,
             };
-            let at = self.reads.rounds.iter().position(|r| r.counter == counter);
-            if let Some(round) = at.map(|i| self.reads.rounds.remove(i)) {
-                self.reads.patience = self.now.saturating_sub(round.started).saturating_mul(2);
-                self.reads.confirm(state.index, round.requests);
+            let at = self.rounds.iter().position(|r| r.counter == counter);
+            if let Some(round) = at.map(|i| self.rounds.remove(i)) {
+                self.patience = local.now.saturating_sub(round.started).saturating_mul(2);
+                self.confirm(state.index, round.requests);
             }
         }
-        self.complete_applied_reads();
+        self.complete_applied_reads(pipeline, requests, queries);
     }
 
     /// Completes the reads whose index the state machine has reached.
-    pub(crate) fn complete_applied_reads(&mut self) {
-        if self.divergence.suspect.is_some() {
+    pub(crate) fn complete_applied_reads(
+        &mut self,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+        queries: &mut Queries,
+    ) {
+        if pipeline.suspect.is_some() {
             return;
         }
         // No read completes until the startup snapshot is restored, whatever its index (found by seed
         // 230232).
-        let applied = self.pipeline.stands_at();
+        let applied = pipeline.applied_index();
         let limit = if known_bugs::on(Bug::ReadsBeforeApplied) { u64::MAX } else { applied };
-        while self.reads.confirmed.first_key_value().is_some_and(|(index, _)| *index <= limit) {
-            let Some((_, requests)) = self.reads.confirmed.pop_first() else { return };
-            self.reads.unapplied = self.reads.unapplied.saturating_sub(requests.len());
-            for request in requests {
-                if !self.queue_query(request) {
-                    self.complete(request, Ok(Reply::ReadIndex(applied)));
+        while self.confirmed.first_key_value().is_some_and(|(index, _)| *index <= limit) {
+            let Some((_, confirmed)) = self.confirmed.pop_first() else { return };
+            self.unapplied = self.unapplied.saturating_sub(confirmed.len());
+            for request in confirmed {
+                if !queries.queue_query(requests, request) {
+                    requests.complete(request, Ok(Reply::ReadIndex(applied)));
                 }
             }
+        }
+    }
+
+    /// Completes a request for an already active version once this node's state machine reaches this index.
+    pub(crate) fn await_machine(
+        &mut self,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+        queries: &mut Queries,
+        request: u64,
+        index: u64,
+    ) {
+        if let Some(pending) = requests.pending.get_mut(request) {
+            pending.state = RequestState::AwaitingEffect;
+            self.confirm(index, vec![request]);
+            self.complete_applied_reads(pipeline, requests, queries);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::test_cores::{chosen_of, follow, leader, lone_leader, message, sent};
     use crate::types::cluster::NodeId;
     use crate::types::machine::{MachineAnswer, MachineRequest};
     use crate::types::request::{Request, Token};
-    use crate::PeerMessage;
+    use crate::{Core, PeerMessage};
+    use raft::eraftpb::{Message, MessageType};
 
     fn question(asker: NodeId, context: u8) -> Message {
         let entry = raft::eraftpb::Entry { data: vec![context; 24], ..Default::default() };

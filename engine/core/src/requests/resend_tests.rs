@@ -101,8 +101,8 @@ fn a_leader_keeps_a_bounded_amount_of_answers() {
     let result = Some(vec![0; 1 << 20].into());
     let large =
         ForwardAnswer { start: 5, number: 1, held: true, sequence: Some(1), result, ..ForwardAnswer::default() };
-    (0..100).for_each(|_| core.answer_forward(3, large.clone()));
-    assert_eq!(core.requests.accepted_forwards.answers_to(3).count(), 4);
+    (0..100).for_each(|_| core.forwards.answer(&core.local, &mut core.out, 3, large.clone()));
+    assert_eq!(core.forwards.accepted.answers_to(3).count(), 4);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn s15_a_request_that_the_prepare_step_has_returned_is_not_returned_again() {
     let mut core = leader(3, true);
     core.receive_forward(3, forward(1));
     let returned = ForwardAnswer { start: 5, number: 2, held: true, sequence: Some(2), ..ForwardAnswer::default() };
-    core.answer_forward(3, returned);
+    core.forwards.answer(&core.local, &mut core.out, 3, returned);
     assert_eq!(answered(&mut core), [1, 2]);
     reconnect(&mut core, 3);
     assert_eq!(answered(&mut core), [1]);

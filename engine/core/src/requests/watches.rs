@@ -29,8 +29,11 @@ use bytes::Bytes;
 
 use super::operation::Operation;
 use super::propose::overloaded;
-use super::queries::{Asked, Asker};
+use super::queries::Asked;
+use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
+use crate::local::Local;
+use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::{Reply, Token};
 use crate::Core;
@@ -274,8 +277,16 @@ impl Watches {
         false
     }
 
-    /// Scans the queries whose results may have changed, and returns those that must be run.
-    fn look(&mut self, applied: u64, now: Micros) -> Vec<Bytes> {
+    /// When the next scan is due, provided that this node follows the log.
+    pub fn next_poll(&self) -> Option<Micros> {
+        Some(self.due?.max(self.rests_until()))
+    }
+
+    /// Scans the queries whose results may have changed, if that is due, and returns those that must be run.
+    pub fn poll(&mut self, applied: u64, now: Micros) -> Vec<Bytes> {
+        if self.next_poll().is_none_or(|due| due > now) {
+            return Vec::new();
+        }
         (self.due, self.looked_at) = (None, Some(now));
         let (all, suspects, mut queries) = (take(&mut self.all), take(&mut self.suspects), take(&mut self.queries));
         if all || queries.len() > self.watchers.saturating_mul(2).saturating_add(FORGOTTEN) {
@@ -306,43 +317,23 @@ impl Watches {
     }
 }
 
-impl Core {
-    /// Whether this node is in contact with its leader and applying what it commits. A known leader is not
-    /// enough: a partitioned follower keeps its leader until its next campaign, and a learner keeps it
-    /// forever.
-    fn follows_log(&self) -> bool {
-        let silent = self.raw.raft.election_elapsed as u64;
-        let heard = silent <= self.config.election_tick.saturating_mul(2);
-        self.leader_id() != 0
-            && (self.is_leader() || heard)
-            && !self.writes.hung()
-            && !self.is_held_back()
-            && self.divergence.suspect.is_none()
-    }
-
-    pub(crate) fn next_look_at_watched(&self) -> Option<Micros> {
-        let due = self.watches.due.filter(|_| self.failed.is_none() && self.follows_log())?;
-        Some(due.max(self.watches.rests_until()))
-    }
-
-    /// Queues the watched queries whose results may have changed.
-    pub(super) fn look_at_watched(&mut self) {
-        if self.next_look_at_watched().is_none_or(|due| due > self.now) {
-            return;
-        }
-        for query in self.watches.look(self.pipeline.stands_at(), self.now) {
-            self.queries.add(Asker::Watchers(query));
-        }
-    }
-
+impl Requests {
     /// Delivers a query result to the watchers that have a different one.
-    pub(super) fn tell_watchers(&mut self, query: &Bytes, id: u64, asked: &Asked, answer: Result<Reply>) {
+    pub(super) fn tell_watchers(
+        &mut self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        query: &Bytes,
+        id: u64,
+        asked: &Asked,
+        answer: Result<Reply>,
+    ) {
         if self.watches.queries.get(query).is_none_or(|watched| watched.id != id) {
             return; // the query was forgotten meanwhile, and changes of this answer with it
         }
         self.watches.answer_came(query);
-        self.watches.answered_at = self.now;
-        let (applied, changes) = (self.pipeline.stands_at(), self.watches.changes);
+        self.watches.answered_at = local.now;
+        let (applied, changes) = (pipeline.applied_index(), self.watches.changes);
         let Some(watched) = self.watches.queries.get_mut(query) else { return };
         let digest = match &answer {
             Ok(Reply::Answered { digest, .. }) => Some(*digest),
@@ -354,7 +345,7 @@ impl Core {
         let told = watched.watchers.iter().filter(|(_, watcher)| waits(watcher));
         let told: Vec<u64> = told.map(|(request, _)| *request).collect();
         if !told.is_empty() {
-            watched.told = Some(self.now);
+            watched.told = Some(local.now);
         }
         for request in told {
             self.complete(request, answer.clone());
@@ -368,12 +359,18 @@ impl Core {
 
     /// Returns the reply for a watch that reached its deadline with an unchanged result. Returns `None` if
     /// the result is not known to be unchanged, or if the request is not a watch.
-    pub(super) fn unchanged(&self, request: u64) -> Option<Reply> {
-        let Operation::Watch(query) = &self.requests.pending.get(request)?.operation else { return None };
+    pub(super) fn unchanged(
+        &self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        request: u64,
+        follows_log: bool,
+    ) -> Option<Reply> {
+        let Operation::Watch(query) = &self.pending.get(request)?.operation else { return None };
         let watched = self.watches.queries.get(query)?;
-        let answers = watched.asked.is_none_or(|at| self.now.saturating_sub(at) < PROMPT);
+        let answers = watched.asked.is_none_or(|at| local.now.saturating_sub(at) < PROMPT);
         let Watcher { seen, not_before } = watched.watchers.get(&request)?;
-        let current = self.follows_log() && *not_before <= self.pipeline.stands_at();
+        let current = follows_log && *not_before <= pipeline.applied_index();
         (answers && current && watched.known.is_some()).then(|| Reply::Answered {
             data: Bytes::new(),
             index: *not_before,
@@ -383,20 +380,35 @@ impl Core {
 
     /// Rejects clients' watches if this node has not followed the log for two election timeouts, so that they
     /// try another node.
-    pub(super) fn refuse_watches(&mut self, is_call: impl Fn(Token) -> bool) {
-        if self.watches.len() == 0 || self.follows_log() {
-            self.watches.current_at = self.now;
+    pub(super) fn refuse_watches(&mut self, local: &Local, follows_log: bool, is_call: impl Fn(Token) -> bool) {
+        if self.watches.len() == 0 || follows_log {
+            self.watches.current_at = local.now;
             return;
         }
-        if self.watches.current_at.saturating_add(self.grace()) > self.now {
+        if self.watches.current_at.saturating_add(local.grace()) > local.now {
             return;
         }
         let watchers = self.watches.queries.values().flat_map(|watched| watched.watchers.keys());
-        let is_call = |request: &&u64| self.requests.pending.get(**request).is_some_and(|p| is_call(p.token));
+        let is_call = |request: &&u64| self.pending.get(**request).is_some_and(|p| is_call(p.token));
         let calls: Vec<u64> = watchers.filter(is_call).copied().collect();
-        let text = format!("node {} is not receiving commits from a leader; watch on another node", self.id);
+        let text = format!("node {} is not receiving commits from a leader; watch on another node", local.id);
         for request in calls {
             self.complete(request, Err(Error::not_done(ErrorCode::NoLeader, text.clone())));
         }
+    }
+}
+
+impl Core {
+    /// Whether this node is in contact with its leader and applying what it commits. A known leader is not
+    /// enough: a partitioned follower keeps its leader until its next campaign, and a learner keeps it
+    /// forever.
+    pub(crate) fn follows_log(&self) -> bool {
+        let silent = self.consensus.election_elapsed();
+        let heard = silent <= self.local.config.election_tick.saturating_mul(2);
+        self.consensus.leader_id() != 0
+            && (self.consensus.is_leader() || heard)
+            && !self.writes.hung()
+            && !self.program.is_held_back()
+            && self.pipeline.suspect.is_none()
     }
 }

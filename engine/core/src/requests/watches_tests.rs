@@ -5,7 +5,7 @@ use super::*;
 use crate::test_cores::{follow, follower};
 use crate::types::checksum::crc64;
 use crate::types::machine::{MachineAnswer, MachineQuery, Outcome};
-use crate::types::request::Query;
+use crate::types::request::{AdminCommand, Query, Request};
 
 fn watch(seen: &'static str, not_before: u64) -> Request {
     Request::Query(Query { data: "total".into(), not_before, seen: Some(crc64(seen.as_bytes())) })
@@ -14,7 +14,7 @@ fn watch(seen: &'static str, not_before: u64) -> Request {
 /// Lets so many milliseconds pass, and returns the number of queries that the program gets. Each is
 /// answered with `answer`.
 fn pass(core: &mut Core, millis: u64, answer: &str) -> usize {
-    core.begin_turn(core.now + millis * 1000, 1);
+    core.begin_turn(core.local.now + millis * 1000, 1);
     let queries = serve(core).queries;
     for query in &queries {
         core.query_answered(query.id, Ok(answer.into()));
@@ -52,7 +52,7 @@ fn s26_a_repair_reruns_the_watched_queries_of_its_source() {
     let mut core = asked_leader();
     core.submit(1, watch("0", 0), None);
     assert_eq!((pass(&mut core, 0, "0"), pass(&mut core, 1000, "?")), (1, 0));
-    core.submit(2, Request::Repair(1), None);
+    core.submit(2, Request::Admin(AdminCommand::Repair(1)), None);
     let runs: usize = (0..5).map(|_| pass(&mut core, 100, "0")).sum();
     assert_eq!((core.cluster().repair.map(|repair| repair.source), runs), (Some(1), 1));
 }
@@ -77,7 +77,10 @@ fn those_who_watch_are_told_at_most_every_50_ms_and_of_the_last_change() {
             }
         }
         assert!((19..=21).contains(&answers), "{answers}");
-        assert!(core.next_deadline().is_some_and(|at| at <= core.now + 50_000), "the last change is not forgotten");
+        assert!(
+            core.next_deadline().is_some_and(|at| at <= core.local.now + 50_000),
+            "the last change is not forgotten"
+        );
         pass(&mut core, 50, "last");
         assert_eq!(told(&mut core), [(1, "last".to_owned())]);
     }
@@ -94,7 +97,7 @@ fn each_of_many_who_wait_for_their_turn_is_told_at_once_and_alone() {
     }
     pass(&mut core, 0, "wait");
     for token in 1..=30 {
-        core.begin_turn(core.now + 1100, 1);
+        core.begin_turn(core.local.now + 1100, 1);
         apply_one(&mut core);
         for query in serve(&mut core).queries {
             let answer = if query.data == turn(token) { "go" } else { "wait" };
@@ -240,12 +243,12 @@ proptest! {
                     program.core.forget_calls(&HashSet::from([10 + key as u64]));
                     program.watch(key);
                 }
-                Step::Pass(millis) => program.core.begin_turn(program.core.now + millis * 1000, 1),
+                Step::Pass(millis) => program.core.begin_turn(program.core.local.now + millis * 1000, 1),
                 _ => {}
             }
         }
         for _ in 0..4 {
-            program.core.begin_turn(program.core.now + 50_000, 1);
+            program.core.begin_turn(program.core.local.now + 50_000, 1);
             program.serve();
             while !program.queries.is_empty() {
                 program.answer(0);
@@ -261,15 +264,15 @@ fn a_busy_program_works_for_those_who_watch_for_a_fifth_of_its_time() {
     for cost in [500, 4000] {
         let mut core = asked_leader();
         core.submit(1, watch("0", 0), None);
-        let (begun, mut worked) = (core.now, 0);
-        while core.now < begun + 1_000_000 {
+        let (begun, mut worked) = (core.local.now, 0);
+        while core.local.now < begun + 1_000_000 {
             for query in serve(&mut core).queries {
-                core.begin_turn(core.now + cost, 1);
+                core.begin_turn(core.local.now + cost, 1);
                 worked += cost;
                 core.query_answered(query.id, Ok("0".into()));
             }
             apply_one(&mut core);
-            core.begin_turn(core.now + 100, 1);
+            core.begin_turn(core.local.now + 100, 1);
         }
         assert!((150_000..=201_000).contains(&worked), "{cost}: {worked}");
     }
@@ -281,7 +284,7 @@ fn a_change_right_after_a_watch_has_started_is_delivered_without_a_pause() {
         let mut core = asked_leader();
         core.submit(1, watch("0", 0), None);
         let first = serve(&mut core).queries.remove(0);
-        core.begin_turn(core.now + cost, 1);
+        core.begin_turn(core.local.now + cost, 1);
         core.query_answered(first.id, Ok("0".into()));
         apply_one(&mut core);
         assert_eq!(pass(&mut core, 0, "1"), runs, "{cost}");
@@ -341,12 +344,12 @@ fn a_watch_without_news_ends_with_the_digest_that_it_came_with() {
     let mut core = asked_leader();
     core.submit(1, watch("0", 3), Some(30_000_000));
     pass(&mut core, 0, "0");
-    core.begin_turn(core.now + 30_000_000, 1);
+    core.begin_turn(core.local.now + 30_000_000, 1);
     core.expire();
     let said = serve(&mut core).told;
     let unchanged = Reply::Answered { data: "".into(), index: 3, digest: crc64(b"0") };
     assert_eq!(said, [(1, Ok(unchanged))]);
-    assert_eq!(core.watches.len(), 0);
+    assert_eq!(core.requests.watches.len(), 0);
 }
 
 #[test]
@@ -354,7 +357,7 @@ fn a_program_that_never_answers_is_told_to_those_who_watch() {
     let mut core = asked_leader();
     core.submit(1, watch("0", 0), Some(30_000_000));
     assert_eq!(serve(&mut core).queries.len(), 1);
-    core.begin_turn(core.now + 30_000_000, 1);
+    core.begin_turn(core.local.now + 30_000_000, 1);
     core.expire();
     let said = serve(&mut core).told;
     assert!(matches!(said.as_slice(), [(1, Err(error))] if error.code == ErrorCode::Timeout), "{said:?}");
@@ -366,7 +369,7 @@ fn an_answer_that_was_lost_is_asked_for_again() {
     core.submit(1, watch("0", 0), None);
     assert_eq!(serve(&mut core).queries.len(), 1);
     for (seconds, asked) in [(20, 0), (20, 1)] {
-        core.begin_turn(core.now + seconds * 1_000_000, 1);
+        core.begin_turn(core.local.now + seconds * 1_000_000, 1);
         core.queries_taken();
         assert_eq!(serve(&mut core).queries.len(), asked);
     }
@@ -391,13 +394,13 @@ fn a_watch_for_which_nobody_waits_is_forgotten() {
     pass(&mut core, 0, "0");
     core.forget_calls(&HashSet::from([1]));
     apply_one(&mut core);
-    assert_eq!((pass(&mut core, 100, "1"), core.watches.len()), (0, 0));
+    assert_eq!((pass(&mut core, 100, "1"), core.requests.watches.len()), (0, 0));
 }
 
 #[test]
 fn those_who_watch_keep_no_other_request_out() {
     let mut core = asked_leader();
-    core.config.max_pending_proposals = 1;
+    core.local.config.max_pending_proposals = 1;
     for token in 1..=100 {
         core.submit(token, watch("0", 0), None);
     }
@@ -414,11 +417,11 @@ fn those_who_watch_keep_no_other_request_out() {
 #[test]
 fn a_node_that_does_not_hear_its_leader_sends_its_clients_elsewhere() {
     let mut core = follower();
-    core.config.answers_queries = true;
+    core.local.config.answers_queries = true;
     let ticks = |core: &mut Core, heard: bool| {
         let (mut refused, mut asked) = (Vec::new(), 0);
         for _ in 0..60 {
-            core.begin_turn(core.now + 100_000, 1);
+            core.begin_turn(core.local.now + 100_000, 1);
             if heard {
                 follow(core, 9);
             }
@@ -436,5 +439,5 @@ fn a_node_that_does_not_hear_its_leader_sends_its_clients_elsewhere() {
     assert!(refused.is_empty(), "{refused:?}");
     let (refused, asked) = ticks(&mut core, false);
     assert!(matches!(refused.as_slice(), [(1, Err(error))] if error.code == ErrorCode::NoLeader), "{refused:?}");
-    assert_eq!((asked, core.watches.len()), (0, 1), "a caller in this program waits on");
+    assert_eq!((asked, core.requests.watches.len()), (0, 1), "a caller in this program waits on");
 }

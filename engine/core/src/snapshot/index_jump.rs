@@ -12,33 +12,35 @@
 
 use std::sync::Arc;
 
-use raft::eraftpb::{Snapshot, SnapshotMetadata};
-
 use crate::apply::sessions::Sessions;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::snapshot::Snapshots;
 use crate::types::log_state::SnapshotMeta;
-use crate::Core;
 
-impl Core {
-    /// Returns the index that the log still has to jump to, if any.
-    pub(crate) fn pending_jump(&self) -> Option<u64> {
-        Some(self.cluster.resume_index).filter(|index| *index > self.raw.raft.raft_log.last_index())
-    }
+/// Returns the index that the log still has to jump to, if any.
+pub(crate) fn pending_jump(local: &Local, consensus: &Consensus) -> Option<u64> {
+    Some(local.cluster.resume_index).filter(|index| *index > consensus.last_index())
+}
 
+impl Snapshots {
     /// Replaces the log with the relabelled snapshot, unless a leader's snapshot came first.
-    pub(super) fn jump(&mut self, meta: SnapshotMeta, mut sessions: Sessions) {
-        let metadata =
-            SnapshotMetadata { index: meta.index, term: meta.term, conf_state: Some(meta.cluster.conf_state()) };
-        if self.pending_jump().is_some()
-            && self.raw.raft.restore(Snapshot { metadata: Some(metadata), ..Snapshot::default() })
-        {
+    pub(super) fn jump(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        meta: SnapshotMeta,
+        mut sessions: Sessions,
+    ) {
+        if pending_jump(local, consensus).is_some() && consensus.restore(&meta) {
             sessions.advance(meta.index);
-            self.snapshots.received = Some((Arc::new(meta), sessions));
+            self.received = Some((Arc::new(meta), sessions));
         }
     }
 
     /// Returns the status text for a jump whose snapshot has failed.
-    pub(crate) fn jump_error(&self) -> Option<String> {
-        let reason = self.snapshots.last_failure.as_ref().filter(|_| self.pending_jump().is_some())?;
+    pub(crate) fn jump_error(&self, local: &Local, consensus: &Consensus) -> Option<String> {
+        let reason = self.last_failure.as_ref().filter(|_| pending_jump(local, consensus).is_some())?;
         Some(format!(
             "a recovered cluster must take a snapshot before it serves, and that failed: {reason}. Fix the cause; the \
              snapshot is retried automatically"

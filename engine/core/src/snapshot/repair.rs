@@ -8,15 +8,21 @@ use std::sync::Arc;
 use raft::eraftpb::Message;
 
 use super::catch_up::may_differ;
+use super::transfer::accepts_snapshot;
 use super::SnapshotInProgress;
+use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::Sessions;
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
+use crate::local::Local;
+use crate::repair::{backup_path, keeps_state, pending_repair, Repairs};
+use crate::snapshot::Snapshots;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::MachineRequest;
 use crate::types::status::Event;
 use crate::types::verification::{Alarm, ReplacedState, TransferPurpose};
-use crate::{Core, SnapshotSend, FOUNDING_INDEX};
+use crate::{Actions, Core, SnapshotSend, FOUNDING_INDEX};
 
 /// The reason for a backup.
 #[derive(Clone, Copy)]
@@ -27,36 +33,67 @@ pub(super) enum BackupFor {
     CatchUp(NodeId),
 }
 
-impl Core {
+pub(super) fn backup_file(local: &Local, reason: BackupFor, index: u64) -> PathBuf {
+    match reason {
+        BackupFor::Repair(repair_index) => backup_path(local, repair_index),
+        BackupFor::CatchUp(source) => backup_path(local, index).with_file_name(ReplacedState::file_name(index, source)),
+    }
+}
+
+fn transfer_purpose(local: &Local, requested: bool) -> Option<TransferPurpose> {
+    local.cluster.repair.map(|repair| TransferPurpose { repair_index: repair.index, requested, alarm: None })
+}
+
+impl Snapshots {
     /// Begins a due backup, or the snapshot that a repair needs, if it is time. Returns whether either is pending,
-    /// in which case no other snapshot may be taken.
-    pub(super) fn snapshot_for_repair(&mut self) -> bool {
-        let (repair, catch_up) = (self.pending_repair(), &self.snapshots.catch_up);
-        let sender = catch_up.due(self.core_applied).filter(|_| repair.is_none());
-        let backup = self.backup_due().map(BackupFor::Repair).or(sender.map(BackupFor::CatchUp));
+    /// in which case no other snapshot may be taken. `is_machine_waiting` means that the state machine has been given
+    /// every entry that it may apply.
+    pub(super) fn snapshot_for_repair(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &mut ApplyPipeline,
+        repairs: &Repairs,
+        out: &mut Actions,
+        is_machine_waiting: bool,
+    ) -> bool {
+        let (repair, catch_up) = (pending_repair(local, consensus), &self.catch_up);
+        let sender = catch_up.due(local.core_applied).filter(|_| repair.is_none());
+        let backup =
+            repairs.backup_due(local, consensus, pipeline).map(BackupFor::Repair).or(sender.map(BackupFor::CatchUp));
         if backup.is_none() && repair.is_none() {
             return false;
         }
-        let at = self.pipeline.queued();
-        let has_arrived = at == self.applicable() && at >= self.pipeline.applied();
-        let has_failed = self.repairs.failure.is_some() || (sender.is_some() && catch_up.failure.is_some());
-        let retries = has_failed && self.now < self.snapshots.not_before;
-        if has_arrived && !retries && !self.pipeline.is_replaced() && !self.is_held_back() {
+        let at = pipeline.queued();
+        let has_arrived = is_machine_waiting && at >= pipeline.applied();
+        let has_failed = repairs.failure.is_some() || (sender.is_some() && catch_up.failure.is_some());
+        let retries = has_failed && local.now < self.not_before;
+        if has_arrived && !retries && !pipeline.is_replaced() {
             match backup {
-                Some(reason) => self.begin_backup(at, reason),
-                None if repair.is_some_and(|repair| at >= repair.index) => self.begin_snapshot(at),
+                Some(reason) => self.begin_backup(local, consensus, pipeline, out, at, reason),
+                None if repair.is_some_and(|repair| at >= repair.index) => {
+                    self.begin_snapshot(local, consensus, pipeline, out, at)
+                }
                 None => {}
             }
         }
         true
     }
 
-    fn begin_backup(&mut self, index: u64, reason: BackupFor) {
-        let Some(term) = self.raw.store().known_term(index) else { return };
-        let mut cluster = self.cluster.for_backup_at(index);
-        cluster.time_us = self.time_us;
-        let id = self.pipeline.next_id();
-        self.snapshots.making = Some(SnapshotInProgress {
+    fn begin_backup(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &mut ApplyPipeline,
+        out: &mut Actions,
+        index: u64,
+        reason: BackupFor,
+    ) {
+        let Some(term) = consensus.log().known_term(index) else { return };
+        let mut cluster = local.cluster.for_backup_at(index);
+        cluster.time_us = local.time_us;
+        let id = pipeline.next_id();
+        self.making = Some(SnapshotInProgress {
             id,
             index,
             jump_to: None,
@@ -65,57 +102,45 @@ impl Core {
             cluster,
             asked: Vec::new(),
             result_digest: None,
-            sessions: self.sessions.clone(),
+            sessions: pipeline.sessions.clone(),
         });
-        self.out.machine.push(MachineRequest::Snapshot { id, index, term });
-    }
-
-    /// If snapshot request `id` is a backup, returns the path of its file. An existing file must be kept.
-    pub fn backup_destination(&self, id: u64) -> Option<PathBuf> {
-        let making = self.snapshots.making.as_ref().filter(|making| making.id == id)?;
-        making.backup_for.map(|reason| self.backup_file(reason, making.index))
-    }
-
-    pub(super) fn backup_file(&self, reason: BackupFor, index: u64) -> PathBuf {
-        match reason {
-            BackupFor::Repair(repair_index) => self.backup_path(repair_index),
-            BackupFor::CatchUp(source) => {
-                self.backup_path(index).with_file_name(ReplacedState::file_name(index, source))
-            }
-        }
-    }
-
-    /// Reports a catch-up backup until it is acknowledged. At startup, call this for each unacknowledged one.
-    pub fn report_replaced_state(&mut self, state: ReplacedState) {
-        self.out.events.push(Event::StateReplaced(state.clone()));
-        self.snapshots.catch_up.saved(state);
+        out.machine.push(MachineRequest::Snapshot { id, index, term });
     }
 
     /// Whether this node has saved its backup, and now needs the source's state.
-    pub(crate) fn awaits_repair_snapshot(&self) -> bool {
-        let idle = self.snapshots.making.is_none() && self.snapshots.naming_index == 0;
-        idle && self.backup_due().is_none() && self.pending_repair().is_some_and(|repair| !self.keeps_state(repair))
+    pub(crate) fn awaits_repair_snapshot(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        repairs: &Repairs,
+    ) -> bool {
+        self.is_idle()
+            && repairs.backup_due(local, consensus, pipeline).is_none()
+            && pending_repair(local, consensus).is_some_and(|repair| !keeps_state(local, pipeline, repair))
     }
 
     /// Whether a received snapshot will be restored as soon as the log's write is durable.
     pub(crate) fn is_recording_repair_snapshot(&self) -> bool {
-        self.snapshots.repairing.as_ref().is_some_and(|(index, _)| *index == self.snapshots.naming_index)
-    }
-
-    fn transfer_purpose(&self, requested: bool) -> Option<TransferPurpose> {
-        self.cluster.repair.map(|repair| TransferPurpose { repair_index: repair.index, requested, alarm: None })
+        self.repairing.as_ref().is_some_and(|(index, _)| *index == self.naming_index)
     }
 
     /// The purpose of the snapshot at `index` that raft sends to a peer. It announces an alarm, because the peer
     /// and the snapshot may both be from before it.
-    pub(super) fn catch_up_purpose(&mut self, to: NodeId, index: u64) -> Option<TransferPurpose> {
-        let repair_index = self.cluster.repair_index();
-        let replaced = self.snapshots.catch_up.was_replaced_since(repair_index);
-        if !replaced && !may_differ(&self.cluster, repair_index, [self.id, to]) {
-            return self.transfer_purpose(false);
+    pub(super) fn catch_up_purpose(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        to: NodeId,
+        index: u64,
+    ) -> Option<TransferPurpose> {
+        let repair_index = local.cluster.repair_index();
+        let replaced = self.catch_up.was_replaced_since(repair_index);
+        if !replaced && !may_differ(&local.cluster, repair_index, [local.id, to]) {
+            return transfer_purpose(local, false);
         }
-        let (term, matched) = (self.term(), self.raw.raft.prs().get(to).map_or(0, |progress| progress.matched));
-        let first = self.snapshots.catch_up.first_offer(to, term, index, matched);
+        let (term, matched) = (consensus.term(), consensus.match_index(to));
+        let first = self.catch_up.first_offer(to, term, index, matched);
         Some(TransferPurpose {
             repair_index: first.max(repair_index),
             requested: false,
@@ -123,13 +148,27 @@ impl Core {
         })
     }
 
-    pub(crate) fn send_repair_snapshot(&mut self, to: NodeId) {
-        let busy = self.snapshots.sending.contains_key(&to) || self.snapshots.retries.is_pausing(to);
-        if let Some(meta) = self.present_snapshot().filter(|_| !busy) {
-            self.snapshots.sending.insert(to, meta.index);
-            let purpose = self.transfer_purpose(true);
-            self.out.snapshot_sends.push(SnapshotSend { to, meta, message: Message::default(), purpose });
+    pub(crate) fn send_repair_snapshot(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, to: NodeId) {
+        let busy = self.sending.contains_key(&to) || self.retries.is_pausing(to);
+        if let Some(meta) = consensus.snapshot().filter(|_| !busy) {
+            self.sending.insert(to, meta.index);
+            let purpose = transfer_purpose(local, true);
+            out.snapshot_sends.push(SnapshotSend { to, meta, message: Message::default(), purpose });
         }
+    }
+}
+
+impl Core {
+    /// If snapshot request `id` is a backup, returns the path of its file. An existing file must be kept.
+    pub fn backup_destination(&self, id: u64) -> Option<PathBuf> {
+        let making = self.snapshots.making.as_ref().filter(|making| making.id == id)?;
+        making.backup_for.map(|reason| backup_file(&self.local, reason, making.index))
+    }
+
+    /// Reports a catch-up backup until it is acknowledged. At startup, call this for each unacknowledged one.
+    pub fn report_replaced_state(&mut self, state: ReplacedState) {
+        self.out.events.push(Event::StateReplaced(state.clone()));
+        self.snapshots.catch_up.saved(state);
     }
 
     /// Whether to accept the snapshot at `index` that a peer offers. This is decided before any data is sent.
@@ -146,36 +185,39 @@ impl Core {
         if requested {
             return self.accepts_repair_snapshot(from, index);
         }
-        self.accepts_snapshot(from, index)?;
+        accepts_snapshot(&self.local, &mut self.consensus, &self.peers, from, index)?;
         // A node that has applied nothing has no state to save.
-        let has_state = self.core_applied > FOUNDING_INDEX;
+        let has_state = self.local.core_applied > FOUNDING_INDEX;
         if has_state && !known_bugs::on(Bug::ReplacesStateWithoutBackup) {
             self.repairs.offered_index = self.repairs.offered_index.max(repair_index);
         }
-        if let Some(index) = self.backup_due() {
+        if let Some(index) = self.repairs.backup_due(&self.local, &self.consensus, &self.pipeline) {
             return Err(format!("it first saves its state as a backup, for the repair at index {index}"));
         }
         // A repair that this node has yet to finish has its own backup.
-        let repair_index = repair_index.max(self.cluster.repair_index());
-        let needs_saving = has_state && self.config.repairs && repair_index <= self.snapshot_index();
-        let mut known = cluster.into_iter().chain([&*self.cluster]);
-        let differs = alarm.is_some() || known.any(|cluster| may_differ(cluster, repair_index, [self.id, from]));
-        if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, self.core_applied) {
+        let repair_index = repair_index.max(self.local.cluster.repair_index());
+        let needs_saving = has_state && self.local.config.repairs && repair_index <= self.consensus.snapshot_index();
+        let mut known = cluster.into_iter().chain([&*self.local.cluster]);
+        let differs = alarm.is_some() || known.any(|cluster| may_differ(cluster, repair_index, [self.local.id, from]));
+        if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, self.local.core_applied) {
             return Err("it first saves its state as a backup, because the members' states differ".into());
         }
         Ok(())
     }
 
     fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {
-        if self.failed.is_some() || !self.listens_to(from) || !self.awaits_repair_snapshot() {
+        if self.local.failed.is_some()
+            || !self.peers.listens_to(&self.local, &self.consensus, from)
+            || !self.snapshots.awaits_repair_snapshot(&self.local, &self.consensus, &self.pipeline, &self.repairs)
+        {
             return Err("it is not waiting for the snapshot of a repair".into());
         }
-        match (self.cluster.repair_index()..=self.core_applied).contains(&index) {
+        match (self.local.cluster.repair_index()..=self.local.core_applied).contains(&index) {
             true => Ok(()),
             false => Err(format!(
                 "it needs a snapshot between index {} and {}",
-                self.cluster.repair_index(),
-                self.core_applied
+                self.local.cluster.repair_index(),
+                self.local.core_applied
             )),
         }
     }
@@ -183,28 +225,23 @@ impl Core {
     /// Records the snapshot of a repair in the log. Its file is already verified, synced and in place (S6,
     /// snapshot before log). The state machine restores it once that write is durable.
     pub fn receive_repair_snapshot(&mut self, from: NodeId, meta: SnapshotMeta, sessions: &[u8]) {
-        self.note_heard_from(from);
+        self.peers.note_heard_from(&self.local, from);
         let fits = meta.has_file
-            && meta.cluster.repair == self.cluster.repair
-            && self.raw.store().known_term(meta.index) == Some(meta.term);
+            && meta.cluster.repair == self.local.cluster.repair
+            && self.consensus.log().known_term(meta.index) == Some(meta.term);
         if !fits || self.accepts_repair_snapshot(from, meta.index).is_err() {
             return;
         }
-        match Sessions::decode(sessions, self.config.max_sessions, meta.index) {
+        match Sessions::decode(sessions, self.local.config.max_sessions, meta.index) {
             Ok(sessions) => {
                 self.snapshots.repairing = Some((meta.index, sessions));
                 self.snapshots.bytes_at_making = self.snapshots.bytes_since;
-                self.name_snapshot(Arc::new(meta), Vec::new());
+                let Core { local, consensus, writes, snapshots, .. } = self;
+                snapshots.name_snapshot(local, consensus, writes, Arc::new(meta), Vec::new());
             }
-            Err(reason) => self.refuse_peer(from, format!("a snapshot was dropped: {reason}")),
+            Err(reason) => {
+                self.peers.refuse_peer(&self.local, &mut self.out, from, format!("a snapshot was dropped: {reason}"))
+            }
         }
-    }
-
-    /// Restores the snapshot that the log now references, if it was received for a repair. Returns whether it was.
-    pub(super) fn restore_repair_snapshot(&mut self, meta: &Arc<SnapshotMeta>) -> bool {
-        let Some(received) = self.snapshots.repairing.take_if(|(index, _)| *index == meta.index) else { return false };
-        self.snapshots.installing = Some(received);
-        self.snapshot_installed(Arc::clone(meta));
-        true
     }
 }

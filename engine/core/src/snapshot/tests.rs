@@ -15,8 +15,7 @@ use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::request::{Reply, Request};
 use crate::types::status::Event;
-use crate::Config;
-use crate::{Actions, Context, Core, CoreOptions, EntryKind, IncomingMessage, PeerMessage, SnapshotFile};
+use crate::{Actions, Config, Context, Core, CoreOptions, EntryKind, IncomingMessage, PeerMessage, SnapshotFile};
 
 /// Returns a node that was restarted. Its snapshot at 10 has members 1 to 3, entry 15 has removed
 /// member 3, and the members are stored as of 20.
@@ -59,7 +58,7 @@ fn s19_a_send_that_the_log_does_not_go_on_from_any_more_ends_with_an_event() {
 fn s6_a_damaged_snapshot_is_replaced_with_the_next_entry() {
     let mut core = lone_leader();
     let damaged = snapshot(core.applied(), 2, core.cluster());
-    core.raw.mut_store().set_snapshot_meta(Arc::new(damaged.clone()));
+    core.consensus.log_mut().set_snapshot_meta(Arc::new(damaged.clone()));
     assert!(!core.snapshot_damaged(damaged.index - 1), "the log names another one");
     assert!(core.snapshot_damaged(damaged.index));
     assert!(!core.snapshot_damaged(damaged.index), "it is known");
@@ -85,22 +84,28 @@ fn s19_a_snapshot_is_sent_as_raft_means_it_to_who_is_listened_to_and_otherwise_r
     ] {
         let mut core = leader(3, true);
         let meta = snapshot(8, 2, core.cluster());
-        core.raw.mut_store().set_snapshot_meta(Arc::new(meta.clone()));
+        core.consensus.log_mut().set_snapshot_meta(Arc::new(meta.clone()));
         if !recorded {
             let mut cluster = core.cluster().clone();
             cluster.member_mut(3).unwrap().directory.clear();
             core.set_cluster(10, cluster);
         }
         core.poll();
-        core.raw.raft.mut_prs().get_mut(3).unwrap().become_snapshot(index);
+        core.consensus.raft().mut_prs().get_mut(3).unwrap().become_snapshot(index);
         let snapshot = Some(raft_snapshot(&SnapshotMeta { index, ..meta }));
-        core.send_snapshot(Message { to: 3, snapshot, ..message(MessageType::MsgSnapshot, 1, 3) });
+        core.snapshots.send_snapshot(
+            &core.local,
+            &mut core.consensus,
+            &core.peers,
+            &mut core.out,
+            Message { to: 3, snapshot, ..message(MessageType::MsgSnapshot, 1, 3) },
+        );
         assert_eq!(
             core.poll().snapshot_sends.iter().map(|send| send.to).collect::<Vec<_>>(),
             vec![3; sent.into()],
             "{story}"
         );
-        let waits = core.raw.raft.prs().get(3).unwrap().state == raft::ProgressState::Snapshot;
+        let waits = core.consensus.progress(3).unwrap().state == raft::ProgressState::Snapshot;
         assert_eq!(waits, sent, "{story}");
     }
 }
@@ -111,11 +116,17 @@ fn s19_a_snapshot_is_sent_as_raft_means_it_to_who_is_listened_to_and_otherwise_r
 fn s19_a_snapshot_on_its_way_outlives_the_term_of_its_leader() {
     let mut core = leader(3, true);
     let meta = snapshot(8, 2, core.cluster());
-    core.raw.mut_store().set_snapshot_meta(Arc::new(meta.clone()));
+    core.consensus.log_mut().set_snapshot_meta(Arc::new(meta.clone()));
     let asks = |core: &mut Core| {
-        core.raw.raft.mut_prs().get_mut(3).unwrap().become_snapshot(8);
+        core.consensus.raft().mut_prs().get_mut(3).unwrap().become_snapshot(8);
         let sent = Message { snapshot: Some(raft_snapshot(&meta)), ..message(MessageType::MsgSnapshot, 1, 3) };
-        core.send_snapshot(Message { to: 3, ..sent });
+        core.snapshots.send_snapshot(
+            &core.local,
+            &mut core.consensus,
+            &core.peers,
+            &mut core.out,
+            Message { to: 3, ..sent },
+        );
         core.poll().snapshot_sends.len()
     };
     assert_eq!(asks(&mut core), 1);
@@ -125,17 +136,17 @@ fn s19_a_snapshot_on_its_way_outlives_the_term_of_its_leader() {
     assert_eq!(asks(&mut core), 1);
     core.snapshot_sent(3, false);
     assert_eq!(asks(&mut core), 0, "it has failed twice in a row: not at once again");
-    core.now += 1_000_000;
+    core.local.now += 1_000_000;
     core.tick();
     assert_eq!(asks(&mut core), 1);
 
     for (leads_again, taken) in [(true, true), (false, false)] {
         let mut core = replaying();
         follow(&mut core, 20);
-        core.raw.raft.become_follower(5, if leads_again { 2 } else { raft::INVALID_ID });
+        core.consensus.raft().become_follower(5, if leads_again { 2 } else { raft::INVALID_ID });
         receive(&mut core, 30);
         core.poll();
-        assert_eq!((core.term(), core.snapshot_index() == 30), (5, taken), "{leads_again}");
+        assert_eq!((core.term(), core.consensus.snapshot_index() == 30), (5, taken), "{leads_again}");
     }
 }
 
@@ -158,7 +169,7 @@ fn s13_no_snapshot_is_taken_in_a_replay_before_the_index_whose_members_are_known
 fn s19_a_leader_whose_snapshot_is_too_old_hears_how_far_this_node_is() {
     let mut core = replaying();
     follow(&mut core, 20);
-    assert!(core.accepts_snapshot(2, 15).is_err());
+    assert!(core.accepts_transfer(2, 15, None, None).is_err());
     let mut told = core.poll();
     if let Some(write) = told.writes.last().map(|w| w.number) {
         core.written(write);
@@ -271,7 +282,7 @@ fn given(message: Message, meta: SnapshotMeta) -> (bool, Vec<String>) {
         Event::PeerRefused { peer: 2, reason } => Some(reason.clone()),
         _ => None,
     };
-    (core.snapshot_index() == 30, actions.events.iter().filter_map(refused).collect())
+    (core.consensus.snapshot_index() == 30, actions.events.iter().filter_map(refused).collect())
 }
 
 fn members(conf: ConfState) -> ClusterState {
@@ -436,7 +447,7 @@ fn a_snapshot_that_comes_later_than_a_newer_one_changes_nothing() {
     receive(&mut core, 30);
     receive(&mut core, 25);
     settle(&mut core);
-    assert_eq!((core.snapshot_index(), core.applied()), (30, 30));
+    assert_eq!((core.consensus.snapshot_index(), core.applied()), (30, 30));
 }
 
 #[test]
@@ -447,7 +458,7 @@ fn one_that_was_made_and_is_overtaken_holds_up_none_that_come_later() {
         ("overtaken while it is made", false, true),
     ] {
         let mut core = replaying();
-        (core.config.snapshot_entries, core.config.snapshot_bytes) = (0, 0);
+        (core.local.config.snapshot_entries, core.local.config.snapshot_bytes) = (0, 0);
         settle(&mut core);
         follow(&mut core, 20);
         core.submit(4, Request::Snapshot, None);
@@ -544,10 +555,10 @@ fn a_read_is_answered_by_a_snapshot_that_goes_further() {
 #[test]
 fn s13_one_that_a_member_waits_for_is_made_once() {
     let mut core = replaying();
-    (core.config.snapshot_entries, core.config.snapshot_bytes) = (0, 0);
+    (core.local.config.snapshot_entries, core.local.config.snapshot_bytes) = (0, 0);
     assert_eq!(asked_for_snapshot(&settle(&mut core)), None);
     // Member 9 is not named by the snapshot at 10.
-    assert!(raft::Storage::snapshot(core.raw.store(), 0, 9).is_err());
+    assert!(raft::Storage::snapshot(core.consensus.log(), 0, 9).is_err());
     let (id, _) = asked_for_snapshot(&settle(&mut core)).unwrap();
     core.snapshot_made(id, SnapshotFile { size: 3, sessions: 0, crc: 0 });
     follow(&mut core, 20);
@@ -564,7 +575,8 @@ fn s13_one_that_a_member_waits_for_is_made_once() {
 #[test]
 fn the_log_that_trails_a_snapshot_is_bounded_by_its_bytes() {
     let mut core = replaying();
-    (core.config.trailing_entries, core.config.snapshot_entries, core.config.snapshot_bytes) = (1000, 0, 0);
+    (core.local.config.trailing_entries, core.local.config.snapshot_entries, core.local.config.snapshot_bytes) =
+        (1000, 0, 0);
     settle(&mut core);
     follow(&mut core, 20);
     let large = bytes::Bytes::from(vec![0; 1 << 20]);
@@ -594,7 +606,7 @@ fn s19_the_log_goes_up_to_the_snapshot_and_stays_for_who_is_sent_one_up_to_a_lim
         (80, Some(12), 20),
     ] {
         let (mut core, id) = making();
-        (core.config.trailing_entries, core.config.snapshot_bytes) = (0, 0);
+        (core.local.config.trailing_entries, core.local.config.snapshot_bytes) = (0, 0);
         core.snapshots.sending = sending.map(|index| (2, index)).into_iter().collect();
         let large = bytes::Bytes::from(vec![0; 1 << 20]);
         let entries = (21..21 + grown).map(|index| Entry { term: 3, data: large.clone(), ..command(index) }).collect();
@@ -619,7 +631,7 @@ fn the_leaders_clock_does_not_go_back_behind_a_received_snapshot() {
     let records = settle(&mut core).writes.into_iter().filter_map(|write| write.cluster);
     assert_eq!(records.last().map(|record| record.cluster.time_us), Some(1 << 50), "nor after the next start");
     // The node's own clock says that it is 1970.
-    let context = core.context(EntryKind::Command, 1, 7, 1);
+    let context = core.log_time.context(&core.local, &core.prepare, EntryKind::Command, core.local.origin(1));
     let next = Context::of(&Entry { context, ..command(31) }).unwrap();
     assert!(next.time_us >= 1 << 50, "{}", next.time_us);
 }
@@ -630,8 +642,9 @@ fn the_leaders_clock_does_not_go_back_behind_a_received_snapshot() {
 fn a_snapshot_is_due_before_the_log_fills_its_quota() {
     for (quota, automatic, due) in [(None, true, false), (Some(16 << 20), true, true), (Some(16 << 20), false, false)] {
         let mut core = replaying();
-        core.config.disk_quota = quota;
-        (core.config.snapshot_entries, core.config.snapshot_bytes) = (0, if automatic { 1 << 30 } else { 0 });
+        core.local.config.disk_quota = quota;
+        (core.local.config.snapshot_entries, core.local.config.snapshot_bytes) =
+            (0, if automatic { 1 << 30 } else { 0 });
         settle(&mut core);
         follow(&mut core, 20);
         let mut made = Vec::new();
@@ -641,7 +654,7 @@ fn a_snapshot_is_due_before_the_log_fills_its_quota() {
                 core.snapshot_made(id, SnapshotFile { size: 1 << 30, sessions: 0, crc: 0 });
                 made.push(index);
             }
-            let kept = core.raw.store().last() - core.raw.store().first().max(20);
+            let kept = core.consensus.log().last() - core.consensus.log().first().max(20);
             assert!(!due || kept <= 8, "{kept} MiB of {quota:?}");
         }
         assert_eq!(!made.is_empty(), due, "{quota:?}, {automatic}: {made:?}");
@@ -653,7 +666,7 @@ fn a_snapshot_is_due_before_the_log_fills_its_quota() {
 fn what_is_proposed_waits_while_the_log_nears_its_quota_and_a_snapshot_is_made() {
     for (quota, waits) in [(None, false), (Some(16 << 20), true)] {
         let mut core = lone_leader();
-        core.config.disk_quota = quota;
+        core.local.config.disk_quota = quota;
         core.submit(1, Request::Snapshot, None);
         let (id, _) = asked_for_snapshot(&settle(&mut core)).unwrap();
         let large = bytes::Bytes::from(vec![0; 1 << 20]);
@@ -661,13 +674,13 @@ fn what_is_proposed_waits_while_the_log_nears_its_quota_and_a_snapshot_is_made()
             core.submit(token, Request::Propose(large.clone()), None);
             settle(&mut core);
         }
-        let appended = core.raw.store().last();
+        let appended = core.consensus.log().last();
         core.submit(12, Request::Propose("x".into()), None);
         settle(&mut core);
-        assert_eq!(core.raw.store().last() == appended, waits, "{quota:?}");
+        assert_eq!(core.consensus.log().last() == appended, waits, "{quota:?}");
         core.snapshot_made(id, SnapshotFile { size: 3, sessions: 0, crc: 0 });
         settle(&mut core);
-        assert!(core.raw.store().last() > appended, "{quota:?}");
+        assert!(core.consensus.log().last() > appended, "{quota:?}");
     }
 }
 
@@ -682,24 +695,24 @@ fn append_megabyte(core: &mut Core, index: u64) {
 #[test]
 fn a_follower_accepts_only_the_entries_that_fit_its_quota_and_gets_them_all_in_the_end() {
     let mut core = replaying();
-    (core.config.disk_quota, core.config.snapshot_entries) = (Some(16 << 20), 0);
+    (core.local.config.disk_quota, core.local.config.snapshot_entries) = (Some(16 << 20), 0);
     settle(&mut core);
     follow(&mut core, 20);
     for _ in 0..80 {
         // The leader sends all that is missing in one burst.
-        for index in core.raw.store().last() + 1..=60 {
+        for index in core.consensus.log().last() + 1..=60 {
             append_megabyte(&mut core, index);
         }
-        assert!(core.raw.raft.raft_log.last_index() <= core.raw.store().last() + 1, "one write would exceed a segment");
+        assert!(core.consensus.last_index() <= core.consensus.log().last() + 1, "one write would exceed a segment");
         let mut asked = asked_for_snapshot(&settle(&mut core));
-        let held = core.raw.store().last() - core.snapshot_index().max(20);
+        let held = core.consensus.log().last() - core.consensus.snapshot_index().max(20);
         assert!(held <= 6, "{held} MiB");
         while let Some((id, _)) = asked {
             core.snapshot_made(id, SnapshotFile { size: 3, sessions: 0, crc: 0 });
             asked = asked_for_snapshot(&settle(&mut core));
         }
     }
-    assert_eq!(core.raw.store().last(), 60);
+    assert_eq!(core.consensus.log().last(), 60);
 }
 
 #[test]
@@ -717,7 +730,7 @@ fn s23_a_recovered_node_replays_its_log_and_jumps_before_it_leads() {
     assert!(asked_for_snapshot(&settle(&mut core)).is_none() && !core.is_leader());
     assert!(core.status().error.unwrap().contains("no room"));
 
-    core.begin_turn(core.now + 60_000_000, 1);
+    core.begin_turn(core.local.now + 60_000_000, 1);
     let (id, _) = asked_for_snapshot(&settle(&mut core)).unwrap();
     core.snapshot_made(id, SnapshotFile { size: 3, sessions: 0, crc: 0 });
     settle(&mut core);

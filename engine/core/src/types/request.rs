@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::Error;
 use crate::types::machine_version::MachineVersion;
+pub use crate::AdminCommand;
 
 /// Identifies a pending request. The caller chooses it, and the completion carries it.
 pub type Token = u64;
@@ -112,17 +113,7 @@ pub enum Request {
         format: u32,
     },
     ChangeMembers(Vec<MemberChange>),
-    /// Activates this state machine version. The reply comes once this node's state machine has switched to
-    /// it (S22, versions).
-    SetVersion(u32),
-    /// Sets the cluster's state quota, in bytes. 0 returns to the members' own settings (S28, state quota).
-    SetQuota(u64),
-    /// Starts a full comparison of the members' states. The reply is the index of the request's entry; the
-    /// status then shows the progress and the result (S25, state digests).
-    Verify,
-    /// Replaces the state of all other members with that of this member. The reply is the index of the repair's
-    /// entry; the status then shows the progress (S26, repair).
-    Repair(NodeId),
+    Admin(AdminCommand),
     /// Stops reporting this node's replaced states. The reply lists them, as JSON (S33, catch-up backups).
     AcknowledgeReplacedStates,
     /// Permanently removes this node from the cluster.

@@ -9,23 +9,26 @@
 //! ```
 
 mod compare;
-mod pass;
+pub(crate) mod pass;
 
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
-use crate::log_cache::entry_context::{Context, EntryKind, Origin};
+use crate::local::Local;
+use crate::log_cache::entry_context::{Context, EntryKind};
 use crate::machine_versions::nodes;
-use crate::requests::propose::Proposed;
+use crate::peers::table::PeerTable;
+use crate::requests::propose::Planned;
+use crate::snapshot::Snapshots;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;
-use crate::types::request::Reply;
 use crate::types::status::Event;
 use crate::types::verification::{CheckRecord, Difference, PassProgress, Slice, SliceDigest, VerificationStatus};
-use crate::{Core, Outbound, PeerMessage};
+use crate::{Actions, Core, Outbound, PeerMessage};
 use compare::{printable, MAX_DIFFERENCES};
 use pass::Schedule;
 
@@ -82,25 +85,96 @@ fn differences(cluster: &ClusterState) -> &[Difference] {
     cluster.checks.as_ref().map_or(&[], |record| &record.differences)
 }
 
-impl Core {
-    pub(crate) fn apply_slice(&mut self, entry: &Entry) {
+/// The members that are known not to hash like this node. All of them, if this node has no digests.
+fn members_without_digests(local: &Local, peers: &PeerTable) -> Vec<NodeId> {
+    let own = local.config.digest_version;
+    let lacks = |id: &NodeId| match peers.info(*id) {
+        _ if *id == local.id => own == 0,
+        Some(info) => info.digest_version == 0 || (own != 0 && info.digest_version != own),
+        None => false,
+    };
+    local.cluster.members().iter().map(|member| member.id).filter(lacks).collect()
+}
+
+/// On the leader, checks a request to verify.
+pub(crate) fn plan_verify(local: &Local, peers: &PeerTable) -> Result<Planned> {
+    let lacking = members_without_digests(local, peers);
+    if !lacking.is_empty() {
+        let text = format!(
+            "cannot compare states: the state machine on {} computes no digest, or another kind than the leader's. Run the same \
+             application and raftify release on all members. A byte store needs a state_digest method, and a C application the digest callback",
+            nodes(&lacking)
+        );
+        return Err(Error::not_done(ErrorCode::Membership, text).lasting());
+    }
+    Ok(Planned::Entry(Vec::new()))
+}
+
+impl Checks {
+    pub(crate) fn apply_slice(&mut self, local: &Local, consensus: &Consensus, entry: &Entry) {
         let Ok(Slice { cursor, started_index, slices, permille }) = Slice::decode(entry.data.as_ref()) else { return };
         let progress = PassProgress { started_index, slices, progress: f64::from(permille.min(1000)) / 1000.0 };
-        self.checks.running = Some((entry.term, progress));
-        let awaited = entry.index > self.checks.replayed_index && entry.term == self.term();
-        self.checks.due = (awaited && self.config.digest_version != 0).then(|| DueSlice {
+        self.running = Some((entry.term, progress));
+        let awaited = entry.index > self.replayed_index && entry.term == consensus.term();
+        self.due = (awaited && local.config.digest_version != 0).then(|| DueSlice {
             index: entry.index,
             term: entry.term,
             cursor: cursor.into(),
         });
     }
 
+    /// Returns the cluster's record of results with this report added.
+    pub(crate) fn apply_check_report(&mut self, local: &Local, entry: &Entry) -> Option<CheckRecord> {
+        let report = CheckRecord::decode(entry.data.as_ref()).ok()?;
+        if report.last.is_some() {
+            (self.running, self.due) = (None, None);
+        }
+        let before = local.cluster.checks.as_deref().cloned().unwrap_or_default();
+        Some(CheckRecord { differences: report.differences, last: report.last.or(before.last), ..before })
+    }
+
+    /// Reports what has changed in the results since `before`. Under load, each pass may name other keys, so
+    /// only the first few differences of an alarm become events.
+    pub(crate) fn announce(&mut self, local: &Local, out: &mut Actions, before: &ClusterState, index: u64) {
+        let (known, current) = (differences(before), differences(&local.cluster));
+        if current.is_empty() && !known.is_empty() {
+            self.announced = 0;
+            out.events.push(Event::StatesAgree { index });
+        }
+        let new = current.iter().filter(|difference| !known.iter().any(|old| old.is_like(difference)));
+        for difference in new.take(MAX_DIFFERENCES.saturating_sub(self.announced)) {
+            self.announced = self.announced.saturating_add(1);
+            out.events.push(Event::StatesDiffer(difference.clone()));
+        }
+    }
+
+    /// `None` if no member is known to compute digests, and none ever has.
+    pub(crate) fn verification_status(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        snapshots: &Snapshots,
+    ) -> Option<VerificationStatus> {
+        let hashes = |id: NodeId| peers.info(id).is_some_and(|info| info.digest_version != 0);
+        let used = local.config.digest_version != 0 || local.cluster.members().iter().any(|member| hashes(member.id));
+        (used || local.cluster.checks.is_some()).then(|| VerificationStatus {
+            waiting_for: members_without_digests(local, peers),
+            running: self.running.filter(|(term, _)| *term == consensus.term()).map(|(_, progress)| progress),
+            last: local.cluster.checks.as_ref().and_then(|record| record.last.clone()),
+            differences: differences(&local.cluster).to_vec(),
+            replaced_states: snapshots.catch_up.replaced.clone(),
+        })
+    }
+}
+
+impl Core {
     /// Asks the state machine for the due slice, once it has been given exactly the entries up to there.
     pub(crate) fn request_digest(&mut self) {
         let queued = self.pipeline.queued();
         let Some(DueSlice { index, term, cursor }) = self.checks.due.take_if(|due| due.index <= queued) else { return };
         let overtaken = index < queued && !known_bugs::on(Bug::HashesAtAnyIndex);
-        if overtaken || self.pipeline.is_replaced() || self.is_held_back() {
+        if overtaken || self.pipeline.is_replaced() || self.program.is_held_back() {
             return self.slice_hashed(index, SliceDigest { abstains: true, ..SliceDigest::default() });
         }
         let id = self.pipeline.digest(index);
@@ -112,10 +186,10 @@ impl Core {
         let failure = digest.failure.as_deref().map(printable).or_else(|| digest.exceeded_limit());
         let cost_us = digest.cost_us;
         let digest = SliceDigest { index, cost_us, ..failure.map_or(digest, SliceDigest::failed) };
-        let leader = self.leader_id();
-        if self.is_leader() {
-            self.collect_digest(self.id, digest);
-        } else if leader != 0 && self.listens_to(leader) {
+        let leader = self.consensus.leader_id();
+        if self.consensus.is_leader() {
+            self.collect_digest(self.local.id, digest);
+        } else if leader != 0 && self.peers.listens_to(&self.local, &self.consensus, leader) {
             let encoded = Bytes::from(digest.encode_to_vec());
             self.checks.sent = Some((leader, encoded.clone()));
             self.out.messages.push(Outbound { to: leader, body: PeerMessage::SliceDigest(encoded) });
@@ -124,98 +198,10 @@ impl Core {
 
     /// Handles a peer's encoded [`SliceDigest`].
     pub fn receive_slice_digest(&mut self, from: NodeId, bytes: &[u8]) {
-        self.note_heard_from(from);
-        if self.failed.is_none() && self.listens_to(from) {
+        if self.hears(from) {
             if let Some(digest) = SliceDigest::from_peer(bytes) {
                 self.collect_digest(from, digest);
             }
         }
-    }
-
-    pub(crate) fn apply_check_report(&mut self, entry: &Entry) {
-        let Ok(report) = CheckRecord::decode(entry.data.as_ref()) else { return };
-        if report.last.is_some() {
-            (self.checks.running, self.checks.due) = (None, None);
-        }
-        self.change_record(entry.index, |record| {
-            record.differences = report.differences;
-            record.last = report.last.or(record.last.take());
-        });
-    }
-
-    fn change_record(&mut self, index: u64, change: impl FnOnce(&mut CheckRecord)) {
-        let mut cluster = ClusterState::clone(&self.cluster);
-        change(cluster.checks.get_or_insert_default());
-        self.set_cluster(index, cluster);
-    }
-
-    /// Reports what has changed in the results since `before`. Under load, each pass may name other keys, so
-    /// only the first few differences of an alarm become events.
-    pub(crate) fn announce_checks(&mut self, before: &ClusterState, index: u64) {
-        let (known, current) = (differences(before), differences(&self.cluster));
-        if current.is_empty() && !known.is_empty() {
-            self.checks.announced = 0;
-            self.out.events.push(Event::StatesAgree { index });
-        }
-        let new = current.iter().filter(|difference| !known.iter().any(|old| old.is_like(difference)));
-        for difference in new.take(MAX_DIFFERENCES.saturating_sub(self.checks.announced)) {
-            self.checks.announced = self.checks.announced.saturating_add(1);
-            self.out.events.push(Event::StatesDiffer(difference.clone()));
-        }
-    }
-
-    /// The members that are known not to hash like this node. All of them, if this node has no digests.
-    fn members_without_digests(&self) -> Vec<NodeId> {
-        let own = self.config.digest_version;
-        let lacks = |id: &NodeId| match self.peers.info(*id) {
-            _ if *id == self.id => own == 0,
-            Some(info) => info.digest_version == 0 || (own != 0 && info.digest_version != own),
-            None => false,
-        };
-        self.cluster.members().iter().map(|member| member.id).filter(lacks).collect()
-    }
-
-    /// On the leader, appends a request to verify.
-    pub(crate) fn propose_verify(&mut self, origin: Origin) -> Result<Proposed> {
-        let lacking = self.members_without_digests();
-        if !lacking.is_empty() {
-            let text = format!(
-                "cannot compare states: the state machine on {} computes no digest, or another kind than the leader's. Run the same \
-                 application and raftify release on all members. A byte store needs a state_digest method, and a C application the digest callback",
-                nodes(&lacking)
-            );
-            return Err(Error::not_done(ErrorCode::Membership, text).lasting());
-        }
-        Ok(self.append_request(EntryKind::Verify, Vec::new(), origin))
-    }
-
-    /// Appends an internal entry on behalf of a request, which completes when its node applies the entry.
-    pub(crate) fn append_request(&mut self, kind: EntryKind, data: Vec<u8>, origin: Origin) -> Proposed {
-        let context = self.context(kind, origin.node, origin.start, origin.sequence);
-        let Some((index, term)) = self.append(vec![Entry { data: data.into(), context, ..Entry::default() }]) else {
-            return Proposed::Later;
-        };
-        self.note_entry_for_all(index);
-        Proposed::At(index, term)
-    }
-
-    pub(crate) fn apply_verify(&mut self, entry: &Entry, request: Option<u64>) {
-        self.change_record(entry.index, |record| record.requested_index = entry.index);
-        if let Some(request) = request {
-            self.complete(request, Ok(Reply::committed_at(entry.index)));
-        }
-    }
-
-    /// `None` if no member is known to compute digests, and none ever has.
-    pub(crate) fn verification_status(&self) -> Option<VerificationStatus> {
-        let hashes = |id: NodeId| self.peers.info(id).is_some_and(|info| info.digest_version != 0);
-        let used = self.config.digest_version != 0 || self.cluster.members().iter().any(|member| hashes(member.id));
-        (used || self.cluster.checks.is_some()).then(|| VerificationStatus {
-            waiting_for: self.members_without_digests(),
-            running: self.checks.running.filter(|(term, _)| *term == self.term()).map(|(_, progress)| progress),
-            last: self.cluster.checks.as_ref().and_then(|record| record.last.clone()),
-            differences: differences(&self.cluster).to_vec(),
-            replaced_states: self.snapshots.catch_up.replaced.clone(),
-        })
     }
 }

@@ -8,10 +8,17 @@ use raft::ProgressState;
 
 use super::compare::{first_difference, merged, printable, MAX_DIFFERENCES};
 use super::differences;
+use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
 use crate::log_cache::entry_context::EntryKind;
+use crate::own_entries::OwnEntries;
+use crate::peers::table::PeerTable;
+use crate::repair::Repairs;
 use crate::types::cluster::NodeId;
 use crate::types::verification::{CheckRecord, Difference, DigestPart, PassResult, Slice, SliceDigest};
+use crate::verification::{members_without_digests, Checks};
 use crate::Core;
 
 /// The rest after a slice, as a multiple of its cost. Background checks then take 1.7% of a node's time.
@@ -26,6 +33,9 @@ const MAX_REST_US: Micros = 600_000_000;
 const PATIENCE_GRACES: u64 = 5;
 /// The maximum number of finer slices that follow a difference.
 const MAX_DEPTH: u32 = 8;
+
+/// Returns the start number of a member that can take part in a pass, or the reason why it cannot.
+type Availability<'a> = &'a dyn Fn(NodeId) -> Result<u64, &'static str>;
 
 /// A slice whose digests are being collected.
 struct Awaited {
@@ -136,108 +146,122 @@ pub(super) struct Schedule {
     checked: BTreeMap<NodeId, u64>,
 }
 
-impl Core {
-    /// Returns the start number of a member that is connected and has been heard from recently.
-    pub(crate) fn reachable_start(&self, id: NodeId) -> Option<u64> {
-        if id == self.id {
-            return Some(self.start);
+/// Returns the start number of a member that can take part in a pass, or the reason why it cannot.
+fn available_start(
+    local: &Local,
+    consensus: &Consensus,
+    peers: &PeerTable,
+    pipeline: &ApplyPipeline,
+    repairs: &Repairs,
+    id: NodeId,
+) -> Result<u64, &'static str> {
+    let start = peers.reachable_start(local, consensus, id).ok_or("it is not connected")?;
+    match consensus.progress(id) {
+        None => Err("it was removed"),
+        Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
+        Some(_) if !repairs.has_finished_repair(local, consensus, pipeline, id) => {
+            Err("it has not finished the repair")
         }
-        let info = self.peers.info(id).filter(|info| info.connected && self.listens_to(id))?;
-        info.listener.filter(|_| self.now.saturating_sub(info.at) <= self.grace())
+        Some(_) => Ok(start),
     }
+}
 
-    /// Returns the start number of a member that can take part in a pass, or the reason why it cannot.
-    fn available_start(&self, id: NodeId) -> Result<u64, &'static str> {
-        let start = self.reachable_start(id).ok_or("it is not connected")?;
-        match self.raw.raft.prs().get(id) {
-            None => Err("it was removed"),
-            Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
-            Some(_) if !self.has_finished_repair(id) => Err("it has not finished the repair"),
-            Some(_) => Ok(start),
-        }
-    }
+fn append_report(local: &Local, pass: &Pass, last: Option<PassResult>, entries: &mut OwnEntries) -> bool {
+    let compared = last.as_ref().map_or(&[][..], |result| &result.compared);
+    let is_member = |id| local.cluster.member(id).is_some();
+    let differences = merged(&pass.found, differences(&local.cluster), compared, is_member);
+    let report = CheckRecord { requested_index: 0, last, differences };
+    entries.push(EntryKind::CheckReport, report.encode_to_vec())
+}
 
+impl Checks {
     /// Drops the running pass, because a repair replaces the states that it compares.
     pub(crate) fn cancel_pass(&mut self) {
-        (self.checks.schedule.pass, self.checks.running, self.checks.due) = (None, None, None);
+        (self.schedule.pass, self.running, self.due) = (None, None, None);
     }
 
-    /// Records a member's digest of the awaited slice.
-    pub(super) fn collect_digest(&mut self, from: NodeId, digest: SliceDigest) {
-        let patience = self.grace().saturating_mul(PATIENCE_GRACES).saturating_add(digest.cost_us.saturating_mul(4));
-        let Some(pass) = self.checks.schedule.pass.as_mut() else { return };
+    /// Returns whether the digest is that of the awaited slice.
+    fn record_digest(&mut self, local: &Local, from: NodeId, digest: SliceDigest) -> bool {
+        let patience = local.grace().saturating_mul(PATIENCE_GRACES).saturating_add(digest.cost_us.saturating_mul(4));
+        let Some(pass) = self.schedule.pass.as_mut() else { return false };
         let takes_part = pass.participants().any(|id| id == from);
-        let Some(awaited) = pass.awaited.as_mut().filter(|awaited| awaited.index == digest.index) else { return };
-        if from == self.id {
-            awaited.deadline = Some(self.now.saturating_add(patience));
+        let Some(awaited) = pass.awaited.as_mut().filter(|awaited| awaited.index == digest.index) else { return false };
+        if from == local.id {
+            awaited.deadline = Some(local.now.saturating_add(patience));
         }
         if takes_part {
             awaited.digests.insert(from, digest);
         }
-        self.drive_checks();
+        true
     }
 
-    /// Takes the next step of the comparison. Called on every tick, and for every digest.
-    pub(crate) fn drive_checks(&mut self) {
-        if !self.is_leader() || self.config.digest_version == 0 {
-            self.checks.schedule.pass = None;
+    /// Starts or continues a pass. A leader that is not ready for one drops it.
+    fn advance_pass(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        is_ready: bool,
+        availability: Availability<'_>,
+        entries: &mut OwnEntries,
+    ) {
+        if !consensus.is_leader() || local.config.digest_version == 0 {
+            self.schedule.pass = None;
             return;
         }
-        if self.checks.schedule.term != self.term() {
-            let rested_at = self.checks.schedule.rested_at;
-            self.checks.schedule = Schedule { term: self.term(), began_at: self.now, rested_at, ..Schedule::default() };
+        if self.schedule.term != consensus.term() {
+            let rested_at = self.schedule.rested_at;
+            self.schedule = Schedule { term: consensus.term(), began_at: local.now, rested_at, ..Schedule::default() };
         }
-        let running = self.checks.schedule.pass.take();
-        let ready = self.may_append_own_entry() && !self.cluster.incarnation.is_empty() && !self.is_held_back();
-        if !ready || !self.has_finished_repair(self.id) || !self.members_without_digests().is_empty() {
+        let running = self.schedule.pass.take();
+        if !is_ready {
             return;
         }
         // A request needs a pass that starts after it.
-        let requested_index = self.unanswered_request();
+        let requested_index = self.unanswered_request(local);
         let running = running.filter(|pass| pass.requested_index >= requested_index);
-        let Some(mut pass) = running.or_else(|| self.begin_pass(requested_index)) else { return };
-        self.settle_slice(&mut pass);
-        if pass.awaited.is_some() || !self.continue_pass(&mut pass) {
-            self.checks.schedule.pass = Some(pass);
+        let Some(mut pass) = running.or_else(|| self.begin_pass(local, requested_index, availability)) else { return };
+        self.settle_slice(local, &mut pass, availability);
+        if pass.awaited.is_some() || !self.continue_pass(local, &mut pass, entries) {
+            self.schedule.pass = Some(pass);
         }
     }
 
     /// The index of a request to verify that no finished pass satisfies, or 0.
-    fn unanswered_request(&self) -> u64 {
-        let Some(record) = &self.cluster.checks else { return 0 };
-        let covered = record.last.as_ref().map_or(0, |last| last.started_index).max(self.checks.schedule.covered_index);
+    fn unanswered_request(&self, local: &Local) -> u64 {
+        let Some(record) = &local.cluster.checks else { return 0 };
+        let covered = record.last.as_ref().map_or(0, |last| last.started_index).max(self.schedule.covered_index);
         Some(record.requested_index).filter(|index| *index > covered).unwrap_or(0)
     }
 
     /// Returns a new pass, if one is requested or due.
-    fn begin_pass(&mut self, requested_index: u64) -> Option<Pass> {
+    fn begin_pass(&mut self, local: &Local, requested_index: u64, availability: Availability<'_>) -> Option<Pass> {
         let mut pass = Pass { requested_index, next: Some(Vec::new()), ..Pass::default() };
-        for member in self.cluster.members() {
-            match self.available_start(member.id) {
+        for member in local.cluster.members() {
+            match availability(member.id) {
                 Ok(start) => drop(pass.starts.insert(member.id, start)),
                 Err(reason) => drop(pass.skipped.insert(member.id, reason.into())),
             }
         }
-        let schedule = &self.checks.schedule;
-        let interval = u64::try_from(self.config.verify_interval.as_micros()).unwrap_or(u64::MAX);
-        let is_time = interval > 0 && self.now >= schedule.began_at.saturating_add(interval).max(schedule.rested_at);
-        let changed = self.checks.changed_index > schedule.covered_index
+        let schedule = &self.schedule;
+        let interval = u64::try_from(local.config.verify_interval.as_micros()).unwrap_or(u64::MAX);
+        let is_time = interval > 0 && local.now >= schedule.began_at.saturating_add(interval).max(schedule.rested_at);
+        let changed = self.changed_index > schedule.covered_index
             || pass.starts.iter().any(|(id, start)| schedule.checked.get(id) != Some(start));
         // A lone member still has to clear the alarm after the others were removed.
-        let useful = pass.starts.len() > 1 || (pass.skipped.is_empty() && !differences(&self.cluster).is_empty());
+        let useful = pass.starts.len() > 1 || (pass.skipped.is_empty() && !differences(&local.cluster).is_empty());
         (requested_index != 0 || (is_time && changed && useful)).then(|| {
-            self.checks.schedule.began_at = self.now;
+            self.schedule.began_at = local.now;
             pass
         })
     }
 
     /// Evaluates the awaited slice, once every participant has replied or has been left out.
-    fn settle_slice(&mut self, pass: &mut Pass) {
+    fn settle_slice(&mut self, local: &Local, pass: &mut Pass, availability: Availability<'_>) {
         let Some(awaited) = pass.awaited.take() else { return };
-        let late = awaited.deadline.is_some_and(|deadline| self.now > deadline);
+        let late = awaited.deadline.is_some_and(|deadline| local.now > deadline);
         let silent: Vec<NodeId> = pass.participants().filter(|id| !awaited.digests.contains_key(id)).collect();
         for id in silent {
-            let reason = match self.available_start(id) {
+            let reason = match availability(id) {
                 Err(reason) => reason,
                 Ok(start) if pass.starts.get(&id) != Some(&start) => "it restarted",
                 Ok(_) if late => "it did not reply in time",
@@ -249,60 +273,75 @@ impl Core {
             pass.awaited = Some(awaited);
             return;
         }
-        let schedule = &mut self.checks.schedule;
+        let schedule = &mut self.schedule;
         if pass.requested_index == 0 {
             let cost = awaited.digests.values().map(|digest| digest.cost_us).max().unwrap_or(0);
             let rest = cost.saturating_add(ENTRY_COST_US).saturating_mul(REST_FACTOR).min(MAX_REST_US);
-            schedule.rested_at = schedule.rested_at.max(self.now.saturating_sub(BURST_US)).saturating_add(rest);
+            schedule.rested_at = schedule.rested_at.max(local.now.saturating_sub(BURST_US)).saturating_add(rest);
         }
-        pass.evaluate(self.id, awaited, differences(&self.cluster));
+        pass.evaluate(local.id, awaited, differences(&local.cluster));
     }
 
     /// Appends the pass's next entries. Returns true once it has ended.
-    fn continue_pass(&mut self, pass: &mut Pass) -> bool {
+    fn continue_pass(&mut self, local: &Local, pass: &mut Pass, entries: &mut OwnEntries) -> bool {
         let finer = pass.narrowing.as_ref().map(|narrowing| narrowing.cursor.clone());
         let hurries = finer.is_some() || pass.requested_index != 0;
-        let Some(cursor) = finer.or_else(|| pass.next.clone()) else { return self.finish_pass(pass) };
-        if pass.has_news && self.append_report(pass, None) {
+        let Some(cursor) = finer.or_else(|| pass.next.clone()) else { return self.finish_pass(local, pass, entries) };
+        if pass.has_news && append_report(local, pass, None, entries) {
             pass.has_news = false;
         }
-        let index = self.raw.raft.raft_log.last_index().saturating_add(1);
+        let index = entries.next_index();
         let started_index = if pass.started_index == 0 { index } else { pass.started_index };
         let slice = Slice { cursor, started_index, slices: pass.slices, permille: pass.permille };
-        let rested = self.now >= self.checks.schedule.rested_at;
-        if (hurries || rested) && self.append_own_entry(EntryKind::Slice, slice.encode_to_vec()) {
+        let rested = local.now >= self.schedule.rested_at;
+        if (hurries || rested) && entries.push(EntryKind::Slice, slice.encode_to_vec()) {
             pass.started_index = started_index;
             pass.awaited = Some(Awaited { index, deadline: None, digests: BTreeMap::new() });
         }
         false
     }
 
-    fn finish_pass(&mut self, pass: &Pass) -> bool {
+    fn finish_pass(&mut self, local: &Local, pass: &Pass, entries: &mut OwnEntries) -> bool {
         let result = PassResult {
             started_index: pass.started_index,
-            finished_index: self.raw.raft.raft_log.last_index().saturating_add(1),
-            time: (self.wall_us / 1000) as f64 / 1000.0,
+            finished_index: entries.next_index(),
+            time: (local.wall_us / 1000) as f64 / 1000.0,
             slices: pass.slices,
             compared: pass.participants().collect(),
             skipped: pass.skipped.clone(),
         };
-        if !self.append_report(pass, Some(result)) {
+        if !append_report(local, pass, Some(result), entries) {
             return false;
         }
         // A member that was left out needs another pass, unless that would end the same way.
         let is_done =
             |id: &NodeId| !pass.skipped.contains_key(id) || pass.failed.contains(id) || !pass.found.is_empty();
-        let schedule = &mut self.checks.schedule;
+        let schedule = &mut self.schedule;
         schedule.checked = pass.starts.iter().filter(|(id, _)| is_done(id)).map(|(id, start)| (*id, *start)).collect();
         schedule.covered_index = pass.started_index;
         true
     }
+}
 
-    fn append_report(&mut self, pass: &Pass, last: Option<PassResult>) -> bool {
-        let compared = last.as_ref().map_or(&[][..], |result| &result.compared);
-        let is_member = |id| self.cluster.member(id).is_some();
-        let differences = merged(&pass.found, differences(&self.cluster), compared, is_member);
-        let report = CheckRecord { requested_index: 0, last, differences };
-        self.append_own_entry(EntryKind::CheckReport, report.encode_to_vec())
+impl Core {
+    /// Records a member's digest of the awaited slice.
+    pub(super) fn collect_digest(&mut self, from: NodeId, digest: SliceDigest) {
+        if self.checks.record_digest(&self.local, from, digest) {
+            self.drive_checks();
+        }
+    }
+
+    /// Takes the next step of the comparison. Called on every tick, and for every digest.
+    pub(crate) fn drive_checks(&mut self) {
+        let is_ready = self.consensus.is_established_leader()
+            && !self.local.cluster.incarnation.is_empty()
+            && !self.program.is_held_back()
+            && self.repairs.has_finished_repair(&self.local, &self.consensus, &self.pipeline, self.local.id)
+            && members_without_digests(&self.local, &self.peers).is_empty();
+        let mut entries = self.own_entries();
+        let availability =
+            |id| available_start(&self.local, &self.consensus, &self.peers, &self.pipeline, &self.repairs, id);
+        self.checks.advance_pass(&self.local, &self.consensus, is_ready, &availability, &mut entries);
+        self.append_own(entries);
     }
 }

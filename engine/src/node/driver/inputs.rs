@@ -128,10 +128,7 @@ impl Driver {
             | Request::ChangeMembers(_)
             | Request::Leave
             | Request::TransferLeader(_)
-            | Request::SetVersion(_)
-            | Request::SetQuota(_)
-            | Request::Verify
-            | Request::Repair(_)
+            | Request::Admin(_)
             | Request::StepDown => self.options.config.conf_change_request_timeout,
             Request::Snapshot => Duration::from_secs(600),
             _ => self.options.config.request_timeout,

@@ -13,7 +13,7 @@ use crate::core::types::machine_version::{MachineVersion, MAX_KNOWN};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{
-    Attempt, InSession, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket, Timeout, MAX_CHANGES,
+    AdminCommand, Attempt, InSession, MemberChange, Query, Reply, Request, SnapshotInfo, Ticket, Timeout, MAX_CHANGES,
 };
 
 /// Largest answer to a call, in bytes. If `apply` returned more, the client is told that the result
@@ -396,14 +396,14 @@ fn request_to_wire(request: &Request) -> RequestWire {
             versions: versions.clone(),
             format: *format,
         }),
-        Request::SetVersion(number) => RequestWire::SetVersion(*number),
-        Request::SetQuota(bytes) => RequestWire::SetQuota(*bytes),
+        Request::Admin(AdminCommand::SetVersion(number)) => RequestWire::SetVersion(*number),
+        Request::Admin(AdminCommand::SetQuota(bytes)) => RequestWire::SetQuota(*bytes),
         Request::ChangeMembers(changes) => {
             RequestWire::ChangeMembers(ChangesWire { changes: changes.iter().map(change_to_wire).collect() })
         }
         Request::AcknowledgeReplacedStates => RequestWire::AcknowledgeReplacedStates(()),
-        Request::Verify => RequestWire::Verify(()),
-        Request::Repair(source) => RequestWire::Repair(*source),
+        Request::Admin(AdminCommand::Verify) => RequestWire::Verify(()),
+        Request::Admin(AdminCommand::Repair(source)) => RequestWire::Repair(*source),
         Request::Leave => RequestWire::Leave(()),
         Request::TransferLeader(to) => RequestWire::TransferLeader(to.unwrap_or(0)),
         Request::StepDown => RequestWire::StepDown(()),
@@ -450,14 +450,14 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
         RequestWire::Join(JoinWire { id, addr, directory, learner, versions, format }) => {
             Request::Join { id, addr, directory, learner, versions, format }
         }
-        RequestWire::SetVersion(number) => Request::SetVersion(number),
-        RequestWire::SetQuota(bytes) => Request::SetQuota(bytes),
+        RequestWire::SetVersion(number) => Request::Admin(AdminCommand::SetVersion(number)),
+        RequestWire::SetQuota(bytes) => Request::Admin(AdminCommand::SetQuota(bytes)),
         RequestWire::ChangeMembers(ChangesWire { changes }) => {
             Request::ChangeMembers(changes.into_iter().map(change_from_wire).collect::<Result<_>>()?)
         }
         RequestWire::AcknowledgeReplacedStates(()) => Request::AcknowledgeReplacedStates,
-        RequestWire::Verify(()) => Request::Verify,
-        RequestWire::Repair(source) => Request::Repair(source),
+        RequestWire::Verify(()) => Request::Admin(AdminCommand::Verify),
+        RequestWire::Repair(source) => Request::Admin(AdminCommand::Repair(source)),
         RequestWire::Leave(()) => Request::Leave,
         RequestWire::TransferLeader(to) => Request::TransferLeader((to != 0).then_some(to)),
         RequestWire::StepDown(()) => Request::StepDown,
@@ -637,11 +637,11 @@ pub(in crate::transport) mod tests {
                     let versions = numbers.iter().map(|number| MachineVersion { number: *number, hash: id, since: 0 });
                     Request::Join { id, addr, directory, learner, versions: versions.collect(), format: id as u32 }
                 }),
-            any::<u32>().prop_map(Request::SetVersion),
-            any::<u64>().prop_map(Request::SetQuota),
-            Just(Request::Verify),
+            any::<u32>().prop_map(AdminCommand::SetVersion).prop_map(Request::Admin),
+            any::<u64>().prop_map(AdminCommand::SetQuota).prop_map(Request::Admin),
+            Just(Request::Admin(AdminCommand::Verify)),
             Just(Request::AcknowledgeReplacedStates),
-            any::<u64>().prop_map(Request::Repair),
+            any::<u64>().prop_map(AdminCommand::Repair).prop_map(Request::Admin),
             prop::collection::vec(any_change(), 0..5).prop_map(Request::ChangeMembers),
             Just(Request::Leave),
             prop::option::of(1..u64::MAX).prop_map(Request::TransferLeader),

@@ -1,0 +1,156 @@
+//! Fails the requests that are overdue, with an error that says what each was waiting for.
+
+use super::{fate, Requests};
+use crate::apply::pipeline::ApplyPipeline;
+use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::machine_versions::founders_without_version;
+use crate::peers::table::PeerTable;
+use crate::replication::pending_writes::PendingWrites;
+use crate::requests::operation::Operation;
+use crate::requests::pending::{Pending, RequestState};
+use crate::types::error::{Committed, Error, ErrorCode};
+use crate::types::request::Token;
+use crate::Core;
+
+/// Returns how far to extend a join with the default deadline, if a leader is serving this node.
+fn still_served(local: &Local, consensus: &Consensus, peers: &PeerTable, pending: &Pending) -> Option<Micros> {
+    let Operation::BecomeMember { served_until } = pending.operation else { return None };
+    let leader = peers.info(consensus.leader_id())?;
+    let until = leader.at.saturating_add(local.patience_for_leader()).min(served_until);
+    until.checked_sub(local.now).filter(|more| *more > 0)
+}
+
+fn why_no_leader(local: &Local, consensus: &Consensus, peers: &PeerTable) -> String {
+    if let Some(why) = peers
+        .rivals(local, consensus)
+        .or_else(|| peers.awaited_founders(local, consensus))
+        .or_else(|| founders_without_version(local, peers))
+    {
+        return why;
+    }
+    if !local.cluster.members().is_empty() {
+        return "a majority of the voters must be running and able to reach each other".into();
+    }
+    format!(
+        "it does not belong to a cluster yet. Join one with a ticket (raft.join, or raftify_join in C), \
+         or add it through any member: raftify_cli member add ADDR {} {}. To bootstrap a new cluster, \
+         list the node in its own peers",
+        local.id, local.addr
+    )
+}
+
+/// Explains to the caller why a request missed its deadline.
+fn why_late(pending: &Pending, committed: Committed) -> &'static str {
+    if let Operation::Admin(command) = pending.operation {
+        if let Some(why) = command.why_late(committed) {
+            return why;
+        }
+    }
+    match (&pending.operation, committed) {
+        (Operation::Query(_), _) if pending.state == RequestState::AwaitingEffect => {
+            "this node's application received it, but has not replied"
+        }
+        (Operation::Read | Operation::Query(_), _) => {
+            "the leader has not confirmed it, or this node has not applied the confirmed index yet"
+        }
+        (Operation::Watch(_), _) => {
+            "this node's application has not replied, or has not reached the index that the caller last saw"
+        }
+        (Operation::Snapshot, _) => "the state machine has not produced it yet, or it is still being written",
+        (Operation::BecomeMember { .. }, _) => "this node is not a voter yet (or a learner, if it asked to be one)",
+        (Operation::Change(_), Committed::Yes) => {
+            "it is committed, and will complete automatically: a new voter stays a learner until it has caught up"
+        }
+        (_, Committed::Yes) => "it is committed, and not yet applied here",
+        (_, Committed::No) => "it was not sent to a leader",
+        (_, Committed::Unknown) => "it may or may not be committed",
+    }
+}
+
+impl Requests {
+    fn refuse_unsent_calls(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        is_call: impl Fn(Token) -> bool,
+    ) {
+        if self.led_at.saturating_add(local.grace()) > local.now {
+            return;
+        }
+        let waits = |pending: &Pending| {
+            pending.state == RequestState::Unsent
+                && !matches!(pending.operation, Operation::Snapshot | Operation::BecomeMember { .. })
+        };
+        let calls = self.pending.iter().filter(|(_, pending)| is_call(pending.token) && waits(pending));
+        let calls: Vec<u64> = calls.map(|(request, _)| request).collect();
+        for request in calls {
+            let message = format!("node {} has no leader; {}", local.id, why_no_leader(local, consensus, peers));
+            self.complete(request, Err(Error::not_done(ErrorCode::NoLeader, message)));
+        }
+    }
+
+    fn end_overdue(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        writes: &PendingWrites,
+        pipeline: &ApplyPipeline,
+        follows_log: bool,
+    ) {
+        while let Some(request) = self.deadlines.pop_expired(local.now) {
+            let Some(pending) = self.pending.get(request) else { continue };
+            if let Some(more) = still_served(local, consensus, peers, pending) {
+                self.deadlines.add(local.now, more, request);
+                continue;
+            }
+            if let Some(unchanged) = self.unchanged(local, pipeline, request, follows_log) {
+                self.end(request, Ok(unchanged));
+                continue;
+            }
+            let committed = fate(pending);
+            let leader = consensus.leader_id();
+            let never_sent = pending.state == RequestState::Unsent && committed == Committed::No;
+            let operation = match pending.operation {
+                Operation::Read => "the read",
+                Operation::Query(_) | Operation::Watch(_) => "the query",
+                Operation::Command(_) | Operation::InSession(..) | Operation::Once(_) => "the proposal",
+                Operation::OpenSession | Operation::CloseSession(_) => "the session",
+                Operation::Snapshot => "the snapshot",
+                Operation::Admin(command) => command.noun(),
+                _ => "the change",
+            };
+            let is_local = matches!(pending.operation, Operation::Snapshot | Operation::BecomeMember { .. });
+            let error = if never_sent && leader == 0 && !is_local {
+                let why = why_no_leader(local, consensus, peers);
+                Error::not_done(ErrorCode::NoLeader, format!("no leader was found in time for {operation}; {why}"))
+            } else {
+                let known = match never_sent && consensus.is_leader() && writes.hung() {
+                    true => "this node is the leader, and its disk is not responding",
+                    false => why_late(pending, committed),
+                };
+                Error::new(ErrorCode::Timeout, committed, format!("{operation} timed out: {known}"))
+            };
+            self.end(request, Err(error.with_leader(peers.leader_hint(local, consensus))));
+        }
+    }
+}
+
+impl Core {
+    /// Rejects client calls that have waited two election timeouts for a leader, since another node may know
+    /// one. Local callers have no other node to try, so they wait until their deadline.
+    pub fn refuse_calls_without_leader(&mut self, is_call: impl Fn(Token) -> bool) {
+        let follows_log = self.follows_log();
+        self.requests.refuse_watches(&self.local, follows_log, &is_call);
+        self.requests.refuse_unsent_calls(&self.local, &self.consensus, &self.peers, is_call);
+    }
+
+    /// Completes the requests whose deadline has passed.
+    pub fn expire(&mut self) {
+        let follows_log = self.follows_log();
+        self.requests.end_overdue(&self.local, &self.consensus, &self.peers, &self.writes, &self.pipeline, follows_log);
+    }
+}
