@@ -11,9 +11,9 @@ from locations import ROOT
 
 import raftify_ffi
 
-MAX_CORE_METHODS = 451
+MAX_CORE_METHODS = 141
 
-MAX_FILES_USING_RAW_NODE = 37
+MAX_FILES_USING_RAW_NODE = 1
 
 MAX_PRIVATE_ATTRIBUTE_USES = 340
 
@@ -147,8 +147,25 @@ def test_no_more_files_use_the_raft_rs_node():
     files = [file for file, code in rust_files().items() if uses_raw_node(code)]
     assert 0 < len(files) <= MAX_FILES_USING_RAW_NODE, (
         f"{len(files)} files use raft-rs's RawNode, and the limit is {MAX_FILES_USING_RAW_NODE}. Add a named method "
-        f"to the type that holds the RawNode, and call that instead: {', '.join(files)}"
+        f"to Consensus, and call that instead: {', '.join(files)}"
     )
+
+
+def test_features_get_neither_the_core_nor_a_mutable_local():
+    files = [file for file, code in rust_files().items() if re.search(r"&\s*(mut\s+)?Core\b|&\s*mut\s+Local\b", code)]
+    assert files == [], "Pass a feature only the parts that it needs, and let it return what Core must do."
+
+
+def test_few_rust_files_know_each_admin_command():
+    folders = [CORE, ROOT / "engine" / "src", ROOT / "capi" / "src", ROOT / "interop" / "src"]
+    files = (file for folder in folders for file in folder.rglob("*.rs") if not RUST_TEST_FILE.fullmatch(file.stem))
+    sources = {file.relative_to(ROOT).as_posix(): file.read_text(encoding="utf-8") for file in files}
+    assert {name for name, code in sources.items() if "SetQuota" in code and "SetQuota" in production_code(code)} == {
+        "capi/src/admin.rs",
+        "engine/core/src/admin.rs",
+        "engine/core/src/log_cache/entry_context.rs",
+        "engine/src/transport/rpc/codec.rs",
+    }, "Give AdminCommand or EntryKind a method, instead of matching one admin command elsewhere."
 
 
 @pytest.mark.xdist_group("design_limits")
