@@ -6,7 +6,7 @@ A batch of commands travels from the library's queue to its proposers as follows
    `Applier.put`.
 2. If the task is idle, `_begin` applies the batch eagerly, in the same event loop iteration (`_util/eager_step.py`).
    Otherwise the request is queued in `_requests` until `run` reaches it.
-3. `_apply_batch` calls `apply` for each command in order.
+3. `_apply_batch` gets the function `apply` from `Store.begin_batch`, and calls it for each command in order.
 4. Each result resolves its proposer's future, or is collected with its neighbours for their `propose_many` (`Run` in
    `_bridge/completions.py`). If `apply` raised, `_command_failed` passes the exception to the proposer.
 5. The batch is reported to the library as applied (`replies.py`).
@@ -43,7 +43,8 @@ from .._errors import ApplyError, Closed, Refused
 from .._ffi.logs import raft_log
 from .._ffi.pointer import Pointer
 from .._model.reentrancy import enter_store
-from .._model.store import StoreMethods, contiguous_bytes
+from .._model.store import contiguous_bytes
+from .._model.store_interface import Batch, Store
 from .._model.store_requests import (
     ENTRY,
     ApplyRequest,
@@ -52,10 +53,7 @@ from .._model.store_requests import (
     Request,
     RestoreRequest,
     SnapshotRequest,
-    commands_of,
-    positions_of,
     term_of,
-    with_places,
 )
 from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
@@ -84,7 +82,7 @@ class Applier:
         self,
         node: Pointer,
         node_id: int,
-        methods: StoreMethods,
+        store: Store,
         stop_on_error: bool,
         waiters: Waiters,
         *,
@@ -95,7 +93,7 @@ class Applier:
         spans: ApplySpans | None = None,
     ) -> None:
         self._node_id = node_id
-        self._methods = methods
+        self._store = store
         self._stop_on_error = stop_on_error
         #: The last log index at startup. Commands up to this index count as replayed.
         self._held_index = held_index
@@ -118,6 +116,8 @@ class Applier:
         self._turn = 0
         #: True until `apply` first suspends. After that, starting batches eagerly is not worthwhile.
         self._plain = True
+        #: Whether `apply` has ever returned an awaitable.
+        self._is_async = False
         self._stopping = False
         #: Whether commands are only applied if a snapshot waits for them.
         self._held = False
@@ -136,10 +136,10 @@ class Applier:
         self.told_index = 0
         self._size_failed = False
 
-        self._preparer = Preparer(node_id, methods, self._answers.wake_waiting, log)
+        self._preparer = Preparer(node_id, store, self._answers.wake_waiting, log)
         self.turns = Turns()
-        self.snapshots = Snapshotter(node, node_id, methods, self.turns, self._answers, log)
-        self._digester = Digester(node_id, methods.digest, self.turns, self._answers, log)
+        self.snapshots = Snapshotter(node, node_id, store, self.turns, self._answers, log)
+        self._digester = Digester(node_id, store.digests, self.turns, self._answers, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
         self.fault_told = False
@@ -183,7 +183,7 @@ class Applier:
             if self._step.run(self._apply_batch if type(request) is ApplyRequest else self._serve, request):
                 self._on_progress()
             elif self._step.half_way:
-                self._plain = not self.turns.busy or self._methods.apply_all is not None  # it suspends only at times
+                self._plain = not (self._is_async and self.turns.busy)
                 self._wake_up()
             else:
                 return False
@@ -286,10 +286,10 @@ class Applier:
 
     def _measure_state(self) -> None:
         """Records the size of the state for the next reply. If the store cannot tell it, the last size stays."""
-        if self._methods.state_size is None:
+        if self._store.quota is None:
             return
         try:
-            size = operator.index(self._methods.state_size())
+            size = operator.index(self._store.quota.state_size())
             if not 0 <= size < 1 << 64:
                 raise ValueError(f"the size must be a number of bytes, not {size}")
         except Exception as error:
@@ -311,18 +311,13 @@ class Applier:
         request, count, data, version, _, format = batch
         del batch  # a saved exception keeps this frame's variables alive; see the `finally` below
         table = data[: count * ENTRY.size]
-        methods, turns, monotonic = self._methods, self.turns, time.monotonic
+        store, turns, monotonic = self._store, self.turns, time.monotonic
         begun = monotonic()
-        if methods.apply_all is not None:
-            apply = await turns.call(methods.apply_all, commands_of(table, data, self._held_index, version, format))
-        elif methods.begin_batch is not None:
-            apply = methods.begin_batch(positions_of(table), version, format)
-        elif methods.wants_applied:
-            apply = with_places(methods.apply, table, self._held_index, version, format)
-        else:
-            apply = methods.apply
+        apply: Any = store.begin_batch(Batch(table, data, version, format, self._held_index))
+        if not callable(apply):
+            apply = await turns.wait_for(apply)
         if self._spans is not None:
-            apply = self._spans.around(apply, table, None if methods.apply_all is None else begun)
+            apply = self._spans.around(apply, table, monotonic() - begun)
         #: The outcomes that the library asked for.
         outcomes: list[bytes] = []
         token = 0
@@ -341,7 +336,7 @@ class Applier:
                         and (type(result) is CoroutineType or inspect.isawaitable(result))
                     ):
                         # Update these for any code that runs while `apply` is suspended.
-                        turns.busy, self.told_index = True, index - 1
+                        turns.busy, self.told_index, self._is_async = True, index - 1, True
                         result = await result
                         if turns.readers or self._stopping:
                             limit = 0
@@ -393,12 +388,12 @@ class Applier:
             run.tell()
             # An exception raised here may be saved for its proposer, and its traceback keeps this frame alive. Release
             # the payloads.
-            data = table = b""
+            data = table = apply = b""
         self._durations.observe(monotonic() - begun)
-        if methods.state_size is not None:
+        if store.quota is not None:
             self._measure_state()
         soon = count == 1 and token and not outcomes and self._step.going_on
-        if methods.watched is not None and (changed := methods.watched.changed_by(count)) is not None:
+        if store.watched is not None and (changed := store.watched.changed_by(count)) is not None:
             outcomes.insert(0, OUTCOME.pack(0, 0, len(changed)) + changed)
         (self._answers.applied_soon if soon else self._answers.applied)(request, b"".join(outcomes))
 
@@ -410,10 +405,10 @@ class Applier:
         """
         request, _, _, version, index, format = batch
         outcomes = b""
-        if self._methods.upgrade is not None and version:
+        if version:
             self.turns.busy = True
             try:
-                await self._methods.upgrade(version, index, format)
+                await self._store.upgrade(version, index, format)
             except Exception as error:
                 if is_of_this_node(error):
                     self._machine_failed(request, index, "upgrade", error)
@@ -507,8 +502,8 @@ class Applier:
         """Stops the applier after the current entry. Queued requests are dropped; their entries remain in the log."""
         self._stopping = True
         self._requests.clear()
-        if self._methods.interrupt is not None:
-            self._methods.interrupt()
+        if self._store.prepare_step is not None:
+            self._store.prepare_step.interrupt()
         if self.turns.threads is not None:
             self.turns.threads.stop()
         self._wake_up()

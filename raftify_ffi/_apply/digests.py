@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
 from typing import Any
 
 from .._ffi.library import ffi
 from .._model.digests import DigestPart, StateDigest
+from .._model.store_interface import Digests
 from .._model.store_requests import DigestRequest
+from .load import LoadMeter
 from .replies import Answers, text_of
 from .scheduler import Turns
 
@@ -18,24 +19,25 @@ class Digester:
     """Serves the library's digest requests for one store. The applier's task awaits `serve`."""
 
     def __init__(
-        self, node_id: int, digest: Callable[[bytes], Any] | None, turns: Turns, answers: Answers, log: logging.Logger
+        self, node_id: int, digests: Digests | None, turns: Turns, answers: Answers, log: logging.Logger
     ) -> None:
         self._node_id = node_id
-        self._digest = digest
+        self._digests = digests
         self._turns = turns
         self._answers = answers
         self._log = log
+        self._load = LoadMeter()
         #: The latest failure that was logged. A broken digest fails in every pass.
         self._logged = ""
 
     async def serve(self, request: DigestRequest) -> None:
         """Hashes the slice. If the store raises, this node is left out of the pass and keeps running."""
-        assert self._digest is not None
+        assert self._digests is not None
         began = time.monotonic()
         # The native struct points into these buffers.
         buffers: list[Any] = []
         try:
-            digest = _as_digest(await self._turns.call(self._digest, request.cursor))
+            digest = _as_digest(await self._turns.call(self._digests.digest, request.cursor))
             native = _native(digest, time.monotonic() - began, buffers)
         except Exception as error:
             failure = text_of(error)
@@ -47,6 +49,8 @@ class Digester:
                 )  # fmt: skip
             native = ffi.new("raftify_digest *", {"seconds": time.monotonic() - began})
             native.failure, native.failure_len = _pinned("char[]", _utf8(failure), buffers)
+        # The leader rests in proportion to the highest reported cost, unless the check was requested.
+        native.seconds *= self._load.slowdown(request.at, began)
         self._answers.digest_done(request.request, native)
 
 

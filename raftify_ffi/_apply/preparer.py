@@ -11,7 +11,7 @@ from typing import Final
 from .._errors import Refused
 from .._ffi.library import lib
 from .._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
-from .._model.store import StoreMethods
+from .._model.store_interface import Store
 from .._model.store_requests import PrepareRequest
 from .replies import text_of
 
@@ -28,9 +28,9 @@ _HOLDS: Final = {WAIT: _VERDICT.pack(lib.RAFTIFY_VERDICT_WAIT, 0), FULL: _VERDIC
 class Preparer:
     """Calls the methods of one store that belong to the prepare step. Used on the applier's task only."""
 
-    def __init__(self, node_id: int, methods: StoreMethods, wake: Callable[[], None], log: logging.Logger) -> None:
+    def __init__(self, node_id: int, store: Store, wake: Callable[[], None], log: logging.Logger) -> None:
         self._node_id = node_id
-        self._methods = methods
+        self._store = store
         self._wake = wake
         self._log = log
         #: Whether the store may hold uncommitted work.
@@ -45,28 +45,28 @@ class Preparer:
         time_us, waiting, format, full = _HEADER.unpack_from(request.data)
         proposals = _proposals_of(request)
         verdicts: Sequence[Verdict]
-        if self._methods.prepare is None:
+        if (step := self._store.prepare_step) is None:
             verdicts = [command if not full or self._frees_space(command) else FULL for command, _ in proposals]
         else:
             self._dirty = True
             version = request.version or 1
             batch = PrepareBatch(proposals, time_us / 1e6, version, format, bool(full), waiting, self._wake)
-            result = self._methods.prepare(batch)
+            result = step.prepare(batch)
             verdicts = result if isinstance(result, (list, Sequence)) else await result  # `list` is the fast check
         return b"".join([_pack(verdict, command) for verdict, (command, _) in zip(verdicts, proposals, strict=True)])
 
     async def discard(self) -> None:
         """Has the store drop its uncommitted work, if it may have any."""
-        dirty, self._dirty = self._dirty, False
-        if dirty and self._methods.discard is not None and inspect.isawaitable(result := self._methods.discard()):
+        step, dirty, self._dirty = self._store.prepare_step, self._dirty, False
+        if dirty and step is not None and inspect.isawaitable(result := step.discard()):
             await result
 
     def _frees_space(self, command: bytes) -> bool:
-        frees_space, reserved = self._methods.frees_space, self._methods.reserved_prefix
+        quota, reserved = self._store.quota, self._store.reserved_prefix
         if reserved and command.startswith(reserved):
             return True
         try:
-            return frees_space is not None and bool(frees_space(command))
+            return quota is not None and bool(quota.frees_space(command))
         except Exception as error:
             # A malformed command from a client must neither stop the leader nor flood its log.
             if not self._logged_failure:

@@ -35,7 +35,7 @@ class Queries:
     """Answers the queries of one node. Used on the home loop only."""
 
     def __init__(
-        self, node: Pointer, node_id: int, query: Callable[..., Any] | None, applier: Applier, log: logging.Logger
+        self, node: Pointer, node_id: int, query: Callable[..., Any], applier: Applier, log: logging.Logger
     ) -> None:
         self._node = node
         self._node_id = node_id
@@ -77,7 +77,6 @@ class Queries:
                 self._begin(*self._waiting.popleft())
 
     def _begin(self, token: int, data: bytes) -> None:
-        assert self._query is not None
         threads, query = self._applier.turns.threads, self._query
         try:
             if threads is None:

@@ -13,7 +13,7 @@ import asyncio
 import inspect
 import time
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -94,8 +94,10 @@ class Turns:
     async def call(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """Calls a sync or async store method. `busy` is set while the method is suspended."""
         result = method(*arguments)
-        if not inspect.isawaitable(result):
-            return result
+        return await self.wait_for(result) if inspect.isawaitable(result) else result
+
+    async def wait_for(self, result: Awaitable[Any]) -> Any:
+        """Awaits the result of a store method, with `busy` set."""
         self.busy = True
         try:
             return await result

@@ -107,15 +107,6 @@ def _read_at(node: Pointer, request: int, offset: int, buffer: Any) -> int:
     return int(count[0])
 
 
-async def read_all(node: Pointer, request: int) -> bytes:
-    """Returns the whole snapshot, for `restore`."""
-
-    def body() -> bytes:
-        return b"".join(Reader(node, request))
-
-    return await in_thread(body)
-
-
 class Reader:
     """The iterator passed to `restore_chunks`. It yields the snapshot in checksum-verified chunks, supports both
     sync and async iteration, and is valid only during that call.

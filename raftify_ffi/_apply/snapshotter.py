@@ -12,7 +12,7 @@ import traceback
 
 from .._errors import RaftError
 from .._ffi.pointer import Pointer
-from .._model.store import StoreMethods
+from .._model.store_interface import Store
 from .._model.store_requests import RestoreRequest, SnapshotRequest
 from .._util.restore_memory import release_free_memory, reserve
 from . import snapshot_io
@@ -25,11 +25,11 @@ class Snapshotter:
     """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
     def __init__(
-        self, node: Pointer, node_id: int, methods: StoreMethods, turns: Turns, answers: Answers, log: logging.Logger
+        self, node: Pointer, node_id: int, store: Store, turns: Turns, answers: Answers, log: logging.Logger
     ) -> None:
         self._node = node
         self._node_id = node_id
-        self._methods = methods
+        self._store = store
         self._turns = turns
         self._answers = answers
         self._log = log
@@ -44,10 +44,9 @@ class Snapshotter:
         propagate.
         """
         try:
-            if self._methods.reached is not None:
-                self._methods.reached(request.at)
+            self._store.reached(request.at)
             with self._notice.during_pause():
-                chunks = snapshot_io.captured(await self._turns.call(self._methods.snapshot))
+                chunks = snapshot_io.captured(await self._turns.call(self._store.snapshot))
         except BaseException as error:
             self._done(request, error)
             if isinstance(error, Exception) or _is_of_the_store(error):
@@ -89,22 +88,14 @@ class Snapshotter:
         """Replaces the store's state. Exceptions from the store propagate."""
         try:
             with self._notice.during_pause(), reserve():
-                await self._restore(request)
+                await self._turns.call(self._store.restore_chunks, snapshot_io.Reader(self._node, request.request))
+                self._store.reached(request.at)
         except MemoryError as error:
             traceback.clear_frames(error.__traceback__)  # they hold the partly restored state
             raise MemoryError(
                 "the snapshot does not fit in the memory of this process; raise its memory limit and restart the node"
             ) from error
         release_free_memory()
-
-    async def _restore(self, request: RestoreRequest) -> None:
-        methods, call = self._methods, self._turns.call
-        if methods.restore_chunks is not None:
-            await call(methods.restore_chunks, snapshot_io.Reader(self._node, request.request))
-        else:
-            await call(methods.restore, await snapshot_io.read_all(self._node, request.request))
-        if methods.reached is not None:
-            methods.reached(request.at)
 
     def stop(self) -> None:
         """Cancels the snapshot writes in progress."""

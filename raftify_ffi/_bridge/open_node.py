@@ -17,7 +17,7 @@ from .._model.paths import expand_path
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.quota import default_quota
-from .._model.store import StoreMethods
+from .._model.store_interface import Store
 from .stored_kind import check_directory
 
 
@@ -45,7 +45,7 @@ class Opening:
         peers: Mapping[int, str] | None,
         applied_index: int | None,
         log_level: str,
-        methods: StoreMethods,
+        store: Store,
         code_settings: Mapping[str, object],
     ) -> None:
         self._code_settings = code_settings
@@ -57,16 +57,7 @@ class Opening:
         self._peers = peers
         self._applied_index = applied_index
         self._log_level = log_level
-        self._versions = ",".join(f"{number}:{hash}" if hash else str(number) for number, hash in methods.versions)
-        self._activates = methods.activates
-        self._format, self._activates_format = methods.format, methods.activates_format
-        self._requested_format = methods.requested_format
-        self._store_kind = methods.kind
-        self._reserved_prefix = methods.reserved_prefix
-        self._prepare = "always" if methods.prepare else "quota" if methods.state_size else "never"
-        self._in_memory = methods.in_memory
-        self._answers_queries = methods.query is not None
-        self._digest_version = 0 if methods.digest is None else methods.digest_version
+        self._store = store
         #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
         self._lock = threading.RLock()
         self._abandoned = False
@@ -82,27 +73,30 @@ class Opening:
             self._back.set()
 
     def _open(self) -> Any:
+        store = self._store
+        prepare = "always" if store.prepare_step else "quota" if store.quota else "never"
         settings = {
             **self._config.settings(),
             **self._code_settings,
             "log_level": self._log_level,
-            "answers_queries": self._answers_queries,
-            "digest_version": self._digest_version,
+            "answers_queries": store.answers_queries,
+            "digest_version": 0 if store.digests is None else store.digests.digest_version,
             "language": language(),
-            "store_kind": self._store_kind,
-            "format": self._format,
-            "activate_format": self._activates_format,
-            "prepare": self._prepare if self._format >= PREPARE_FORMAT else "never",
-            "reserved_prefix": self._reserved_prefix.hex(),
+            "store_kind": store.kind,
+            "format": store.format,
+            "activate_format": store.activates_format,
+            "prepare": prepare if store.format >= PREPARE_FORMAT else "never",
+            "reserved_prefix": store.reserved_prefix.hex(),
         }
-        if self._in_memory and "state_quota" not in settings:
+        if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
             settings["state_quota"], settings["enforce_state_quota"] = default_quota(), False
-        if self._requested_format is not None and self._requested_format < self._format:
-            settings["requested_format"] = self._requested_format
+        if store.requested_format is not None and store.requested_format < store.format:
+            settings["requested_format"] = store.requested_format
         if self._applied_index is not None:
             settings["applied_index"] = self._applied_index
-        if self._versions:
-            settings["versions"], settings["activate_versions"] = self._versions, self._activates
+        if store.supported_versions:
+            versions = (f"{number}:{hash}" if hash else str(number) for number, hash in store.supported_versions)
+            settings["versions"], settings["activate_versions"] = ",".join(versions), store.activates_versions
         if learners := learners_of(self._peers or {}):
             settings["initial_learners"] = ",".join(map(str, learners))
         if "log_dir" in settings:
@@ -110,7 +104,7 @@ class Opening:
             with contextlib.suppress(OSError):  # without a working directory, the engine reports the error
                 self.directory = os.path.abspath(f"{settings['log_dir']}/node-{self._node_id}")
         if self.directory is not None:
-            check_directory(Path(self.directory), self._store_kind)
+            check_directory(Path(self.directory), store.kind)
         config = NativeConfig(settings)
         addr = self._addr.encode()
         pairs = [(node_id, str(peer).encode()) for node_id, peer in (self._peers or {}).items()]

@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
-from .store import Applied, placed
+from .store import Applied
 
 #: The fields of a `raftify_entry` that every `apply` needs: index, offset, len, wanted, token.
 ENTRY: Final = struct.Struct("=Q16xQIIQ")
 #: The fields of a `raftify_entry` that an `Applied` needs: index, term, time_us.
-_ENTRY_POSITION: Final = struct.Struct("=QQQ24x")
-#: Iterates over these fields for each entry of a table.
-positions_of: Final = _ENTRY_POSITION.iter_unpack
+ENTRY_POSITION: Final = struct.Struct("=QQQ24x")
+#: All its fields.
+_WHOLE_ENTRY: Final = struct.Struct("=QQQQIIQ")
 
 
 class ApplyRequest(NamedTuple):
@@ -70,36 +70,18 @@ class DigestRequest(NamedTuple):
 Request = ApplyRequest | PrepareRequest | SnapshotRequest | RestoreRequest | DigestRequest
 
 
-def with_places(
-    apply: Callable[..., Any], table: bytes, held_index: int, version: int, format: int
-) -> Callable[[bytes], Any]:
-    """Returns a function that calls `apply` with a command and its `Applied`. Call it once for each entry of the table,
-    in order. Entries up to `held_index` count as replayed.
-    """
-    places = _places(table, held_index, version, format)
-    return lambda command: apply(command, next(places))
-
-
-def commands_of(table: bytes, data: bytes, held_index: int, version: int, format: int) -> list[tuple[bytes, Applied]]:
-    """Returns the commands of this table with their `Applied`. `data` has their payloads."""
-    payloads = (data[offset : offset + size] for _, offset, size, _, _ in ENTRY.iter_unpack(table))
-    return list(zip(payloads, _places(table, held_index, version, format), strict=True))
-
-
-def _places(table: bytes, held_index: int, version: int, format: int) -> Iterator[Applied]:
-    if _ENTRY_POSITION.unpack_from(table)[0] > held_index:
-        # Equivalent to `Applied(…)`, but saves one call.
-        new, kind = tuple.__new__, placed(version, False, format)
-        return (new(kind, (index, term, time_us / 1e6)) for index, term, time_us in _ENTRY_POSITION.iter_unpack(table))
-    return (
-        placed(version, index <= held_index, format)(index, term, time_us / 1e6)
-        for index, term, time_us in _ENTRY_POSITION.iter_unpack(table)
-    )
+def table_of(commands: Iterable[tuple[bytes, Applied]]) -> bytes:
+    """Returns the table for commands whose payloads are concatenated in a separate buffer."""
+    rows, offset = [], 0
+    for command, (index, term, time) in commands:
+        rows.append(_WHOLE_ENTRY.pack(index, term, round(time * 1e6), offset, len(command), 0, 0))
+        offset += len(command)
+    return b"".join(rows)
 
 
 def term_of(index: int, table: bytes) -> int | None:
     """Returns the term of the entry with this index in the table, or None if the table does not
     have it."""
-    rows = range(len(table) // _ENTRY_POSITION.size)
-    at = bisect_left(rows, index, key=lambda row: _ENTRY_POSITION.unpack_from(table, row * _ENTRY_POSITION.size)[0])
-    return int(_ENTRY_POSITION.unpack_from(table, at * _ENTRY_POSITION.size)[1]) if at < len(rows) else None
+    rows = range(len(table) // ENTRY_POSITION.size)
+    at = bisect_left(rows, index, key=lambda row: ENTRY_POSITION.unpack_from(table, row * ENTRY_POSITION.size)[0])
+    return int(ENTRY_POSITION.unpack_from(table, at * ENTRY_POSITION.size)[1]) if at < len(rows) else None

@@ -18,7 +18,6 @@ import json
 import time
 import warnings
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
 from .._apply.applier import Applier
@@ -39,9 +38,10 @@ from .._model.events import event_from_json
 from .._model.native_config import checked
 from .._model.reentrancy import as_store
 from .._model.status import Role
-from .._model.store import StoreMethods
+from .._model.store_interface import Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.machine import Machine
+from .._replicated.state_id import repair_index_of
 from .._telemetry.tracing import ApplySpans
 from .._util.cancel_scope import shielded
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
@@ -72,14 +72,14 @@ class RunningNode(NodeCalls):
         self,
         node_id: int,
         addr: str,
-        methods: StoreMethods,
+        store: Store,
         config: Config,
         peers: Mapping[int, str] | None,
         logger: object = None,
         machine: Machine | None = None,
     ) -> None:
         super().__init__(node_id, addr, config.request_timeout)
-        self._methods = methods
+        self._store = store
         self._config = config
         self._peers = peers
         #: The state machine of a `Replicated` class, and the checks of its code.
@@ -175,13 +175,13 @@ class RunningNode(NodeCalls):
             self._peers,
             applied_index,
             self._level,
-            self._methods,
+            self._store,
             code_settings,
         )
         try:
             raw = await bridge.open(opening)
         except StateDiverged as error:
-            if self._rebuilt or not (rebuild := await Rebuild.begin(self._methods, opening.directory, error.index)):
+            if self._rebuilt or not (rebuild := await Rebuild.begin(self._store, opening.directory, error.index)):
                 raise
             self._rebuilt = rebuild
             self._loggers["raft"].error(f"{self.name} {rebuild}", extra={"node_id": self.node_id, "term": None})
@@ -207,10 +207,9 @@ class RunningNode(NodeCalls):
 
     async def _applied_index(self) -> int | None:
         """Returns the applied index of a durable store, or None for a store that starts empty."""
-        method = self._methods.applied_index
-        if method is None:
+        if not self._store.is_durable:
             return None
-        return int(checked("store.applied_index()", "count", await as_store(method)))
+        return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 
     def _started(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
@@ -255,7 +254,7 @@ class RunningNode(NodeCalls):
         self.applier = Applier(
             pointer,
             self.node_id,
-            self._methods,
+            self._store,
             self._config.on_apply_error == "stop",
             self.bridge.waiters,
             held_index=json.loads(self._status_text()).get("held_index", 0),
@@ -264,21 +263,18 @@ class RunningNode(NodeCalls):
             durations=self.measures.apply,
             spans=self.spans,
         )
-        if self._methods.query_on_thread:
+        if self._store.queries_on_thread:
             patience, turns = self._config._hung_program(), self.applier.turns
             turns.read_on(QueryThreads(self.node_id, patience, turns, self._loggers["raft"]))
-        query = self._methods.query
-        if self._machine is not None and query is not None:
-            query = partial(query, repair_index=self._repair_index)
-        self._queries = Queries(pointer, self.node_id, query, self.applier, self._loggers["raft"])
+        if self._machine is not None:
+            self._machine.repair_index = self._repair_index
+        self._queries = Queries(pointer, self.node_id, self._store.query, self.applier, self._loggers["raft"])
         self._applier_task = self.applier.start(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
 
     def _repair_index(self) -> int:
         """Returns the `repair_index` of the state's id. May be called from any thread."""
-        facts = json.loads(self._status_text())
-        replaced = facts.get("verification", {}).get("replaced_states", ())
-        return max(int(one["index"]) for one in (facts.get("repair", {"index": 0}), *replaced))
+        return repair_index_of(self._status_text())
 
     def report_state_size(self) -> None:
         """Tells the engine about a change of the state's size that no command has caused."""
@@ -347,14 +343,14 @@ class RunningNode(NodeCalls):
             return
         if kind == _EVENT_APPLY:
             # The record ends with the format if the store supports more than one.
-            format = int.from_bytes(data[-4:], "little") if self._methods.format > 1 else 1
+            format = int.from_bytes(data[-4:], "little") if self._store.format > 1 else 1
             applier.put(ApplyRequest(token, count, data, version, index, format), self.bridge.turn)
         elif kind == _EVENT_PREPARE:
             applier.put(PrepareRequest(token, count, data, version, time.monotonic()), self.bridge.turn)
         elif kind == _EVENT_QUERY:
             assert self._queries is not None
-            if count and self._methods.watched is not None:
-                self._methods.watched.add(token, data)
+            if count and self._store.watched is not None:
+                self._store.watched.add(token, data)
             self._queries.put(token, data)
         elif kind == _EVENT_NOTICE:
             self.events.publish(event_from_json(data))
@@ -491,8 +487,7 @@ class RunningNode(NodeCalls):
             else:
                 self._ready.set_exception(error or self._closed_while_it_started())
         try:
-            if self._methods.closed is not None:
-                await self._methods.closed()
+            await self._store.close()
         finally:
             try:
                 await self.bridge.leave(self, lambda: self.ended.set(error))

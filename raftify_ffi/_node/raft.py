@@ -154,7 +154,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             raise InvalidArgument(f"node {self._node_id} {what}")
         limit = seconds(timeout, None)
         node = RunningNode(
-            self._node_id, self._raft_addr, self._methods, self._config, self._peers, self._logger, self._machine
+            self._node_id, self._raft_addr, self._node_store, self._config, self._peers, self._logger, self._machine
         )
         self._running = node
         proposing = ("propose", "propose_many", "_propose_once")

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar, cast
 
+from .._apply.byte_store import inspect_store
 from .._client.abandoned_batches import AbandonedBatches
 from .._errors import (
     Closed,
@@ -18,7 +19,6 @@ from .._model.address import checked_address, checked_node_id
 from .._model.config import Config
 from .._model.peers import checked_peers, learners_of
 from .._model.status import Role, Status
-from .._model.store import inspect_store
 from .._model.ticket import ClusterJoinTicket
 from .._replicated.machine import machine_of
 from .initial_state import first_state
@@ -55,7 +55,8 @@ class RaftBase(Generic[S]):
         self._store = store
         #: The machine that keeps the state if the store derives from `Replicated`.
         self._machine = machine_of(store)
-        self._methods = inspect_store(store) if self._machine is None else self._machine.methods()
+        #: The store as the node calls it.
+        self._node_store = self._machine or inspect_store(store)
         self._peers = checked_peers(peers if peers is not None else self._config.initial_peers)
         if self._peers and node_id in self._peers and len(learners_of(self._peers)) == len(self._peers):
             raise InvalidConfig(

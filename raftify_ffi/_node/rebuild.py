@@ -12,7 +12,7 @@ from pathlib import Path
 from .._apply.faults import LocalFault
 from .._errors import RaftError, StateDiverged
 from .._ffi.log_inspection import inspect
-from .._model.store import StoreMethods
+from .._model.store_interface import Store
 from .._util.threads import in_thread
 
 
@@ -23,16 +23,16 @@ class Rebuild:
     backup: Path
 
     @classmethod
-    async def begin(cls, methods: StoreMethods, directory: str | None, index: int | None) -> Rebuild | None:
+    async def begin(cls, store: Store, directory: str | None, index: int | None) -> Rebuild | None:
         """Saves and empties the store, or returns None if it must stay as it is."""
-        if methods.reset_diverged is None or directory is None or index is None:
+        if store.reset_diverged is None or directory is None or index is None:
             return None
         report = await in_thread(lambda: inspect(directory, index, 1))
         if report["snapshot"] is not None and report["snapshot"]["index"] >= index:
             return None  # the snapshot has diverged too
         backup = Path(directory, "backups", f"diverged-at-{index}.db")
         found = [one["data"] for one in report["entries"] if (one["index"], one["kind"]) == (index, "command")]
-        return cls(index, backup) if found and await methods.reset_diverged(bytes.fromhex(found[0]), backup) else None
+        return cls(index, backup) if found and await store.reset_diverged(bytes.fromhex(found[0]), backup) else None
 
     def __str__(self) -> str:
         return f"diverged at index {self.index}, so it rebuilds its state; its earlier state is in {self.backup}"

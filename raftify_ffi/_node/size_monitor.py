@@ -35,7 +35,7 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
     read_at = warned_at = -_WARNING_INTERVAL_S
     is_fast = is_full = False
     written, written_at = size.written, saved_at
-    size.set_limit(_limit(raft))
+    _read_quota(raft, size)
     while True:
         await size.changed.wait()
         await asyncio.sleep(_FAST_PAUSE_S if is_fast else _SLOW_PAUSE_S)
@@ -57,11 +57,11 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
             is_fast = False
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
-            size.set_limit(_limit(raft))
+            _read_quota(raft, size)
         if (limit := size.limit) is None:
             continue
         estimate = size.estimate()
-        is_full = estimate >= limit - 1
+        is_full = size.is_enforced and estimate >= limit - 1
         if estimate >= limit * WARNING_FRACTION and now - warned_at >= _WARNING_INTERVAL_S:
             quota = raft.status.quota
             if quota is not None and (text := quota_warning(estimate, quota.limit, quota.enforced, raft.addr)):
@@ -69,6 +69,6 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
                 raft_log.warning("node %d: %s", raft.node_id, text, extra={"node_id": raft.node_id, "term": None})
 
 
-def _limit(raft: Raft[Any]) -> int | None:
+def _read_quota(raft: Raft[Any], size: StateSize) -> None:
     quota = raft.status.quota
-    return None if quota is None else quota.limit
+    size.set_limit(None if quota is None else quota.limit, quota is not None and quota.enforced)

@@ -1,4 +1,4 @@
-"""The store for a state machine written as a class. Like any other store, it implements the bytes interface.
+"""The store for a state machine written as a class.
 
 The log begins with an initial state, which the first leader proposes (`_node/initial_state.py`). The first one in the
 log wins, whichever node wrote it, and later ones are ignored. All nodes therefore start from the same result of
@@ -12,10 +12,8 @@ actual version, which is still the old one if the upgrade failed.
 from __future__ import annotations
 
 import asyncio
-import gc
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
-from functools import partial
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -26,9 +24,10 @@ from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_
 from .._ffi.logs import raft_log
 from .._model.call_format import EncodedCall, is_call, read_call
 from .._model.digests import StateDigest
-from .._model.store import Applied, StoreMethods, placed
+from .._model.store import Applied, placed
+from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._model.store_kind import CLASS_PREFIX
-from .._util.collector import collections_paused
+from .._util.collector import without_collections
 from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
@@ -57,16 +56,22 @@ from .watch_index import Watched
 _YIELD_INTERVAL_S: Final = 0.004
 #: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
 _MAX_COPY_BYTES: Final = 4096
-#: A restore of this size ends with a full garbage collection.
-_COLLECT_AFTER_BYTES: Final = 4 << 20
 #: The maximum number of versions that a node can announce.
 _MAX_VERSIONS: Final = 64
 
 
-class Machine:
+class Machine(Store, Digests, Quota):
     """Holds the state object of the active version. The object is only replaced when another version is activated; a
     restore sets its fields in place.
     """
+
+    format = NEWEST_FORMAT
+    activates_format = False
+    reserved_prefix = INTERNAL_PREFIX
+    queries_on_thread = True
+    digest_version = DIGEST_VERSION
+    in_memory = True
+    watched: Watched
 
     def __init__(self, state: Replicated) -> None:
         #: The interfaces of all versions: as callers see them, and in the library format of the last command.
@@ -99,12 +104,17 @@ class Machine:
         state.__dict__[RESERVED_ATTRIBUTE] = self._moment
         share(self._moment, state)
         self._attributes = len(state.__dict__)
-        self._watched = Watched(self, self._moment)
+        self.kind = f"{CLASS_PREFIX}{self.interface.name}"
+        hashes = tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items())
+        self.supported_versions = hashes[-_MAX_VERSIONS:]
+        self.activates_versions = type(state).__raftify__.activate == "auto"
+        self.requested_format = requested_format(type(state))
+        self.digests = self.quota = self
+        self.watched = Watched(self, self._moment)
+        #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
+        self.repair_index: Callable[[], int] = int
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
-        #: The current batch: the index, term and time of its remaining commands, and what they have in common.
-        self._positions: Iterator[tuple[int, int, float]] = iter(())
-        self._ticks_per_second, self._batch_version, self._batch_format = 1.0, 1, 1
         #: The command signatures, by the prefix of their encoded calls. Empty until there is a state.
         self._beginnings: dict[bytes, Signature] = {}
         #: The offset of the command's name in that prefix.
@@ -154,32 +164,14 @@ class Machine:
             if one.declared is signature.declared:
                 self._on_replay(command_name(part.kind if part else self.interface.name, name), index)
 
-    def methods(self) -> StoreMethods:
-        return StoreMethods(
-            apply=self.apply,
-            wants_applied=True,
-            begin_batch=self.begin_batch,
-            snapshot=self.snapshot,
-            restore=self.restore,
-            restore_chunks=self.restore_chunks,
-            applied_index=None,
-            versions=tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items())[-_MAX_VERSIONS:],
-            activates=type(self._own).__raftify__.activate == "auto",
-            upgrade=self.upgrade,
-            query=partial(answer_query, self),
-            query_on_thread=True,
-            watched=self._watched,
-            digest=self.digest,
-            digest_version=DIGEST_VERSION,
-            kind=f"{CLASS_PREFIX}{self.interface.name}",
-            format=NEWEST_FORMAT,
-            requested_format=requested_format(type(self._own)),
-            activates_format=False,
-            reserved_prefix=INTERNAL_PREFIX,
-            state_size=self.size.estimate,
-            frees_space=partial(frees_space, self),
-            in_memory=True,
-        )
+    def query(self, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
+        return answer_query(self, data, ended)
+
+    def state_size(self) -> int:
+        return self.size.estimate()
+
+    def frees_space(self, command: bytes) -> bool:
+        return frees_space(self, command)
 
     async def digest(self, cursor: bytes) -> StateDigest:
         """Hashes a slice of the state, for comparison with the other nodes."""
@@ -191,67 +183,83 @@ class Machine:
 
     def apply(self, entry: bytes, applied: Applied) -> bytes:
         """Applies a single command, as a batch of its own."""
-        return self.begin_batch(iter((applied,)), applied.version, applied.format, 1.0)(entry)
+        return self._enter_batch(Batch.of((entry, applied)))(entry)
 
-    def begin_batch(
-        self, positions: Iterator[tuple[int, int, float]], version: int, format: int, ticks_per_second: float = 1e6
-    ) -> Callable[[bytes], bytes]:
-        """Returns the function that applies the commands at these positions, one per call."""
-        self._positions, self._ticks_per_second = positions, ticks_per_second
-        self._batch_version, self._batch_format = version, format
-        return self._apply_next
+    def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
+        return self._enter_batch_after_copy(batch) if self.size.is_copying else self._enter_batch(batch)
 
-    def _apply_next(self, entry: bytes) -> bytes:
-        """Applies a command. Every node runs this for every command, so the common case makes few calls."""
-        index, term, ticks = next(self._positions)
-        moment, length = self._moment, len(entry)
-        self.size.written += length + COMMAND_OVERHEAD_BYTES
-        if self._batch_format > moment._format:
-            self._raise_format(self._batch_format)
-        # A short name ends at this offset. Calls from Python always start with such a prefix; other clients may encode
-        # the same call differently.
-        name_at = self._name_at
-        size = name_at + entry[name_at] - 0x9F if length > name_at else 0
-        signature: Signature | PartMethod | None = self._beginnings.get(entry[:size])
-        arguments: bytes | memoryview | msgspec.Raw
-        if signature is not None:
-            arguments = entry[size:] if length < _MAX_COPY_BYTES else memoryview(entry)[size:]
-        elif self.has_begun and not entry.startswith(ROW):
-            signature, arguments = self._decode_call(entry)
-        else:
-            kind = placed(self._batch_version, False, self._batch_format)
-            return self._begin(entry, kind(index, term, ticks / self._ticks_per_second))
-        state = self.state
-        attributes = state.__dict__
-        if attributes[RESERVED_ATTRIBUTE] is not moment:
-            raise self._taken()
-        moment.index, moment._term, moment.now = index, term, ticks / self._ticks_per_second
-        moment._entry = entry
-        if index <= self._replays_until:
-            self._replaying(signature, index)
-        if is_shared := self._has_inactive or self.interface.parts:
-            RUNNING.moment = moment
-            if self._has_inactive:
-                RUNNING.drafts = Drafts(moment.version)
-        try:
-            answer = signature.run(state, arguments)
-        except BaseException as error:
-            self._command_raised(signature, error)
-            raise
-        finally:
-            moment._entry = None
+    async def _enter_batch_after_copy(self, batch: Batch) -> Apply:
+        await self.size.finish_copy()
+        return self._enter_batch(batch)
+
+    def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
+        positions = batch.positions()
+        if self.has_begun:
+            return self._applier(positions, batch.format)
+
+        def apply_before_state(entry: bytes) -> bytes:
+            if self.has_begun:  # an earlier entry of this batch was the initial state
+                return self._applier(positions, batch.format)(entry)
+            index, term, time_us = next(positions)
+            return self._begin(entry, placed(batch.version, False, batch.format)(index, term, time_us / 1e6))
+
+        return apply_before_state
+
+    def _applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:
+        """Returns the function that applies the commands at these positions. Every node runs it for every command, so
+        whatever cannot change within a batch is looked up here.
+        """
+        self._raise_format(format)
+        moment, state, size, replays_until = self._moment, self.state, self.size, self._replays_until
+        name_at, signature_at = self._name_at, self._beginnings.get
+        has_inactive = self._has_inactive
+        is_shared = has_inactive or bool(self.interface.parts)
+
+        def apply(entry: bytes) -> bytes:
+            index, term, time_us = next(positions)
+            length = len(entry)
+            size.written += length + COMMAND_OVERHEAD_BYTES
+            # A short name ends at this offset. Calls from Python always start with such a prefix; other clients may
+            # encode the same call differently.
+            end = name_at + entry[name_at] - 0x9F if length > name_at else 0
+            signature: Signature | PartMethod | None = signature_at(entry[:end])
+            arguments: bytes | memoryview | msgspec.Raw
+            if signature is not None:
+                arguments = entry[end:] if length < _MAX_COPY_BYTES else memoryview(entry)[end:]
+            else:
+                signature, arguments = self._decode_call(entry, format)
+            attributes = state.__dict__  # a command may have replaced it
+            if attributes[RESERVED_ATTRIBUTE] is not moment:
+                raise self._taken()
+            moment.index, moment._term, moment.now = index, term, time_us / 1e6
+            moment._entry = entry
+            if index <= replays_until:
+                self._replaying(signature, index)
             if is_shared:
-                RUNNING.moment = None
-                if self._has_inactive:
-                    RUNNING.drafts = None
-        if moment._changed is not None:
-            self._watched.ran(signature)
-        if len(attributes) != self._attributes and (strays := self._tidy()):
-            kind_name = type(state).__name__
-            raise AttributeError(
-                f"{signature.where} sets {strays[0]}, which is not declared; add `{strays[0]}: <type>` to {kind_name}"
-            )
-        return answer
+                RUNNING.moment = moment
+                if has_inactive:
+                    RUNNING.drafts = Drafts(moment.version)
+            try:
+                answer = signature.run(state, arguments)
+            except BaseException as error:
+                self._command_raised(signature, error)
+                raise
+            finally:
+                moment._entry = None
+                if is_shared:
+                    RUNNING.moment = None
+                    if has_inactive:
+                        RUNNING.drafts = None
+            if moment._changed is not None:
+                self.watched.ran(signature)
+            if len(attributes) != self._attributes and (strays := self._tidy()):
+                name, kind = strays[0], type(state).__name__
+                raise AttributeError(
+                    f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
+                )
+            return answer
+
+        return apply
 
     def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
@@ -260,13 +268,16 @@ class Machine:
             if self._moment._format >= 2:
                 error._include_subclass()
             if self._moment._changed is not None:
-                self._watched.ran(signature)
+                self.watched.ran(signature)
         if isinstance(error, MemoryError) and has_memory():
             raise ValueError(f"{signature.where} needs more memory than this node has") from None
 
-    def _decode_call(self, entry: bytes) -> tuple[Signature | PartMethod, msgspec.Raw]:
+    def _decode_call(self, entry: bytes, format: int) -> tuple[Signature | PartMethod, msgspec.Raw]:
         """Returns the command that an entry calls, and its encoded arguments."""
-        is_internal = self._batch_format > 1 and entry.startswith(INTERNAL_PREFIX)
+        if entry.startswith(ROW):
+            # Do not parse it: nodes on other releases might interpret it differently.
+            raise self._wrong(f"{self.interface.name} already has its initial state")
+        is_internal = format > 1 and entry.startswith(INTERNAL_PREFIX)
         try:
             call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
@@ -481,21 +492,18 @@ class Machine:
         }
         self.called.clear()
         self.part_methods.clear()
-        self._watched.forget()
+        self.watched.forget()
         self._digests.abandon_pass()
         self.size.written += COMMAND_OVERHEAD_BYTES
 
     # ---- the first state ---------------------------------------------------------------------------------------------------------------
 
     def _begin(self, entry: bytes, applied: Applied) -> bytes:
-        """Applies an entry that is not a call, or that precedes the initial state."""
+        """Applies the initial state, or rejects an entry that precedes it."""
         if not entry.startswith(ROW):
             if self.foreign is None and not is_call(entry):
                 self.foreign = applied
             raise Refused(f"{self.interface.name} has no state yet; retry the command", code="raftify.no_state")
-        if self.has_begun:
-            # Do not parse it: nodes on other releases might interpret it differently.
-            raise self._wrong(f"{self.interface.name} already has its initial state")
         try:
             # A state from a later release stops this node. Bytes that are not a state at all stop no node.
             version = head_of(entry)["version"]
@@ -555,17 +563,14 @@ class Machine:
         reading = Reading(self.declared, self._moment)
         self._rested = time.monotonic()
         size = 0
-        with collections_paused:  # the collector would scan the growing state again and again
-            async for chunk in chunks:
-                size += len(chunk)
-                for _ in reading.take(chunk):
-                    check_headroom()
-                    await self._rest()
-            if not reading.is_empty:
-                self._take(reading)
-                self.size.reset(size)
-        if size >= _COLLECT_AFTER_BYTES and gc.isenabled():
-            gc.collect()  # one scan now, instead of one for each generation while commands run
+        async for chunk in chunks:
+            size += len(chunk)
+            for _ in without_collections(reading.take(chunk)):
+                check_headroom()
+                await self._rest()
+        if not reading.is_empty:
+            self._take(reading)
+            self.size.reset(size)
 
     def _take(self, reading: Reading) -> None:
         head, interface = reading.head, reading.interface

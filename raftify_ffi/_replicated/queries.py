@@ -44,12 +44,10 @@ def run_query(
     return answer
 
 
-def answer_query(
-    machine: Machine, data: bytes, ended: Callable[[], None] | None = None, *, repair_index: Callable[[], int] = int
-) -> bytes:
+def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> bytes:
     """Answers a query from the current state. Any exception is sent to the caller."""
     if (wrapped := unwrap_query(data)) is not None:
-        return result_prefix(machine.state.raft, repair_index()) + _answer(machine, wrapped, ended)
+        return result_prefix(machine.state.raft, machine.repair_index()) + _answer(machine, wrapped, ended)
     return _answer(machine, data, ended)
 
 

@@ -137,27 +137,26 @@ class ApplySpans:
         if not self._under_way.get(command, True):
             self._under_way.pop(command, None)
 
-    def around(self, apply: Callable[[bytes], Any], table: bytes, begun: float | None) -> Callable[[bytes], Any]:
+    def around(self, apply: Callable[[bytes], Any], table: bytes, setup_s: float) -> Callable[[bytes], Any]:
         """Wraps `apply` in spans. The wrapper must be called once for each entry of `table`, in order.
 
-        If the store applied the whole batch in one call, `begun` is when that call started.
+        Each span includes `setup_s`, the time that the store took to begin the batch. SQL does all its work there.
         """
         entries = ENTRY.iter_unpack(table)
-        since = None if begun is None else time.time_ns() - int((time.monotonic() - begun) * 1e9)
 
         def traced(command: bytes) -> Any:
             # A command without a token was proposed on another node.
             proposal = self._take(command) if next(entries)[-1] else None
-            return apply(command) if proposal is None else self._apply(apply, command, proposal, since)
+            return apply(command) if proposal is None else self._apply(apply, command, proposal, setup_s)
 
         return traced
 
-    def _apply(self, apply: Callable[[bytes], Any], command: bytes, proposal: _Proposal, since: int | None) -> Any:
+    def _apply(self, apply: Callable[[bytes], Any], command: bytes, proposal: _Proposal, setup_s: float) -> Any:
         proposal.left -= 1
         if proposal.applying is None:
             within = self._api.set_span_in_context(proposal.call)
             proposal.applying = self._tracer.start_span(
-                "raftify apply", within, attributes=self._attributes, start_time=since
+                "raftify apply", within, attributes=self._attributes, start_time=time.time_ns() - int(setup_s * 1e9)
             )
         span, result = proposal.applying, None
         try:

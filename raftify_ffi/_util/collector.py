@@ -49,10 +49,10 @@ def untracked_chunks(items: Iterable[Any], length: int, chunk_length: int) -> It
 
 
 class _Pause:
-    """Disables the collector until every user, on any thread, has left."""
+    """Disables the collector until every user, on any thread, has left. Users must not yield or await meanwhile."""
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()  # a collection can finalize a generator that is a user
+        self._lock = threading.RLock()  # a signal handler or a finalizer can be a user too
         self._users = 0
         self._was_enabled = False
 
@@ -77,9 +77,8 @@ class _Pause:
         self._users = 0
 
 
-#: A context in which the collector does not run.
-collections_paused: Final = _Pause()
-os.register_at_fork(after_in_child=collections_paused.after_fork)
+_collections_paused: Final = _Pause()
+os.register_at_fork(after_in_child=_collections_paused.after_fork)
 
 
 def without_collections(steps: Iterator[T]) -> Iterator[T]:
@@ -89,7 +88,7 @@ def without_collections(steps: Iterator[T]) -> Iterator[T]:
     and trigger full collections of the whole state.
     """
     while True:
-        with collections_paused:
+        with _collections_paused:
             try:
                 result = next(steps)
             except StopIteration:

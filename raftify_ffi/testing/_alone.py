@@ -9,9 +9,11 @@ from typing import Any
 
 from msgspec import msgpack
 
+from .._apply.byte_store import inspect_store
 from .._apply.replies import text_of
 from .._errors import InvalidArgument
-from .._model.store import Applied, inspect_store, placed
+from .._model.store import Applied, placed
+from .._model.store_interface import Batch
 from .._replicated.machine import machine_of
 from .._replicated.part_paths import Place
 from .._replicated.replicated import signature_of
@@ -25,19 +27,18 @@ class Alone:
     def __init__(self, store: Any, version: int = 0) -> None:
         """`version` is the active version. It defaults to the class's own for a `Replicated` object, and to 1 for a
         byte-level store."""
-        self._store = store
+        self._class_name = type(store).__name__
         self.machine = machine_of(store)
-        self.methods = inspect_store(store) if self.machine is None else self.machine.methods()
-        self._requested_format = self.methods.requested_format or self.methods.format
+        self.store = self.machine or inspect_store(store)
+        self._requested_format = self.store.requested_format or self.store.format
         #: The active library format. It starts as that of a new cluster.
         self.format = self._requested_format
         self._version = version or (1 if self.machine is None else self.machine.interface.version)
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:
         """Applies a command. Exceptions from the store propagate."""
-        apply = self.methods.apply
-        applied = placed(self._version, False, self.format)(*applied)
-        answer = apply(command, applied) if self.methods.wants_applied else apply(command)
+        apply = self.store.begin_batch(Batch.of((command, placed(self._version, False, self.format)(*applied))))
+        answer = (apply if callable(apply) else await apply)(command)
         if inspect.isawaitable(answer):
             answer = await answer
         return b"" if answer is None else bytes(answer)
@@ -66,24 +67,19 @@ class Alone:
         return {"its snapshot": repr(await self.snapshot())}
 
     async def snapshot(self) -> bytes:
-        return await snapshot_of(self.methods)
+        return await snapshot_of(self.store)
 
     async def restore(self, chunks: Iterable[bytes]) -> None:
         """Restores the store from snapshot chunks, as a node does at startup."""
-        restore_chunks = self.methods.restore_chunks
-        done = self.methods.restore(b"".join(chunks)) if restore_chunks is None else restore_chunks(_Chunks(chunks))
-        if inspect.isawaitable(done):
-            await done
+        await self.store.restore_chunks(_Chunks(chunks))
 
     async def must_be_empty(self) -> None:
         """Raises `InvalidArgument` if a durable store has found existing state on disk, which may be the application's
         real data."""
-        if self.methods.applied_index is None:
-            return
-        index = self.methods.applied_index()
+        index = self.store.open() if self.store.is_durable else 0
         if await index if inspect.isawaitable(index) else index:
             raise InvalidArgument(
-                f"{type(self._store).__name__} persists its own state, and already has data; pass a factory that "
+                f"{self._class_name} persists its own state, and already has data; pass a factory that "
                 "creates it with a new file each time"
             )
 
@@ -91,7 +87,7 @@ class Alone:
 
     def lacks(self, version: int) -> str:
         """Returns why a node running this code would reject calls in `version`, or `""` if it would not."""
-        known = [number for number, _ in self.methods.versions] or [1]
+        known = [number for number, _ in self.store.supported_versions] or [1]
         if version in known:
             return ""
         return (
@@ -104,10 +100,9 @@ class Alone:
         if reason := self.lacks(version):
             return reason
         self._version = version
-        if self.methods.upgrade is not None:
-            # A failed upgrade fails on every node, and leaves the state unchanged.
-            with suppress(Exception):
-                await self.methods.upgrade(version, index, self.format)
+        # A failed upgrade fails on every node, and leaves the state unchanged.
+        with suppress(Exception):
+            await self.store.upgrade(version, index, self.format)
         return ""
 
     def versions(self) -> tuple[int, int]:

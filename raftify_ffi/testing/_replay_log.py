@@ -58,8 +58,8 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
     if reason := alone.lacks(request.recording.version):
         done.stopped = reason
         return done
-    if (format := request.recording.format_at(sys.maxsize)) > alone.methods.format:
-        done.stopped = f"the log uses library format {format}, but this store only supports {alone.methods.format}"
+    if (format := request.recording.format_at(sys.maxsize)) > alone.store.format:
+        done.stopped = f"the log uses library format {format}, but this store only supports {alone.store.format}"
         return done
     if request.recording.snapshot >= 0:
         try:

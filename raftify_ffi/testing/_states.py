@@ -15,7 +15,7 @@ from .. import Replicated
 from .._replicated.context import RESERVED_ATTRIBUTE
 
 if TYPE_CHECKING:
-    from .._model.store import StoreMethods
+    from .._model.store_interface import Store
 
 #: The values in a state as text, by path.
 State = dict[str, str]
@@ -104,7 +104,7 @@ def _cut(text: str, begin: int, end: int) -> str:
     return f"{'…' if begin else ''}{text[begin:end]}{'…' if len(text) > end else ''}"
 
 
-async def snapshot_of(store: StoreMethods | Any) -> bytes:
+async def snapshot_of(store: Store | Any) -> bytes:
     """Returns the whole snapshot of a byte-level store."""
     data = store.snapshot()
     if inspect.isawaitable(data):

@@ -11,8 +11,8 @@ from applier_fakes import Clock, Node, Store, batch
 from raftify_ffi._apply import applier as _applier
 from raftify_ffi._apply import scheduler
 from raftify_ffi._apply.applier import Applier
+from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._bridge.completions import Waiters
-from raftify_ffi._model.store import inspect_store
 
 
 class AsyncStore(Store):

@@ -179,10 +179,10 @@ async def test_a_node_that_is_killed_while_its_file_is_filled_begins_with_an_emp
 
 async def test_a_damaged_file_gives_no_snapshot(db: Alone) -> None:
     await db.run("CREATE TABLE t (v)", *["INSERT INTO t VALUES (randomblob(3000))"] * 50)
-    await db.methods.closed()
+    await db.methods.close()
     content = db.path.read_bytes()
     db.path.write_bytes(content[: 30 * 4096] + b"\xff" * 4096 + content[31 * 4096 :])
-    await db.methods.applied_index()
+    await db.methods.open()
     copy = db.methods.snapshot()
     with pytest.raises(sqlite3.DatabaseError, match="malformed"):
         await anext(copy)
@@ -283,14 +283,15 @@ async def test_another_version_of_sqlite_is_another_version_of_the_store(
     own = sqlite3.sqlite_version
     async with opened(tmp_path / "data.db") as db:
         await db.run("CREATE TABLE t (v)")
-        before = db.methods.versions
+        before = db.methods.supported_versions
     monkeypatch.setattr(sqlite3, "sqlite_version", "9.1.0")
     with pytest.raises(WrongDirectory, match=rf'SQLite {own}, .* versions=\["{own}", "9.1.0"\]'):
-        await Alone(tmp_path / "data.db").methods.applied_index()
-    assert Alone(tmp_path / "new.db").methods.versions != before
+        await Alone(tmp_path / "data.db").methods.open()
+    assert Alone(tmp_path / "new.db").methods.supported_versions != before
     async with opened(tmp_path / "data.db", versions=[own, "9.1.0", "9.2.0"]) as db:
-        assert db.methods.versions[0] == before[0] and [number for number, _ in db.methods.versions] == [2, 3]
-        assert db.methods.activates
+        versions = db.methods.supported_versions
+        assert versions[0] == before[0] and [number for number, _ in versions] == [2, 3]
+        assert db.methods.activates_versions
     for wrong in (["1.0"], [own], "9.1.0", ["9.1.0", "9.1.0"]):
         with pytest.raises(InvalidConfig):
             SqliteStore(tmp_path / "data.db", versions=wrong)
@@ -370,7 +371,7 @@ async def test_other_programs_read_the_file_and_cannot_write_to_it(db: Alone, tm
             shell.execute("INSERT INTO t VALUES (1)")
     with pytest.raises(DirectoryInUse, match="another program writes"):
         _file_patience(0.01)
-        await Alone(db.path).methods.applied_index()
+        await Alone(db.path).methods.open()
     _file_patience(10.0)
 
 
@@ -387,8 +388,8 @@ async def test_a_file_that_another_program_has_changed_stops_its_node_and_is_fil
         shell.execute("INSERT INTO t VALUES ('of the shell')")
     with pytest.raises(WrongDirectory):
         await db.run("INSERT INTO t VALUES (1)")
-    await db.methods.closed()
-    assert await db.methods.applied_index() == 0
+    await db.methods.close()
+    assert await db.methods.open() == 0
     db.index = 0
     assert await db.run("CREATE TABLE t (v)", "SELECT count(*) FROM t") == [[], [(0,)]]
 
@@ -397,7 +398,7 @@ async def test_a_database_with_tables_of_its_own_is_left_alone(tmp_path: Path) -
     with closing(sqlite3.connect(tmp_path / "data.db")) as db, db:
         db.execute("CREATE TABLE mine (v)")
     with pytest.raises(WrongDirectory, match="mine"):
-        await Alone(tmp_path / "data.db").methods.applied_index()
+        await Alone(tmp_path / "data.db").methods.open()
     with closing(sqlite3.connect(tmp_path / "data.db")) as db:
         assert db.execute("SELECT name FROM sqlite_master").fetchall() == [("mine",)]
 

@@ -24,13 +24,16 @@ from raftify_ffi import (
     RaftServiceClient,
     cli_main,
 )
-from raftify_ffi._model.store import StoreMethods
+from raftify_ffi._apply.byte_store import ByteStore
+from raftify_ffi._model.store_interface import Batch, Store
 from raftify_ffi.testing import _recording
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 
 
 class Recorder:
     """Records each command with its library format, and returns the format."""
+
+    adapter = ByteStore
 
     def __init__(self, format: int, reserved_prefix: bytes = b"", requested: int | None = None) -> None:
         self.format, self.reserved_prefix, self.requested = format, reserved_prefix, requested
@@ -46,22 +49,22 @@ class Recorder:
     def restore(self, snapshot: bytes) -> None:
         self.commands = json.loads(snapshot)
 
-    def __raftify_methods__(self) -> StoreMethods:
-        methods = StoreMethods(self.apply, True, self.snapshot, self.restore, None, None)
-        return methods._replace(
-            format=self.format, requested_format=self.requested, reserved_prefix=self.reserved_prefix
-        )
+    def __raftify_store__(self) -> Store:
+        store = self.adapter(self)
+        store.format, store.requested_format, store.reserved_prefix = self.format, self.requested, self.reserved_prefix
+        return store
+
+
+class BatchAdapter(ByteStore):
+    async def begin_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
+        results = iter([self._apply(*one) for one in batch.commands()])
+        return lambda _: next(results)
 
 
 class BatchRecorder(Recorder):
     """Applies whole batches, as `SqliteStore` does."""
 
-    def apply_all(self, batch: list[tuple[bytes, Applied]]) -> Callable[[bytes], bytes]:
-        results = iter([self.apply(*one) for one in batch])
-        return lambda _: next(results)
-
-    def __raftify_methods__(self) -> StoreMethods:
-        return super().__raftify_methods__()._replace(apply_all=self.apply_all)  # type: ignore[arg-type]
+    adapter = BatchAdapter
 
 
 OLD, NEW = partial(Recorder, 1), partial(Recorder, 2)

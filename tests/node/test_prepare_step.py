@@ -20,8 +20,9 @@ from raftify_ffi import (
     RaftTimeout,
     Refused,
 )
+from raftify_ffi._apply.byte_store import ByteStore, inspect_store
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Reply, Verdict
-from raftify_ffi._model.store import StoreMethods, inspect_store
+from raftify_ffi._model.store_interface import Store
 from raftify_ffi.testing import Cluster
 
 
@@ -67,9 +68,16 @@ class Names:
     def restore(self, snapshot: bytes) -> None:
         self.names = json.loads(snapshot)
 
-    def __raftify_methods__(self) -> StoreMethods:
-        methods = StoreMethods(self.apply, False, lambda: json.dumps(self.names).encode(), self.restore, None, None)
-        return methods._replace(format=2, prepare=self.prepare, discard=self.discard)
+    def snapshot(self) -> bytes:
+        return json.dumps(self.names).encode()
+
+    def interrupt(self) -> None:
+        pass
+
+    def __raftify_store__(self) -> Store:
+        store = ByteStore(self)
+        store.format, store.prepare_step = 2, self
+        return store
 
 
 class Heap:
@@ -227,5 +235,5 @@ def test_a_state_size_method_alone_does_not_enable_the_quota() -> None:
         def restore(self, snapshot: bytes) -> None: ...
         def state_size(self) -> int: ...
 
-    methods = inspect_store(Existing())
-    assert (methods.state_size, methods.format) == (None, 1)
+    store = inspect_store(Existing())
+    assert (store.quota, store.format) == (None, 1)

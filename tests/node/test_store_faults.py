@@ -17,10 +17,10 @@ from stores import KeyValue
 
 from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
 from raftify_ffi._apply.applier import Applier
+from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._bridge.completions import Waiters
 from raftify_ffi._bridge.cross_loop import Errand
 from raftify_ffi._bridge.reads import Readers
-from raftify_ffi._model.store import inspect_store
 from raftify_ffi._model.store_requests import ApplyRequest
 
 PATIENCE = 60.0

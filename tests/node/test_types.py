@@ -35,10 +35,11 @@ from raftify_ffi import (
     StateMachine,
     Status,
 )
+from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._ffi.timeouts import DEFAULT, milliseconds
 from raftify_ffi._legacy.deserializers import describe, set_entry_data_deserializer
 from raftify_ffi._model.members import ChangeKind, changes_of
-from raftify_ffi._model.store import contiguous_bytes, inspect_store
+from raftify_ffi._model.store import contiguous_bytes
 
 
 def test_every_public_name_is_there_and_sorted() -> None:

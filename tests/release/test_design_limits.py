@@ -21,14 +21,12 @@ MAX_PRIVATE_ATTRIBUTE_USES = 340
 MODULES_USING = {
     "ctypes": [
         "_util/collector.py",
-        "_util/live_iteration.py",
         "_util/restore_memory.py",
         "kit/_sqlite/limits.py",
         "testing/_clock.py",
     ],
     "gc": [
         "_replicated/codec/validation.py",
-        "_replicated/machine.py",
         "_replicated/snapshot/columns.py",
         "_util/collector.py",
         "testing/_clock.py",

@@ -370,6 +370,32 @@ async def test_a_snapshot_leaves_no_work_for_the_garbage_collector_and_no_memory
     assert sys.getallocatedblocks() - blocks < 5000
 
 
+@pytest.mark.parametrize("is_enabled", [True, False])
+async def test_other_tasks_see_the_garbage_collector_unchanged_during_a_snapshot_and_a_restore(
+    is_enabled: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def rest(_: Machine) -> None:
+        seen.add(gc.isenabled())
+
+    async def chunks() -> AsyncIterator[bytes]:
+        for at in range(0, len(snapshot), 4096):
+            seen.add(gc.isenabled())
+            yield snapshot[at : at + 4096]
+
+    seen: set[bool] = set()
+    monkeypatch.setattr(Machine, "_rest", rest)
+    replica = Replica(holder := holder_of(Ledger))
+    replica.state.values["a"] = Ledger(dict.fromkeys(range(COUNT), 1), [Account("ann", [])])
+    machine = Machine(holder())
+    gc.enable() if is_enabled else gc.disable()
+    try:
+        snapshot = await replica.snapshot()
+        await machine.restore_chunks(chunks())
+    finally:
+        gc.enable()
+    assert seen == {is_enabled} and vars(machine.state)["values"] == replica.state.values
+
+
 class Orders(Replicated):
     queues: kit.Queues
     accounts: dict[str, Account]

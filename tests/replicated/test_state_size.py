@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import shutil
-import sys
 import tracemalloc
+import weakref
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,13 +16,16 @@ from typing import Any
 
 import msgspec
 import pytest
+from machines import Replica
 
 from raftify_ffi import QuotaExceeded, Replicated, command
 from raftify_ffi._model.quota import cgroup_limits, default_disk_quota, default_quota
-from raftify_ffi._replicated.replicated import versions_of
+from raftify_ffi._model.store import Applied
+from raftify_ffi._model.store_interface import Batch
+from raftify_ffi._replicated.replicated import signature_of, versions_of
+from raftify_ffi._replicated.size import estimate
 from raftify_ffi._replicated.size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from raftify_ffi._replicated.size.walk import SizeWalk
-from raftify_ffi._util.live_iteration import live_blocks
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
@@ -98,9 +102,12 @@ def test_a_walk_continues_while_the_state_changes() -> None:
     state: Any = Holder()
     state.value = {number: bytes(100 + number % 2) for number in range(20_000)}
     before, walk = size_of(state), SizeWalk(state)
-    for step, _ in enumerate(walk.steps):
-        state.value[-1 - step] = b""
-    assert step > 5 and (walk.size, walk.added_items) == (before, step + 1)
+    added = 0
+    for _ in walk.steps:
+        if not walk.is_copying:
+            added += 1
+            state.value[-added] = b""
+    assert added > 5 and (walk.size, walk.added_items) == (before, added)
 
 
 def test_a_walk_of_a_value_that_contains_itself_ends() -> None:
@@ -110,25 +117,106 @@ def test_a_walk_of_a_value_that_contains_itself_ends() -> None:
     assert size_of(state) < 100_000
 
 
-@pytest.mark.parametrize("kind", [dict.fromkeys, set, list])
-@pytest.mark.parametrize("seed", range(5))
-def test_live_iteration_copies_nothing_and_survives_any_change(kind: Any, seed: int) -> None:
-    rng, items = random.Random(seed), [object() for _ in range(2000)]
-    container = kind(items)
-    assert sorted(id(one) for keys, *_ in live_blocks(container, 300) for one in keys) == sorted(map(id, items))
-    last, visited = list(container)[-1], 0
-    references = sys.getrefcount(last)
-    for keys, *_ in live_blocks(container, 100):
-        assert visited or sys.getrefcount(last) == references
-        assert set(map(type, keys)) <= {object}
-        visited += len(keys)
-        for _ in range(min(len(container), rng.choice((0, 10, 1500)))):
-            container.popitem() if isinstance(container, dict) else container.pop()
-        if rng.random() < 0.1:
+@pytest.mark.parametrize("kind", [dict.fromkeys, set, list, deque])
+@pytest.mark.parametrize("changes_at", [(0,), (0, 1), (0, 2, 3), (5, 12)])
+def test_a_walk_measures_a_container_whose_items_are_replaced(kind: Any, changes_at: tuple[int, ...]) -> None:
+    def numbers(start: int, count: int) -> Any:
+        return kind([b"%30d" % number for number in range(start, start + count)])
+
+    state: Any = Holder()
+    state.value = container = numbers(0, 50_000)
+    walk = SizeWalk(state)
+    for step, _ in enumerate(walk.steps):
+        if step in changes_at:
+            kept = kind(list(container)[:20_000])
             container.clear()
-        more = kind([object() for _ in range(rng.choice((0, 10, 9000)))])
-        container.extend(more) if kind is list else container.update(more)
-    assert 100 <= visited <= len(items)
+            for items in (kept, numbers(50_000 * (step + 1), 30_001 + step)):
+                container.extend(items) if kind in (list, deque) else container.update(items)
+    assert 0.99 < walk.size / size_of(state) < 1.01
+
+
+def test_a_walk_keeps_no_overwritten_value_in_memory() -> None:
+    class Value: ...
+
+    state: Any = Holder()
+    state.value = {number: Value() for number in range(10_000)}
+    last, walk = weakref.ref(state.value[9999]), SizeWalk(state)
+    next(walk.steps)
+    state.value[-1] = None
+    next(walk.steps), next(walk.steps)
+    state.value[9999] = None
+    assert last() is None
+
+
+async def test_commands_wait_for_a_copy_while_the_event_loop_runs() -> None:
+    replica = Replica(Cache)
+    machine = replica.machine
+    replica.state.items.update((str(number), b"") for number in range(100_000))
+    machine.size.advance(0)
+    replica.state.items["new"] = b""
+    machine.size.advance(0)
+    assert machine.size.is_copying
+    entry = machine.interface.beginning("clear") + signature_of(Cache.clear).write((), {})
+    waiting: Any = machine.begin_batch(Batch.of((entry, Applied(2, 1, 2.0))))
+    beginning, iterations = asyncio.ensure_future(waiting), 0
+    while not beginning.done():
+        iterations += 1
+        await asyncio.sleep(0)
+    assert iterations > 4 and not machine.size.is_copying
+    beginning.result()(entry)
+    assert replica.state.items == {}
+
+
+@pytest.mark.parametrize(
+    ("is_enforced", "fullness", "commands_per_s", "least", "most"),
+    [
+        (False, 0.01, 20_000, 0.0005, 0.002),
+        (False, 0.99, 20_000, 0.0005, 0.002),
+        (False, 2.0, 20_000, 0.0005, 0.002),
+        (False, 0.01, 200, 0.005, 0.015),
+        (True, 0.99, 20_000, 0.02, 1.0),
+    ],
+)
+def test_walks_of_a_stable_state_take_a_small_share_of_the_time_unless_the_quota_is_enforced(
+    is_enforced: bool, fullness: float, commands_per_s: int, least: float, most: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now, walked_s, index = 0.0, 0.0, 0
+
+    class TimedWalk(SizeWalk):
+        def _column(self, values: list[Any], depth: int) -> Any:
+            nonlocal now, walked_s
+            now, walked_s = now + len(values) * 1e-7, walked_s + len(values) * 1e-7
+            return super()._column(values, depth)
+
+    monkeypatch.setattr(estimate, "monotonic", lambda: now)
+    monkeypatch.setattr(estimate, "SizeWalk", TimedWalk)
+    state = Cache()
+    state.items = {str(number): b"" for number in range(10_000)}
+    size = StateSize(lambda: state, lambda: index)
+    for _ in range(2):
+        size.written += 100
+        size.advance(60)
+    size.set_limit(int(size_of(state) / fullness), is_enforced)
+    now = walked_s = 0.0
+    while now < (0.5 if is_enforced else 10):
+        now, index = now + 0.005, index + commands_per_s // 200
+        size.written += commands_per_s // 2
+        size.estimate()
+    assert least < walked_s / now < most
+
+
+def test_a_busy_node_notices_that_growth_has_ended_before_it_warns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(estimate, "monotonic", lambda: 0.0)  # only commands advance the walk
+    state, index = Cache(), 0
+    size = StateSize(lambda: state, lambda: index)
+    size.set_limit(10_000_000, False)
+    for _ in range(1000):
+        for number in range(index, index + 100):
+            state.items[str(number % 10_000)] = bytes(100)
+        index += 100
+        size.written += 100 * 200
+        assert size.estimate() < 8_000_000
+    assert 0.9 < size.estimate() / size_of(state) < 1.1
 
 
 @pytest.mark.parametrize(("key_count", "length"), [(10**6, 100), (2000, 5000)], ids=["new keys", "longer values"])
@@ -171,7 +259,7 @@ def test_an_expected_size_just_above_the_quota_does_not_reject_commands(monkeypa
     state.items["large"] = bytes(900_000)
     size = StateSize(lambda: state, lambda: 0)
     size.advance(60)
-    size.set_limit(1_000_000)
+    size.set_limit(1_000_000, True)
     monkeypatch.setattr(size, "advance", lambda *_: 0.0)  # like a large state, whose walk takes long
     size.written += 110_000
     assert size.estimate() == 999_999

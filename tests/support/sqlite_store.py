@@ -13,6 +13,7 @@ from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
+from raftify_ffi._model.store_interface import Batch
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite.format import read_answers, read_rows, write_command, write_query
 
@@ -34,7 +35,7 @@ class Alone:
     def __init__(self, path: Path, **options: Any) -> None:
         self.path = path
         self.store = SqliteStore(path, **options)
-        self.methods = self.store.__raftify_methods__()
+        self.methods = self.store.__raftify_store__()
         self.index = 0
         self.log: list[bytes] = []
         #: The library format in which commands are applied.
@@ -51,7 +52,7 @@ class Alone:
         batch = [(entry, applied(at, TIME + at, self.format)) for at, entry in enumerate(entries, self.index + 1)]
         self.index += len(batch)
         self.log += entries
-        outcome = await _result(self.methods.apply_all(batch))
+        outcome = await _result(self.methods.begin_batch(Batch.of(*batch)))
         found: list[Any] = []
         for entry in entries:
             try:
@@ -94,8 +95,8 @@ class Alone:
 
     async def restart(self) -> None:
         self.methods.reached(self.index)
-        await self.methods.closed()
-        assert await self.methods.applied_index() == self.index
+        await self.methods.close()
+        assert await self.methods.open() == self.index
 
     async def ask(self, sql: str, *parameters: Any) -> list[Any]:
         answer = self.methods.query(write_query(sql, parameters, 10.0))
@@ -114,11 +115,11 @@ class Alone:
 @asynccontextmanager
 async def opened(path: Path, **options: Any) -> AsyncIterator[Alone]:
     alone = Alone(path, **options)
-    alone.index = await alone.methods.applied_index()
+    alone.index = await alone.methods.open()
     try:
         yield alone
     finally:
-        await alone.methods.closed()
+        await alone.methods.close()
 
 
 async def copied(db: Alone) -> list[bytes]:

@@ -2,22 +2,24 @@
 
 The estimate is the result of the last walk (`walk.py`), plus the growth that the commands since then are expected
 to have caused. Like an incremental garbage collector, the walk is paced by the commands: the closer the state is to
-the quota, the more of it each command pays for.
+the quota, the more of it each command pays for. If the quota is not enforced, only commands that grow the state pay.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from time import monotonic
 from typing import Final
 
+from ..._apply.load import LoadMeter
 from ..replicated import Replicated
 from .walk import OBJECTS_PER_STEP, SizeWalk
 
 #: What a command counts for in `StateSize.written`, in addition to its length.
 COMMAND_OVERHEAD_BYTES: Final = 64
-#: The share of the time that is spent on walks far below the quota.
+#: The share of the time that is spent on walks far below the quota. A busy node spends less, unless it is enforced.
 TIME_SHARE: Final = 0.01
 #: How long a walk runs at a time: normally, and when commands are about to outrun it.
 _SLICE_S: Final = 0.001
@@ -44,6 +46,8 @@ class StateSize:
         self.written = 0
         #: The quota, or None while it is not known.
         self.limit: int | None = None
+        self.is_enforced = False
+        self._load = LoadMeter()
         #: Set when the state has changed.
         self.changed = asyncio.Event()
         self.reset(0)
@@ -66,7 +70,7 @@ class StateSize:
         self._seen_at, self._recent_written, self._growth = 0, 0, 1.0
         #: The steps that the commands up to `_paced_at` still have to pay for.
         self._debt, self._paced_at = 0.0, self.written
-        self._next_slice_at = 0.0
+        self._next_slice_at, self._time_share = 0.0, TIME_SHARE
         self._set_pace()
 
     @property
@@ -80,15 +84,17 @@ class StateSize:
         if written == self._measured_at:
             return self._measured
         self.changed.set()
-        self._debt += (written - self._paced_at) * self._steps_per_byte
-        self._paced_at = written
         measured_at, expected = self._measured_at, self._expected_growth()
-        if self.limit is not None and self._measured < self.limit <= self._measured + expected:
+        weight = 1 if self.is_enforced else min(1, expected / (written - measured_at))
+        self._debt += (written - self._paced_at) * weight * self._steps_per_byte
+        self._paced_at = written
+        if self.is_enforced and self._measured < (self.limit or 0) <= self._measured + expected:
             self.advance(_MAX_SLICE_S)
         elif self._debt >= 1:
             self.advance(_MAX_SLICE_S, self._debt)
         elif (now := monotonic()) >= self._next_slice_at:
-            self._next_slice_at = now + self.advance(_SLICE_S) / TIME_SHARE
+            self._time_share = TIME_SHARE / (1 if self.is_enforced else self._load.slowdown(self._index(), now))
+            self._next_slice_at = now + self.advance(_SLICE_S) / self._time_share
         if measured_at != self._measured_at:
             expected = self._expected_growth()
         estimate, limit = self._measured + expected - expected % self._resolution, self.limit
@@ -112,9 +118,21 @@ class StateSize:
         from_longer_commands = min(data, written - 2 * commands * self._usual_length)
         return int(max(observed, from_new_items, from_longer_commands))
 
-    def set_limit(self, limit: int | None) -> None:
-        self.limit = limit
+    def set_limit(self, limit: int | None, is_enforced: bool) -> None:
+        self.limit, self.is_enforced = limit, is_enforced
         self._set_pace()
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether the walk is in the middle of copying a container. Await `finish_copy` before the next commands."""
+        return self._walk is not None and self._walk.is_copying
+
+    async def finish_copy(self) -> None:
+        """Completes the copy in steps, between which the event loop runs."""
+        with suppress(MemoryError):  # the last size stays
+            while self.is_copying:
+                self._next_slice_at += self.advance(0) / self._time_share
+                await asyncio.sleep(0)
 
     def advance(self, seconds: float, steps: float = float("inf")) -> float:
         """Continues the walk until either limit is reached or it is complete. Returns the seconds that it took."""
@@ -152,5 +170,7 @@ class StateSize:
         room = max(limit - self._measured, 0)
         unseen = max(room / 2, limit * _MAX_UNSEEN_FRACTION, 1)
         self._steps_per_byte = self._steps * max(self._growth / 2, 1) / unseen
+        if not room and not self.is_enforced:
+            self._steps_per_byte = 0  # the node is already warning
         #: Smaller changes of the estimate are not worth a call to the engine.
         self._resolution = 1 + min(room, self._measured) // 256

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import Iterator, Sized
+from collections.abc import Iterator, Sequence, Sized
 from itertools import chain, compress, islice, repeat
-from operator import is_, itemgetter, methodcaller
+from operator import is_, is_not, itemgetter, methodcaller
 from sys import getrefcount, getsizeof
 from typing import Any, Final
 
-from ..._util.live_iteration import live_blocks
+from ..._util.collector import untracked
 from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
 from ..replicated import Replicated
@@ -24,6 +24,8 @@ from ..replicated import Replicated
 OBJECTS_PER_STEP: Final = 4000
 #: The most items that are taken from containers at a time.
 _BLOCK_ITEMS: Final = 2000
+#: The number of blocks that one step copies from a large container.
+_BLOCKS_PER_COPY: Final = 10
 #: Tuples of up to this length are visited by position.
 _MAX_TUPLE_COLUMNS: Final = 16
 #: What a column costs in addition to its objects.
@@ -35,6 +37,7 @@ _LARGE_VALUE_LENGTH: Final = 2048
 #: Only a value that contains itself is nested more deeply.
 _MAX_DEPTH: Final = 40
 _MAX_WATCHED_CONTAINERS: Final = 128
+_DELETED: Final = object()
 #: The average space that the allocator adds to an object.
 _PADDING_BYTES: Final = 8
 _NUMBER_BYTES: Final = 32
@@ -66,6 +69,8 @@ class SizeWalk:
 
     def __init__(self, state: Replicated) -> None:
         self.size = 0
+        #: Whether the next step continues to copy a container. The copy starts again if the container changes first.
+        self.is_copying = False
         #: The containers in fields and the large ones, and their total length when they were visited.
         self._watched: list[Sized] = []
         self._watched_items = 0
@@ -157,7 +162,7 @@ class SizeWalk:
             self._watched_items += items
         if items > _BLOCK_ITEMS:
             self._entered[id(containers[0])] = containers[0]
-            yield from self._large_container(containers[0], depth)
+            yield from self._large_container(base, containers[0], depth)
             return
         columns = [list(chain.from_iterable(containers))]
         if base is dict:
@@ -165,13 +170,61 @@ class SizeWalk:
         for column in columns:
             yield from self._column(column, depth)
 
-    def _large_container(self, container: Any, depth: int) -> Iterator[None]:
+    def _large_container(self, base: type, container: Any, depth: int) -> Iterator[None]:
         before, length, visited = self.size, len(container), 0
-        for columns in live_blocks(container, _BLOCK_ITEMS):
+        for columns in self._blocks(base, container):
             self._seen = {}
+            if columns is None:
+                yield
+                continue
             visited += len(columns[0])
             for column in columns:
                 yield from self._column(column, depth)
-        # A dict that compacts its table moves items behind the iterator. They count as average ones.
+        # Items that have replaced deleted ones were not visited. They count as average ones.
         if 0 < visited < (remaining := min(length, len(container))):
             self.size += (self.size - before) * (remaining - visited) // visited
+
+    def _blocks(self, base: Any, container: Any) -> Iterator[list[list[Any]] | None]:
+        """Yields the columns of each block: the items, or a dict's keys and values. None ends a step."""
+        starts = range(0, len(container), _BLOCK_ITEMS)
+        if base in (list, tuple):
+            yield from ([list(container[start : min(start + _BLOCK_ITEMS, starts.stop)])] for start in starts)
+            return
+        iterators = [base.__iter__(container), *([iter(dict.values(container))] if base is dict else ())]
+        for start in starts:
+            try:
+                columns = [list(islice(one, _BLOCK_ITEMS)) for one in iterators]
+            except RuntimeError:  # a command has changed the container, which ends its iterators
+                yield from self._copied_blocks(base, container, start, starts.stop)
+                return
+            yield columns
+
+    def _copied_blocks(self, base: Any, container: Any, start: int, stop: int) -> Iterator[list[list[Any]] | None]:
+        """Like `_blocks`, but from a copy. It has no values of a dict, because it would keep overwritten ones alive."""
+        blocks: deque[Sequence[Any]] = deque()
+        items, self.is_copying = islice(base.__iter__(container), stop), True
+        while self.is_copying:
+            try:
+                copied = [untracked(islice(items, _BLOCK_ITEMS)) for _ in range(_BLOCKS_PER_COPY)]
+                self.is_copying = bool(copied[-1])
+                blocks += filter(None, copied)
+            except RuntimeError:  # the copy began in the middle of a batch of commands
+                blocks.clear()
+                items = islice(base.__iter__(container), stop)
+            yield None
+        del items, copied
+        for at in range(0, len(blocks) * _BLOCK_ITEMS, _BLOCK_ITEMS):
+            block = list(blocks.popleft())
+            if at >= start:
+                yield _current_items(container, block) if base is dict else [block]
+            elif len(blocks) % _BLOCKS_PER_COPY == 0:
+                yield None
+
+
+def _current_items(container: dict[Any, Any], keys: list[Any]) -> list[list[Any]]:
+    """Returns those of the keys that the dict still has, and their values."""
+    values = list(map(container.get, keys, repeat(_DELETED)))
+    if not any(map(is_, values, repeat(_DELETED))):
+        return [keys, values]
+    is_present = list(map(is_not, values, repeat(_DELETED)))
+    return [list(compress(keys, is_present)), list(compress(values, is_present))]

@@ -13,7 +13,6 @@ from typing import Any, Final, Protocol, cast
 
 from msgspec import msgpack
 
-from ..._util.collector import collections_paused
 from ..codec.compare import field_names
 from ..codec.shapes import Items, Record, Shape
 from ..layout import Field
@@ -89,11 +88,10 @@ class _Copy:
         self._batches: list[Any] = []
 
     def run(self, shape: Shape, value: Any) -> Iterator[bytes]:
-        with collections_paused:  # the copy would trigger full collections
-            yield from self._value(shape, value)
-            while self._batches:
-                self._batches.pop()
-                yield b""
+        yield from self._value(shape, value)
+        while self._batches:
+            self._batches.pop()
+            yield b""
 
     def _value(self, shape: Shape, value: Any) -> _Steps:
         parts = self._splitter.parts(shape, value)

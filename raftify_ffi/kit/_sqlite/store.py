@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 import os
 import sqlite3
 from collections.abc import Awaitable, Sequence
@@ -16,21 +14,11 @@ from ..._errors import Closed, InvalidArgument, InvalidConfig
 from ..._ffi.durations import Duration
 from ..._model.native_config import checked
 from ..._model.paths import expand_path
-from ..._model.store import Applied, StoreMethods
-from ..._model.store_kind import SQL_STORE, sqlite_version_hash
 from ..._node.raft import Raft
-from ..._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
-from ..._util.threads import in_thread
-from .copies import Copy, remove_copies, restore, save_and_reset
 from .database import BlockingDatabase, Database
-from .digests import DIGEST_VERSION, SqlDigests
-from .file import DatabaseFile
 from .format import HEADER, read_command, read_entry
-from .leader import Leader
 from .limits import WriteLimits
-from .queries import Queries
-from .watches import Watches
-from .writer import Command, Outcomes, Writer
+from .node_store import OpenDatabase, SqlNodeStore
 
 #: The first SQLite release with generated columns, which are needed to evaluate the date functions.
 _OLDEST_SQLITE: Final = (3, 31, 0)
@@ -153,125 +141,9 @@ class SqliteStore:
             raise Closed(f"{self!r} is not open: its node does not run")
         return self._opened.answer(data)
 
-    def __raftify_methods__(self) -> StoreMethods:
-        """Returns the methods of this store for a node."""
-        opened: OpenDatabase | None = None
-        watches = Watches()
+    def __raftify_store__(self) -> SqlNodeStore:
+        """Returns the interface through which a node calls this store."""
+        return SqlNodeStore(self._path, self._sqlite, self._versions, self._limits, self.query, self._set_opened)
 
-        async def open_file() -> int:
-            nonlocal opened
-            file = await in_thread(lambda: opened_file(self._path, self._sqlite, self._versions))
-            opened = self._opened = OpenDatabase(file, self._limits, watches)
-            return file.applied
-
-        async def close() -> None:
-            nonlocal opened
-            closing, opened = opened, None
-            if closing is not None:
-                self._opened = None
-                await closing.close()
-
-        async def reset_diverged(command: bytes, backup: Path) -> bool:
-            if (entry := read_entry(command)) is None or entry.keeps_counters:
-                return False  # release 0.2.0 did not log it (`zeroed_changes.py`)
-            await close()
-            await in_thread(lambda: save_and_reset(self._path, backup))
-            return True
-
-        def now() -> OpenDatabase:
-            assert opened is not None
-            return opened
-
-        # Each SQLite version is a separate state machine version (S22 versions).
-        versions = tuple((number, sqlite_version_hash(name)) for number, name in self._versions.items())
-        return StoreMethods(
-            apply=lambda command, applied: now().apply(command, applied),
-            wants_applied=True,
-            snapshot=lambda: Copy(self._path),
-            restore=lambda snapshot: now().restore([snapshot]),
-            restore_chunks=lambda pieces: now().restore(pieces),
-            applied_index=open_file,
-            versions=versions,
-            activates=True,
-            kind=SQL_STORE,
-            format=NEWEST_FORMAT,
-            requested_format=SQL_FORMAT,
-            query=self.query,
-            apply_all=lambda commands: now().apply_all(commands),
-            prepare=lambda batch: now().leader.prepare(batch),
-            discard=lambda: None if opened is None else opened.leader.discard(),
-            interrupt=lambda: None if opened is None else opened.interrupt(),
-            state_size=lambda: 0 if opened is None else opened.writer.size_bytes,
-            watched=watches,
-            reached=lambda index: now().writer.reached(index),
-            reset_diverged=reset_diverged,
-            closed=close,
-            digest=lambda cursor: now().digests.digest(cursor),
-            digest_version=DIGEST_VERSION,
-        )
-
-
-def opened_file(path: Path, sqlite: str, versions: dict[int, str]) -> DatabaseFile:
-    """Opens a node's database file. Blocks on disk I/O."""
-    file = DatabaseFile(path, sqlite, versions)
-    remove_copies(path)
-    return file
-
-
-class OpenDatabase:
-    """The database of a running node."""
-
-    def __init__(self, file: DatabaseFile, limits: WriteLimits, watches: Watches) -> None:
-        self.file = file
-        self.digests = SqlDigests(file.path)
-        self.writer = Writer(file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads())
-        self.leader = Leader(self.writer, limits)
-        self.queries: Queries = Queries(file, limits, self.writer.watchdog, self.writer.workers)
-        watches.queries = self.queries
-        self._watches = watches
-        #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
-        self._is_filled = asyncio.Event()
-        self._is_filled.set()
-
-    def _committed(self, tables: set[str] | None) -> None:
-        self._watches.committed(tables)
-        if tables is None:
-            self.queries.schema_changed()
-
-    def answer(self, query: bytes) -> bytes | Awaitable[bytes]:
-        return self.queries.answer(query) if self._is_filled.is_set() else self._answer_later(query)
-
-    async def _answer_later(self, query: bytes) -> bytes:
-        await self._is_filled.wait()
-        answer = self.queries.answer(query)
-        return await answer if inspect.isawaitable(answer) else answer
-
-    def apply_all(self, commands: Sequence[Command]) -> Outcomes | Awaitable[Outcomes]:
-        self.leader.forget_transaction()
-        return self.writer.apply(commands)
-
-    async def apply(self, command: bytes, applied: Applied) -> bytes:
-        outcomes = self.apply_all([(command, applied)])
-        return (await outcomes if inspect.isawaitable(outcomes) else outcomes)(command)
-
-    async def restore(self, pieces: Any) -> None:
-        await self.digests.abandon_slice()
-        self.queries.end_transactions()
-        if not self.file.applied:
-            self._is_filled.clear()
-        try:
-            self.leader.forget_transaction()
-            self._committed(None)
-            await self.writer.on_thread(lambda: self.writer.replace_content(lambda: restore(self.file, pieces)))
-        finally:
-            self._committed(None)
-            self._is_filled.set()
-
-    def interrupt(self) -> None:
-        self.leader.is_interrupted = True
-
-    async def close(self) -> None:
-        self.leader.stop_timer()
-        self.queries.close()
-        await self.digests.abandon_slice()
-        await in_thread(self.writer.close)
+    def _set_opened(self, database: OpenDatabase | None) -> None:
+        self._opened = database

@@ -1,0 +1,179 @@
+"""`Store`: the one interface between a node and its state, and the optional `Digests`, `Quota` and `Prepare`.
+
+It is implemented for replicated classes (`_replicated/machine.py`), for SQL (`kit/_sqlite/node_store.py`), and for an
+application's own store (`_apply/byte_store.py`). Apart from queries, a node calls one method at a time.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from .digests import StateDigest
+from .prepare import PrepareBatch, Verdict
+from .store import Answer, Applied, Buffer, SnapshotData, placed
+from .store_kind import BYTE_STORE
+from .store_requests import ENTRY, ENTRY_POSITION, table_of
+
+#: Applies the next command of a batch. Its result or exception is the command's outcome.
+Apply = Callable[[bytes], Answer]
+
+
+class Batch(NamedTuple):
+    """Consecutive commands of one store version and library format. A store decodes only what it needs."""
+
+    #: One `raftify_entry` for each command, and the buffer that their offsets refer to.
+    table: bytes
+    data: bytes
+    version: int
+    format: int
+    #: Commands up to this index count as replayed.
+    held_index: int = 0
+
+    @classmethod
+    def of(cls, *commands: tuple[bytes, Applied]) -> Batch:
+        """Builds a batch without a node. It has the version and the format of its first command."""
+        _, first = commands[0]
+        return cls(table_of(commands), b"".join([command for command, _ in commands]), first.version, first.format)
+
+    def positions(self) -> Iterator[tuple[int, int, int]]:
+        """Iterates over the index, the term and the time in microseconds of each command."""
+        return ENTRY_POSITION.iter_unpack(self.table)
+
+    def applied(self) -> Iterator[Applied]:
+        """Iterates over the `Applied` of each command."""
+        table, _, version, format, held_index = self
+        if ENTRY_POSITION.unpack_from(table)[0] > held_index:
+            # Equivalent to `Applied(…)`, but saves one call.
+            new, kind = tuple.__new__, placed(version, False, format)
+            return (new(kind, (index, term, time_us / 1e6)) for index, term, time_us in self.positions())
+        return (
+            placed(version, index <= held_index, format)(index, term, time_us / 1e6)
+            for index, term, time_us in self.positions()
+        )
+
+    def commands(self) -> list[tuple[bytes, Applied]]:
+        payloads = (self.data[offset : offset + size] for _, offset, size, _, _ in ENTRY.iter_unpack(self.table))
+        return list(zip(payloads, self.applied(), strict=True))
+
+
+class Digests(ABC):
+    """Lets members compare their states (S25, state digests)."""
+
+    #: Identifies how `digest` hashes. States are compared only while all members have the same number.
+    digest_version: int
+
+    @abstractmethod
+    def digest(self, cursor: bytes) -> Buffer | StateDigest | Awaitable[Buffer | StateDigest]:
+        """Hashes the slice of the state at a cursor."""
+
+
+class Quota(ABC):
+    """Lets the leader limit the size of the state (S28, state quota)."""
+
+    #: Whether `state_size` counts memory. Without a `state_quota`, the node then warns before memory runs out.
+    in_memory = False
+
+    @abstractmethod
+    def state_size(self) -> int:
+        """Returns the size of the state in bytes. It is called after every batch, so it must be cheap."""
+
+    def frees_space(self, command: bytes) -> bool:
+        """Returns whether a command is accepted above the quota. A store with `Prepare` decides that there instead."""
+        return False
+
+
+class Prepare(ABC):
+    """Lets the leader check or rewrite commands before they are logged, from library format 2 on (S27, prepare step)."""
+
+    @abstractmethod
+    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+        """Returns one verdict for each command."""
+
+    @abstractmethod
+    def discard(self) -> Awaitable[None] | None:
+        """Drops everything that `prepare` has left uncommitted. Accepted commands may still be applied afterwards."""
+
+    @abstractmethod
+    def interrupt(self) -> None:
+        """Called when the node begins to stop, so that a running `prepare` can return early."""
+
+
+class WatchIndex(Protocol):
+    """Tracks which watched queries a batch of commands may have changed."""
+
+    def add(self, token: int, data: bytes) -> None: ...
+
+    def changed_by(self, commands: int) -> bytes | None: ...
+
+
+class Store(ABC):
+    """The state of one node."""
+
+    #: What the store is (`store_kind.py`). It must match the node's directory and the other members.
+    kind: str = BYTE_STORE
+    #: The versions that the store can apply, oldest first, each with a hash of its definition or an empty string.
+    supported_versions: tuple[tuple[int, str], ...] = ()
+    #: Whether the next version is activated as soon as every member supports it.
+    activates_versions = False
+    #: The newest library format that the store supports. It must support all older ones too.
+    format: int = 1
+    #: The newest library format that the store wants activated, if that is older than `format`.
+    requested_format: int | None = None
+    #: Whether the node may raise the format of an existing cluster from the start. If not, the store turns on the
+    #: setting `activate_format` once it has recognised the log as its own.
+    activates_format = True
+    #: Only members may propose commands that start with these bytes. Empty if no commands are reserved.
+    reserved_prefix: bytes = b""
+    #: Whether the store persists its own state. Otherwise it starts empty.
+    is_durable = False
+    answers_queries = True
+    #: Whether `query` runs on a thread while no commands are applied. It then gets a second argument, a callback that
+    #: it calls once it no longer needs the state.
+    queries_on_thread = False
+
+    # The optional interfaces. They are attributes because those of an application's store are only known at run time.
+    digests: Digests | None = None
+    quota: Quota | None = None
+    prepare_step: Prepare | None = None
+    watched: WatchIndex | None = None
+    #: Called at startup with the command at which the node has diverged, and a path for a backup. If a known bug
+    #: explains that, it saves and empties the store, and returns True. `open` is then called again.
+    reset_diverged: Callable[[bytes, Path], Awaitable[bool]] | None = None
+
+    @abstractmethod
+    def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
+        """Returns a function that the node calls with each command, in order. Between two calls, it may run readers.
+
+        A store that applies the whole batch here returns a function that reports the outcomes.
+        """
+
+    @abstractmethod
+    def snapshot(self) -> SnapshotData | Awaitable[SnapshotData]:
+        """Captures the state. Commands resume while an iterator is consumed."""
+
+    @abstractmethod
+    async def restore_chunks(self, chunks: Any) -> None:
+        """Replaces the state. `chunks` supports `async for`, and `for` on another thread."""
+
+    @abstractmethod
+    def query(self, data: bytes) -> Answer:
+        """Answers a query, without changing the state."""
+
+    def open(self) -> int | Awaitable[int]:
+        """Called at startup if the store is durable. Returns the index of the last command whose effect is on disk."""
+        return 0
+
+    async def upgrade(self, version: int, index: int, format: int) -> None:
+        """Called at the entry that activates a version. An exception is that entry's outcome."""
+        return None
+
+    def reached(self, index: int) -> None:
+        """Called with the applied index before a snapshot and after a restore. The last entries need not be commands."""
+        return None
+
+    async def close(self) -> None:
+        """Called when the node has stopped, or failed to start."""
+        return None
