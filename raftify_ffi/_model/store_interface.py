@@ -134,7 +134,7 @@ class Store(ABC):
     #: it calls once it no longer needs the state.
     queries_on_thread = False
 
-    # The optional interfaces. They are attributes because those of an application's store are only known at run time.
+    # The optional interfaces. They are attributes because ByteStore detects them at run time.
     digests: Digests | None = None
     quota: Quota | None = None
     prepare_step: Prepare | None = None

@@ -222,7 +222,7 @@ class SizeWalk:
 
 
 def _current_items(container: dict[Any, Any], keys: list[Any]) -> list[list[Any]]:
-    """Returns those of the keys that the dict still has, and their values."""
+    """Returns the keys that are still in the dict, and their values."""
     values = list(map(container.get, keys, repeat(_DELETED)))
     if not any(map(is_, values, repeat(_DELETED))):
         return [keys, values]
