@@ -61,6 +61,9 @@ _EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
 _EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
 _EVENT_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
 
+#: The library format of a store that declares none.
+_FIRST_FORMAT: Final = 1
+
 #: How many extra seconds to wait for the engine after the deadline of a close.
 _CLOSE_SLACK_S: Final = 2.0
 
@@ -343,7 +346,7 @@ class RunningNode(NodeCalls):
             return
         if kind == _EVENT_APPLY:
             # The record ends with the format if the store supports more than one.
-            format = int.from_bytes(data[-4:], "little") if self._store.format > 1 else 1
+            format = int.from_bytes(data[-4:], "little") if self._store.format > _FIRST_FORMAT else _FIRST_FORMAT
             applier.put(ApplyRequest(token, count, data, version, index, format), self.bridge.turn)
         elif kind == _EVENT_PREPARE:
             applier.put(PrepareRequest(token, count, data, version, time.monotonic()), self.bridge.turn)
