@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from .._ffi.library import call, ffi, lib
+from .._ffi.peer_table import peer_table
 from .._model.config import Config
 from .._model.native_config import NativeConfig
 from .._model.paths import expand_path
@@ -107,17 +108,13 @@ class Opening:
             check_directory(Path(self.directory), store.kind)
         config = NativeConfig(settings)
         addr = self._addr.encode()
-        pairs = [(node_id, str(peer).encode()) for node_id, peer in (self._peers or {}).items()]
-        kept = [ffi.from_buffer("char[]", text) for _, text in pairs]
-        peers = ffi.new("raftify_peer[]", max(1, len(pairs)))
-        for slot, (node_id, text), data in zip(peers, pairs, kept):
-            slot.id, slot.addr, slot.addr_len = node_id, data, len(text)
         out = ffi.new("raftify_node **")
         given = int(self._peers is not None)
-        call(
-            lib.raftify_node_start, self._runtime, self._queue, config.raw, self._node_id, addr, len(addr),
-            peers if pairs else ffi.NULL, len(pairs), given, ffi.NULL, out,
-        )  # fmt: skip
+        with peer_table({node_id: str(peer) for node_id, peer in (self._peers or {}).items()}) as peers:
+            call(
+                lib.raftify_node_start, self._runtime, self._queue, config.raw, self._node_id, addr, len(addr),
+                peers if len(peers) else ffi.NULL, len(peers), given, ffi.NULL, out,
+            )  # fmt: skip
         self._raw = out[0]
         if self._abandoned:
             self.abandon()

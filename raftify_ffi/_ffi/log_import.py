@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from .library import call, ffi, lib, taken_json
+from .peer_table import peer_table
 
 
 def import_directory(
@@ -27,17 +28,13 @@ def import_directory(
     raises a `StorageError` or `InvalidConfig` and leaves nothing behind.
     """
     texts = [os.fsencode(old), os.fsencode(log_dir), raft_addr.encode(), cluster_id.encode()]
-    members = dict(peers or {})
-    addrs = [ffi.from_buffer("char[]", addr.encode()) for addr in members.values()]
-    table = ffi.new("raftify_peer[]", len(members))
-    for slot, member, addr in zip(table, members, addrs, strict=True):
-        slot.id, slot.addr, slot.addr_len = member, addr, len(addr)
     out = ffi.new("char **")
     size = ffi.new("size_t *")
     (old_text, dir_text, addr_text, cluster_text) = texts
-    call(
-        lib.raftify_import,
-        *(old_text, len(old_text), dir_text, len(dir_text), node_id, addr_text, len(addr_text)),
-        *(cluster_text, len(cluster_text), table, len(members), out, size),
-    )
+    with peer_table(dict(peers or {})) as table:
+        call(
+            lib.raftify_import,
+            *(old_text, len(old_text), dir_text, len(dir_text), node_id, addr_text, len(addr_text)),
+            *(cluster_text, len(cluster_text), table, len(table), out, size),
+        )
     return taken_json(out, size)

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from .library import call, ffi, lib, taken_json
+from .peer_table import peer_table
 
 
 def check(path: str | os.PathLike[str]) -> dict[str, Any]:
@@ -42,16 +43,13 @@ def rebuild(
     leaves nothing behind.
     """
     texts = [os.fsencode(source), os.fsencode(into), token.encode()]
-    addrs = [ffi.from_buffer("char[]", addr.encode()) for addr in peers.values()]
-    table = ffi.new("raftify_peer[]", len(peers))
-    for slot, member, addr in zip(table, peers, addrs, strict=True):
-        slot.id, slot.addr, slot.addr_len = member, addr, len(addr)
     out = ffi.new("char **")
     size = ffi.new("size_t *")
     (from_text, into_text, token_text) = texts
-    call(
-        lib.raftify_rebuild,
-        *(from_text, len(from_text), into_text, len(into_text), table, len(peers)),
-        *(node_id, token_text, len(token_text), skip, out, size),
-    )
+    with peer_table(peers) as table:
+        call(
+            lib.raftify_rebuild,
+            *(from_text, len(from_text), into_text, len(into_text), table, len(table)),
+            *(node_id, token_text, len(token_text), skip, out, size),
+        )
     return taken_json(out, size)
