@@ -1732,42 +1732,6 @@ raftify_status raftify_transfer_leader(struct raftify_node *node,
                                        struct raftify_error **error);
 
 /**
- * Activates the next version of the state machine for all later commands. Every node applies each
- * command with the version that was active at that point in the log, including during replay. You cannot
- * go back to an older version. COMPLETION: this node's state machine has switched to the version, and
- * `index` is its applied index.
- *
- * Every member must be available and support the version (see "versions" in raftify_config_set).
- * Otherwise nothing changes, and the request fails with RAFTIFY_ERR_MEMBERSHIP and a message that names
- * those members.
- *
- * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
- */
-raftify_status raftify_set_machine_version(struct raftify_node *node,
-                                           uint64_t token,
-                                           uint32_t version,
-                                           int64_t timeout_ms,
-                                           struct raftify_error **error);
-
-/**
- * Sets the cluster's state quota to `bytes`, and enforces it. The value is replicated, and takes
- * precedence over the members' "state_quota" settings; 0 returns to those. COMPLETION: this node has the
- * new quota. The request fails with RAFTIFY_ERR_INVALID_ARGUMENT if the state machine reports no size,
- * or if a member does not support quotas yet.
- *
- * token, timeout_ms, error: as for raftify_propose.
- * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
- */
-raftify_status raftify_set_state_quota(struct raftify_node *node,
-                                       uint64_t token,
-                                       uint64_t bytes,
-                                       int64_t timeout_ms,
-                                       struct raftify_error **error);
-
-/**
  * Gives up leadership without choosing a successor. COMPLETION: this node is no longer the leader. If
  * it was not the leader, the status is RAFTIFY_ERR_NOT_LEADER.
  *
@@ -2240,34 +2204,6 @@ raftify_status raftify_client_transfer_leader(struct raftify_client *client,
                                               struct raftify_error **error);
 
 /**
- * Like raftify_set_machine_version, but sends the request to the cluster's leader.
- *
- * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
- *   30 s.
- * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
- */
-raftify_status raftify_client_set_machine_version(struct raftify_client *client,
-                                                  uint64_t token,
-                                                  uint32_t version,
-                                                  int64_t timeout_ms,
-                                                  struct raftify_error **error);
-
-/**
- * Like raftify_set_state_quota, but sends the request to the cluster's leader.
- *
- * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
- *   30 s.
- * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
- */
-raftify_status raftify_client_set_state_quota(struct raftify_client *client,
-                                              uint64_t token,
-                                              uint64_t bytes,
-                                              int64_t timeout_ms,
-                                              struct raftify_error **error);
-
-/**
  * Like raftify_snapshot, but takes the snapshot on the node that the client contacts. That is usually
  * the leader, once the client has found it.
  *
@@ -2374,6 +2310,70 @@ raftify_status raftify_digest_done(struct raftify_node *node,
                                    struct raftify_error **error);
 
 /**
+ * Activates the next version of the state machine for all later commands. Every node applies each
+ * command with the version that was active at that point in the log, including during replay. You cannot
+ * go back to an older version. COMPLETION: this node's state machine has switched to the version, and
+ * `index` is its applied index.
+ *
+ * Every member must be available and support the version (see "versions" in raftify_config_set).
+ * Otherwise nothing changes, and the request fails with RAFTIFY_ERR_MEMBERSHIP and a message that names
+ * those members.
+ *
+ * token, timeout_ms, error: as for raftify_propose.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_set_machine_version(struct raftify_node *node,
+                                           uint64_t token,
+                                           uint32_t version,
+                                           int64_t timeout_ms,
+                                           struct raftify_error **error);
+
+/**
+ * Like raftify_set_machine_version, but sends the request to the cluster's leader.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_set_machine_version(struct raftify_client *client,
+                                                  uint64_t token,
+                                                  uint32_t version,
+                                                  int64_t timeout_ms,
+                                                  struct raftify_error **error);
+
+/**
+ * Sets the cluster's state quota to `bytes`, and enforces it. The value is replicated, and takes
+ * precedence over the members' "state_quota" settings; 0 returns to those. COMPLETION: this node has the
+ * new quota. The request fails with RAFTIFY_ERR_INVALID_ARGUMENT if the state machine reports no size,
+ * or if a member does not support quotas yet.
+ *
+ * token, timeout_ms, error: as for raftify_propose.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_set_state_quota(struct raftify_node *node,
+                                       uint64_t token,
+                                       uint64_t bytes,
+                                       int64_t timeout_ms,
+                                       struct raftify_error **error);
+
+/**
+ * Like raftify_set_state_quota, but sends the request to the cluster's leader.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_set_state_quota(struct raftify_client *client,
+                                              uint64_t token,
+                                              uint64_t bytes,
+                                              int64_t timeout_ms,
+                                              struct raftify_error **error);
+
+/**
  * Starts a full comparison of the members' states, at full speed. COMPLETION: the request is committed, and
  * `data` is {"index":N}. The comparison has finished once "verification" in raftify_node_status has a "last" whose
  * "started_index" is above that index. If a member computes no digests, the request fails with
@@ -2387,6 +2387,19 @@ raftify_status raftify_verify(struct raftify_node *node,
                               uint64_t token,
                               int64_t timeout_ms,
                               struct raftify_error **error);
+
+/**
+ * Like raftify_verify, but for a client.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_verify(struct raftify_client *client,
+                                     uint64_t token,
+                                     int64_t timeout_ms,
+                                     struct raftify_error **error);
 
 /**
  * Replaces the state of every other member with that of `source`. Each of them first saves its own state in
@@ -2405,6 +2418,20 @@ raftify_status raftify_repair(struct raftify_node *node,
                               uint64_t source,
                               int64_t timeout_ms,
                               struct raftify_error **error);
+
+/**
+ * Like raftify_repair, but for a client.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_client_repair(struct raftify_client *client,
+                                     uint64_t token,
+                                     uint64_t source,
+                                     int64_t timeout_ms,
+                                     struct raftify_error **error);
 
 /**
  * Stops reporting this node's replaced states. While the members' states differ, a node saves its own state in
@@ -2432,33 +2459,6 @@ raftify_status raftify_client_acknowledge_replaced_states(struct raftify_client 
                                                           uint64_t token,
                                                           int64_t timeout_ms,
                                                           struct raftify_error **error);
-
-/**
- * Like raftify_verify, but for a client.
- *
- * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
- *   30 s.
- * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
- */
-raftify_status raftify_client_verify(struct raftify_client *client,
-                                     uint64_t token,
-                                     int64_t timeout_ms,
-                                     struct raftify_error **error);
-
-/**
- * Like raftify_repair, but for a client.
- *
- * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
- *   30 s.
- * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
- */
-raftify_status raftify_client_repair(struct raftify_client *client,
-                                     uint64_t token,
-                                     uint64_t source,
-                                     int64_t timeout_ms,
-                                     struct raftify_error **error);
 
 /**
  * Returns the contents of the log in a data directory, as JSON: {"identity",
